@@ -334,9 +334,11 @@ async def _complete(context: Context, asked: Complete) -> Completed:
             )
         state, same = upload.record.state, upload.record.token == asked.token
         if state == DONE:
-            if not same or upload.record.result is None or previous is None:
-                raise no_such_upload(asked.named)  # another list, or the object is deleted again
             result = upload.record.result
+            # An upload that was done during this request succeeded, whatever became of its object.
+            was_deleted = previous is None and not attempt
+            if not same or result is None or was_deleted:
+                raise no_such_upload(asked.named)
             return _completed(asked, bucket, result)
         if attempt and state == COMPLETING and not same:
             raise S3Error(ErrorCode.OPERATION_ABORTED)  # another completion took over

@@ -92,6 +92,24 @@ async def a_completion_is_asked_for_twice(scene: Scene) -> None:
         raise Wrong(f"the completion was answered {answer.status}, and then {again.code}")
 
 
+@scenario("completions_are_not_kept", keepers=0)
+async def a_completion_whose_answer_was_lost_was_copied_and_ended_since(scene: Scene) -> None:
+    """Only the upload's record tells that it was carried out: its writer must not get NoSuchUpload."""
+    slow, quick = scene.client(0), scene.client(1)
+    upload = await filled(slow)
+    laid = scene.ambush("finish", "lost", 3.0)
+    completing = scene.begin(uploads.complete(slow, upload, 1))
+    await scene.sprung(laid)
+    await scene.pause(0.5)
+    await quick.copy_of("k0", "k1")
+    for key in ("k0", "k1"):
+        await quick.delete_keys([key])
+    answer, act = await completing
+    if answer.status != 200:
+        raise Wrong(f"a completion that was carried out was answered {answer.code}")
+    slow.end(act, answer)
+
+
 @scenario("refused_completions_stay", keepers=0)
 async def a_completion_is_refused_for_its_precondition(scene: Scene) -> None:
     """Then parts may come again."""
