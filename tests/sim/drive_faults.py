@@ -39,8 +39,8 @@ class DriveFaults:
         self._nemesis = nemesis
         self._random = random.Random(f"drives {world.seed}")
         self._busy = False
-        self._pulled: set[DriveId] = set()
-        """Their records outlive them by a lease."""
+        self._gone: set[DriveId] = set()
+        """Lost or pulled. Their records outlive them by a lease, and are not those of new drives."""
         self._operator = EtcdClient(world.etcd, world.process("operator"))
         self.flipped: list[tuple[DriveId, object]] = []
 
@@ -206,6 +206,7 @@ class DriveFaults:
             world.mounts[host].remove(name)
             world.add_disk(host)
             if lost is not None:
+                self._gone.add(lost)
                 world.ledger.lost(lost)
             await self._nemesis.restart(host)
             if lost is not None:
@@ -258,7 +259,7 @@ class DriveFaults:
                 self._nemesis.free_host(host)
             return False
         self._nemesis.note("drive pulled", name)
-        self._pulled.add(drive)
+        self._gone.add(drive)
         world.ledger.lost(drive)
         world.nodes[host].die(power=False)
         world.mounts[host].remove(name)
@@ -299,7 +300,7 @@ class DriveFaults:
             try:
                 now, _ = await maps.current()
                 assert now is not None
-                known = {drive.drive_id for drive in now.drives} | self._pulled
+                known = {drive.drive_id for drive in now.drives} | self._gone
                 new: list[DriveRecord] = [
                     record for record in await self._world.registered() if record.drive not in known
                 ]
