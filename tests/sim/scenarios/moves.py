@@ -84,9 +84,12 @@ async def a_drive_is_added_that_the_keeper_has_not_asked_yet(scene: Scene) -> No
         await client.put(key=f"k{number}")
     await scene.pause(AWAY_SECONDS)  # the keeper forgets how the drive was
     (record,) = [record for record in await scene.world.registered() if record.drive == drive]
-    assert await scene.faults.change(lambda now, new: add_drives(now, [record]))
     topology = scene.world.observer.topology
-    await scene.until("the new map is heard of", lambda: bool(topology.map.open_epochs))
+    with scene.without_polls(0):
+        assert await scene.faults.change(lambda now, new: add_drives(now, [record]))
+        await scene.pause(AWAY_SECONDS)
+        if not topology.map.open_epochs:
+            raise Wrong("an epoch is closed, and the keeper has not asked the new drive")
     await scene.until("the epoch is closed", lambda: not topology.map.open_epochs)
     await scene.written_back()
     for ref in await scene.blobs_of():

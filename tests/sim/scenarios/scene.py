@@ -6,13 +6,16 @@ are those of the seeds. It passes, and fails when the rule that it is written fo
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
+from unittest import mock
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, encode
 from gateway.metadata.snapshots import RebuiltRecord
 from gateway.metadata.store import Metadata
+from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
 from placement.ids import BlobId, DriveId
 from placement.leadership import NO_TERM
@@ -326,12 +329,19 @@ class Scene:
 
     def blind(self, keeper: int) -> None:
         """It hears of no newer cluster map."""
-        duties = self.world.keepers[keeper].duties
-        assert duties is not None
-        topology = duties._clients.topology
+        topology = self._topology_of(keeper)
         following = topology._tasks[0]
         following.cancel()
         topology.refresh = _nothing_new  # type: ignore[method-assign]
+
+    def without_polls(self, keeper: int) -> AbstractContextManager[object]:
+        """Meanwhile it asks no node how its drives are."""
+        return mock.patch.object(self._topology_of(keeper), "poll", _nothing_new)
+
+    def _topology_of(self, keeper: int) -> Topology:
+        duties = self.world.keepers[keeper].duties
+        assert duties is not None
+        return duties._clients.topology
 
     # -- interleavings ---------------------------------------------------------------------------
 
