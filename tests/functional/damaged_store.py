@@ -177,7 +177,8 @@ class DamagedStore:
         failure = ""
         try:
             was_shown = self._judge(kind, when, paths[-1], kept)
-            if re.fullmatch(kind.told, name) and not was_shown:
+            must_tell = kind.told if when == RUNNING else f"{kind.told}|{kind.told_at_start}"
+            if re.fullmatch(must_tell, name) and not was_shown:
                 # It may be a part of an open upload, of which `tolerances` does not know.
                 eventually(lambda: self._is_shown(struck_at), 30, "status tells nothing of it")
         except (AssertionError, ClientError, BotoCoreError) as error:
@@ -235,7 +236,7 @@ class DamagedStore:
             self.store.stop()
             path.write_bytes(kept)
             self.store.start()
-        elif when == RUNNING and kind.regions is fields_of:
+        elif when == RUNNING and (kind.regions is fields_of or kind.told_at_start):
             was_shown = self._is_shown(time.time())
             self.store.stop()  # read, and written anew, at the next start
             self.store.start()

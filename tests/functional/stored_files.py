@@ -54,6 +54,12 @@ def parts_of(path: Path) -> Iterator[tuple[str, int, int]]:
             yield f"quarter {quarter + 1}", head + quarter * step, head + (quarter + 1) * step
 
 
+def database_parts_of(path: Path) -> Iterator[tuple[str, int, int]]:
+    """SQLite checks its signature, but not each field of the head behind it."""
+    yield "signature", 0, 16
+    yield from parts_of(path)
+
+
 def all_of(path: Path) -> Iterator[tuple[str, int, int]]:
     """Of a file that is of no use any more, whatever it says."""
     yield "all", 0, path.stat().st_size
@@ -100,8 +106,9 @@ def _places_used(index: Path) -> set[tuple[int, int]]:
 
 
 def _left_aside(directory: Path) -> None:
-    """The shard was found damaged, and the index does not know it yet."""
-    path = next(directory.glob("drive1/files/*/*"))
+    """The shard was found damaged, and the index does not know it yet. The largest is an object's; others may
+    be garbage, which nobody rebuilds."""
+    path = max(directory.glob("drive1/files/*/*"), key=lambda path: path.stat().st_size)
     path.rename(directory / "drive1" / "quarantine" / path.name)
 
 
@@ -133,8 +140,9 @@ class Kind:
     """A kind of file. `pattern` is of its path below DIR. `refusal`: a pattern of the sentence
     with which a start may be refused until the file is restored, where DIR holds the only copy. `restarts`:
     a running store that finds it damaged answers 503 until it has opened it again. `told`: a pattern of
-    the damages that `ostraka admin status` must tell of afterwards; others may hit what nobody reads. `left`
-    makes a file as a killed store may leave one, where there is mostly none."""
+    the damages that `ostraka admin status` must tell of afterwards; others may hit what nobody reads.
+    `told_at_start`: the same for a store that did not run; one that runs has the file's pages in memory, and
+    may write over the damage. `left` makes a file as a killed store may leave one, where there is mostly none."""
 
     name: str
     pattern: str
@@ -142,6 +150,7 @@ class Kind:
     refusal: str = field(default="", compare=False)
     restarts: bool = False
     told: str = "(?!)"
+    told_at_start: str = ""
     left: Callable[[Path], None] | None = None
 
     @property
@@ -171,7 +180,13 @@ KINDS = (
     Kind("identity", DRIVE + r"ostraka\.drive", fields_of, told="(?!bit in name checksum).*"),
     Kind("copy of the keys", DRIVE + r"ostraka\.key", left=_left_keys),
     Kind("age of the metadata", DRIVE + r"ostraka\.metadata"),
-    Kind("index", DRIVE + r"index\.sqlite", told="bit in head|zeros|empty|another drive's"),
+    Kind(
+        "index",
+        DRIVE + r"index\.sqlite",
+        database_parts_of,
+        told="zeros|empty",
+        told_at_start="bit in signature|another drive's|gone",
+    ),
     Kind("index's log", DRIVE + r"index\.sqlite-wal"),
     Kind("index's index of the log", DRIVE + r"index\.sqlite-shm"),
     Kind("index's clean mark", DRIVE + r"index\.clean"),
