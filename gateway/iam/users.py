@@ -132,8 +132,13 @@ def _end(call: Call) -> int:
     if text is None:
         return 0
     expires_ms = parse_iso8601(text)
-    if expires_ms is None or expires_ms <= call.identities.credentials.now_ms():
-        raise IamRefused(Refusal.VALIDATION, "ExpirationDate must be an ISO 8601 date to come.")
+    if expires_ms is None:
+        raise IamRefused(
+            Refusal.VALIDATION,
+            "ExpirationDate needs a date, a time and a time zone, like 2027-01-31T18:00:00Z.",
+        )
+    if expires_ms <= call.identities.credentials.now_ms():
+        raise IamRefused(Refusal.VALIDATION, "ExpirationDate must be in the future.")
     return expires_ms
 
 

@@ -80,7 +80,13 @@ _USER: Final = ("UserName", "Path", "UserId", "Arn")
 _GROUP: Final = ("GroupName", "Path", "GroupId", "Arn")
 _ROLE: Final = ("RoleName", "Path", "RoleId", "Arn")
 _POLICY: Final = ("PolicyName", "Arn", "AttachmentCount")
-_KEY: Final = ("UserName", "AccessKeyId", "Status", "SecretAccessKey")
+_KEY: Final = ("UserName", "AccessKeyId", "Status")
+_KEY_IF_ANY: Final = ("SecretAccessKey", "ExpirationDate")
+
+
+def _show_keys(keys: list[dict[str, Any]], as_json: bool) -> None:
+    more = (field for field in _KEY_IF_ANY if any(field in key for key in keys))
+    _show(keys, (*_KEY, *more), as_json)
 
 
 def _users(app: typer.Typer, iam: Iam) -> None:
@@ -121,6 +127,8 @@ def _users(app: typer.Typer, iam: Iam) -> None:
         keys = iam.all(url, directory, account, "ListAccessKeys", "AccessKeyMetadata", **of)
         groups = iam.all(url, directory, account, "ListGroupsForUser", "Groups", **of)
         found["AccessKeys"] = {key["AccessKeyId"]: key["Status"] for key in keys}
+        if expiring := [key for key in keys if "ExpirationDate" in key]:
+            found["ExpirationDates"] = {k["AccessKeyId"]: k["ExpirationDate"] for k in expiring}
         found["Groups"] = [group["GroupName"] for group in groups]
         _tell(found | _policies_of(iam, url, directory, account, "User", name), as_json)
 
@@ -157,7 +165,7 @@ def _access_keys(app: typer.Typer, iam: Iam) -> None:
         made = iam.call(
             url, directory, account, "CreateAccessKey", UserName=user, ExpirationDate=until
         )
-        _show([made["AccessKey"]], _KEY, as_json)
+        _show_keys([made["AccessKey"]], as_json)
 
     @app.command("list")
     def show(
@@ -168,7 +176,7 @@ def _access_keys(app: typer.Typer, iam: Iam) -> None:
         found = iam.all(
             url, directory, account, "ListAccessKeys", "AccessKeyMetadata", UserName=user
         )
-        _show(found, _KEY[:3], as_json)
+        _show_keys(found, as_json)
 
     @app.command("delete")
     def delete(

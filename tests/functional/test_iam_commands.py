@@ -40,6 +40,22 @@ def allowed(s3: Any) -> bool:
     return True
 
 
+def test_the_expiry_of_a_key_is_shown(store: StoreProcess) -> None:
+    account = store.admin("account", "create", "visited")["name"]
+    of_user = ("--user", "guest", "--account", account)
+    store.admin("user", "create", "guest", "--account", account)
+    assert "Expiration" not in store.run_admin("access-key", "create", *of_user).output
+    refused = store.run_admin("access-key", "create", *of_user, "--until", "2099-01-31")
+    assert refused.exit_code
+    assert "time and a time zone" in refused.output
+    for done in (
+        store.run_admin("access-key", "create", *of_user, "--until", "2099-01-31T18:00:00Z"),
+        store.run_admin("access-key", "list", *of_user),
+        store.run_admin("user", "show", "guest", "--account", account),
+    ):
+        assert "2099-01-31T18:00:00" in done.output
+
+
 def test_a_user_comes_and_goes_by_commands(
     store: StoreProcess, account: str, tmp_path: Path
 ) -> None:
