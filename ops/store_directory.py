@@ -448,8 +448,8 @@ def _open_existing(
     if drives and left_out:
         raise DirectoryRefused(
             f"this store has {len(known)} drives and {left_out[0].path} is not among those given:"
-            " drives can be added, not left out. To take one out, start with it, then empty it with"
-            " `ostraka admin drive drain`"
+            " drives can be added, not left out. Start as before, then add a drive with"
+            " `ostraka admin drive add`, or empty one with `ostraka admin drive drain`"
         )
     new = [drive for drive in drives if os.path.realpath(drive.path) not in stored]
     passed_over = tuple(drive.path for drive in new if os.path.realpath(drive.path) in before)

@@ -20,8 +20,11 @@ def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
     context = error.ctx
     path = context.command_path if context else "ostraka"
     more = f"`{path} --help` says more"
+    commands = list(getattr(getattr(context, "command", None), "commands", ()))
     if hasattr(error, "possibilities"):
         near = difflib.get_close_matches(error.option_name, error.possibilities or (), n=1)
+        if commands:
+            more = f"options go after the command; {more}"
         return f"{path} has no option {error.option_name}{_meant(near, more)}"
     if hasattr(error, "param_type"):  # of a parameter that is missing
         names = error.param.get_error_hint().strip("'[]") if error.param else "more"
@@ -30,7 +33,6 @@ def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
         name = (error.param.opts or ["a word"])[0]
         name = name if name.startswith("-") else error.param.metavar or name.upper()
         return f"{name}: {_plain(error.message)} ({more})"
-    commands = list(getattr(getattr(context, "command", None), "commands", ()))
     if commands and error.message.startswith("No such command"):
         typed = error.message.split("'")[1] if "'" in error.message else ""
         if typed in elsewhere:
@@ -39,7 +41,7 @@ def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
         return f"{path} has no command {typed!r}{_meant(near, more)}"
     if error.message.startswith("Got unexpected extra"):
         extra = error.message.rpartition("(")[2].rstrip(")")
-        if path.endswith(" up") and any(map(os.path.isdir, extra.split())):
+        if path.endswith((" up", " serve", " node")) and any(map(os.path.isdir, extra.split())):
             return f"{path} takes drives as --drive {' --drive '.join(extra.split())}"
         if path.endswith(" up"):  # what is typed may be a token, which is a secret
             return f"{path} takes a token as --join, and drives as --drive: {more}"

@@ -80,7 +80,10 @@ def slot_of(store: Directory, folder: Path) -> Slot:
         if os.path.realpath(drive.path) != wanted:
             continue
         if drive.may_adopt:
-            raise AdoptionRefused(f"{folder} was made by --drives: it is filled again by itself")
+            raise AdoptionRefused(
+                f"{folder} is a folder that `ostraka serve` made, not a --drive:"
+                " it is filled again by itself when it is empty"
+            )
         return Slot(drive.slot)
     raise AdoptionRefused(f"{folder} is no drive of the store {store.path}")
 

@@ -143,7 +143,9 @@ def test_drives_keep_their_slots_and_can_only_be_added(tmp_path: Path) -> None:
     assert more.drives[:3] == first.drives  # type: ignore[attr-defined]
     assert len(more.drives) == 5  # type: ignore[attr-defined]
     write_marker(more)  # type: ignore[arg-type]
-    with pytest.raises(DirectoryRefused, match="can be added, not left out"):
+    with pytest.raises(
+        DirectoryRefused, match=r"can be added, not left out.*drive add.*drive drain"
+    ):
         _reopen(more, tmp_path, drive_settings(tmp_path, 4, ()))
 
 

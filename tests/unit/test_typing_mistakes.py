@@ -40,6 +40,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         ("serve new --port 0 --admin-port $PORT", "--admin-port N takes another port"),
         ("serve new --port 0 --admin-port 0 --bind 192.0.2.1", "--bind takes an address of this"),
         ("serve new two", "does not know what to do with 'two'"),
+        ("serve new --drive d1 d2 used", "takes drives as --drive d2 --drive used"),
         ("serve stroe", "store is a store: serve that one, or `mkdir"),
         ("serve d{1...2}", "name drives with --drive 'd{1...2}'"),
         ("serve http://m1/d1", "DIR is a folder of this machine"),
@@ -52,6 +53,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         ("serve new --tls-cert d1", "--tls-cert and --tls-key go together"),
         ("node --drive d1 --etcd http://e:2379", "--cluster-key-file FILE"),
         ("node --drive d1 --etcd http://e:2379 --cluster-key-file cluster.key", "chmod 600"),
+        ("admin --dir store status", "options go after the command"),
         ("admin statsu", "did you mean status?"),
         (
             "admin status --dir stor",
