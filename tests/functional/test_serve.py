@@ -649,8 +649,7 @@ def test_a_store_needs_nothing_of_where_it_was_started(tmp_path: Path) -> None:
         children = processes_of(store, "")
         assert len(children) == 3
         for child in children:  # what the store opens does not take the place of standard input
-            opened = [os.readlink(each) for each in Path(f"/proc/{child}/fd").iterdir()]
-            assert str(store.directory / "run" / "lock") in opened
+            assert store.directory / "run" / "lock" in opened_by(child)
         store.process.send_signal(signal.SIGHUP)
         (worker,) = processes_of(store, "worker")
         os.kill(worker, signal.SIGKILL)  # which the supervisor wants to tell

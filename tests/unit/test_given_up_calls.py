@@ -1,7 +1,6 @@
 """Who gives up a call to a node leaves its drives in good order."""
 
 import asyncio
-import os
 import threading
 from pathlib import Path
 from typing import Any
@@ -13,6 +12,7 @@ from storage_node.node import Node
 from storage_node.port import DriveCondition, GetShard, Outcome, ShardId
 from storage_node.segment_record import shard_key
 from tests.contract.test_node import body_of, until
+from tests.open_files import open_files
 from tests.unit.faulty_files import FaultyFiles
 from tests.unit.test_node_faults import play, put, report_of
 
@@ -72,14 +72,6 @@ def test_a_drive_that_was_released_is_kept_busy_by_nobody(
 ) -> None:
     """Who was reading from it kept files open, and its disk could not be unmounted."""
 
-    def held() -> list[str]:
-        links = [link for link in Path("/proc/self/fd").iterdir() if link.is_symlink()]
-        return [
-            name
-            for link in links
-            if (name := os.readlink(link)).startswith(str(tmp_path / "drive1"))
-        ]
-
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
         drive, late, pread = node._care.drives[drives[0]], threading.Event(), files.pread
@@ -97,7 +89,7 @@ def test_a_drive_that_was_released_is_kept_busy_by_nobody(
         assert blob in await drive.lookup.find([blob])
 
         async def is_free() -> bool:
-            return not held()
+            return not open_files(tmp_path / "drive1")
 
         await until(is_free)
 

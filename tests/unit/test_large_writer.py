@@ -31,6 +31,7 @@ from placement.metastore.port import Compare
 from placement.schemes import Scheme
 from storage_node.port import Buffer, Outcome, ShardId, StagedShard
 from storage_node.shard_file import ShardFile
+from tests.open_files import open_files
 
 BLOB = BlobId(bytes(16))
 STRIPE = 64 << 10
@@ -252,13 +253,12 @@ def test_too_many_failures_end_the_write_and_free_its_memory(
 def test_a_client_that_leaves_frees_memory_and_files(tmp_path: Path) -> None:
     memory = WritingMemory(SCHEME, 4)
     data = bytes(10 * STRIPE)
-    open_before = len(os.listdir("/proc/self/fd"))
     with pytest.raises(ConnectionError):
         write(
             staged_in(tmp_path, len(data)), data, memory, body=Body(data, breaks_after=3 * STRIPE)
         )
     assert free_memory(memory) == (4, 3)
-    assert len(os.listdir("/proc/self/fd")) == open_before
+    assert open_files(tmp_path) == []
 
 
 def test_buffers_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -351,24 +351,23 @@ def test_a_stuck_disk_is_given_up_and_its_descriptor_kept_until_it_answers(
     data = random.Random(5).randbytes(10 * STRIPE)
     staged = staged_in(tmp_path, len(data))
     memory = WritingMemory(SCHEME, 4)
-    open_before = len(os.listdir("/proc/self/fd"))
 
     async def receive_and_wait(pools: Threads) -> tuple[int, int]:
         writer = LargeWriter(staged, Digests(None), memory, pools)
         await writer.receive(Body(data), never)
-        stuck = len(os.listdir("/proc/self/fd"))
+        stuck = len(open_files(tmp_path))
         answers.set()
         for _ in range(500):
             await asyncio.sleep(0.01)
-            if len(os.listdir("/proc/self/fd")) < stuck:
+            if len(open_files(tmp_path)) < stuck:
                 break
-        return stuck, len(os.listdir("/proc/self/fd"))
+        return stuck, len(open_files(tmp_path))
 
     with threads() as pools:
         stuck, after = asyncio.run(receive_and_wait(pools))
     assert staged.failed == {3}
     assert stuck > after, "files were closed under a thread that still wrote"
-    assert len(os.listdir("/proc/self/fd")) == open_before
+    assert open_files(tmp_path) == []
     expected = expected_shards(data, SCHEME)
     assert [c for i, c in enumerate(contents(tmp_path, 6)) if i != 3] == [
         c for i, c in enumerate(expected) if i != 3
@@ -396,7 +395,6 @@ def test_disks_that_do_not_open_files_are_given_up_and_hold_up_no_coding(
         (folder := tmp_path / f"f{number}").mkdir()
         staged.append(staged_in(folder, len(data)))
     memory = WritingMemory(SCHEME, 6)
-    open_before = len(os.listdir("/proc/self/fd"))
 
     async def receive_all(pools: Threads) -> None:
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
@@ -416,7 +414,7 @@ def test_disks_that_do_not_open_files_are_given_up_and_hold_up_no_coding(
         assert one.failed == {1, 3}
         written = contents(tmp_path / f"f{number}", 6)
         assert [written[i] for i in (0, 2, 4, 5)] == [expected[i] for i in (0, 2, 4, 5)]
-    assert len(os.listdir("/proc/self/fd")) == open_before
+    assert open_files(tmp_path) == []
 
 
 def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
@@ -441,7 +439,6 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
     data = bytes(10 * STRIPE)
     staged = staged_in(tmp_path, len(data))
     memory = WritingMemory(SCHEME, 4)
-    open_before = len(os.listdir("/proc/self/fd"))
 
     async def leave_and_wait(pools: Threads) -> tuple[int, int]:
         writer = LargeWriter(staged, Digests(None), memory, pools)
@@ -455,7 +452,7 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
 
     with threads() as pools:
         assert asyncio.run(leave_and_wait(pools)) == (4, 3)
-    assert len(os.listdir("/proc/self/fd")) == open_before
+    assert open_files(tmp_path) == []
 
 
 class StallingBody(Body):

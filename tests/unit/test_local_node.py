@@ -31,6 +31,7 @@ from storage_node.port import (
 )
 from storage_node.segment_record import RecordKind, encode_head, record_size_bytes, shard_key
 from storage_node.segments import segment_name
+from tests.open_files import open_files
 from tests.waiting import eventually_async
 
 ENVELOPE = b"the story of a shard"
@@ -267,19 +268,15 @@ def test_space_of_deleted_files_is_not_held_by_who_read_them(
     async def nothing_new(_: NodeClient) -> tuple[DriveReport, ...]:
         return (DriveReport(DRIVE, str(folder.root), DriveCondition.UP, 0, 0, 0, 0, 0),)
 
-    def held() -> set[str]:
-        links = Path("/proc/self/fd").iterdir()
-        return {os.readlink(link) for link in links if link.is_symlink()}
-
     async def scene() -> None:
         for number in (1, 2):
             folder.put(shard(number), b"payload of one", segment=number)
             client.get_now([whole(number)])
         folder.path(1).unlink()
-        assert f"{folder.path(1)} (deleted)" in held()
+        assert f"{folder.path(1)} (deleted)" in open_files(folder.root)
         await client.reports()
-        await eventually_async(lambda: f"{folder.path(1)} (deleted)" not in held())
-        assert str(folder.path(2)) in held()
+        await eventually_async(lambda: f"{folder.path(1)} (deleted)" not in open_files(folder.root))
+        assert str(folder.path(2)) in open_files(folder.root)
 
     monkeypatch.setattr(NodeClient, "reports", nothing_new)
     asyncio.run(scene())
