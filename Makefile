@@ -30,7 +30,8 @@ TESTS ?= tests
 PYTEST_ARGS ?=
 # Whole files go to one worker: module fixtures (a running store) are started once. tests/conftest.py
 # has the slow ones begun first. More workers than cores, since many a test waits for something.
-TEST_WORKERS ?= 6
+# On two cores six are no faster than four.
+TEST_WORKERS ?= 4
 IN_PARALLEL := -n $(TEST_WORKERS) --dist loadfile --no-loadscope-reorder
 RUNS ?= 20
 FAST_TESTS := $(wildcard tests/unit tests/golden tests/contract tests/conformance tests/tidy) tests/truth/test_conventions.py
