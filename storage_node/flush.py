@@ -17,7 +17,7 @@ from storage_node.files import FileLayer
 log = logging.getLogger(__name__)
 
 _AIO_DEPTH = 512
-_NEGATIVE = 1 << 63
+_ERRNO_MAX = 4095
 
 
 class FlushLate(TimeoutError):
@@ -181,7 +181,7 @@ class AioFlusher:
 
 
 class _Ending:
-    """Called by caio with the kernel's result, a negative errno as an unsigned number."""
+    """The callback that caio calls with the kernel's result of one flush."""
 
     __slots__ = ("_flush", "_position")
 
@@ -190,11 +190,19 @@ class _Ending:
         self._position = position
 
     def __call__(self, result: int) -> None:
-        error = None
-        if result >= _NEGATIVE:
-            code = 2 * _NEGATIVE - result
-            error = OSError(code, "flush failed")
-        self._flush.end(self._position, error)
+        self._flush.end(self._position, flush_error(result))
+
+
+def flush_error(result: int) -> OSError | None:
+    """Convert the result of an AIO flush to an error. Only 0 means success.
+
+    The kernel reports a negative errno. caio passes it on as an unsigned 64-bit number before
+    version 1.0, and as a signed number since.
+    """
+    if result == 0:
+        return None
+    code = -result % (1 << 64)
+    return OSError(code if code <= _ERRNO_MAX else errno.EIO, "flush failed")
 
 
 def _flush_one(files: FileLayer, fd: int, whole: bool) -> OSError | None:
