@@ -14,7 +14,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("target", "seed"), CASES)
-def test_a_seed_that_is_cut_anywhere_is_taken_or_refused(target, seed) -> None:  # type: ignore[no-untyped-def]
+def test_a_seed_that_is_cut_anywhere_is_taken_or_refused(target, seed) -> None:
     for end in range(0, len(seed) + 1, 3):
         target.feed(seed[:end])
     target.feed(seed)

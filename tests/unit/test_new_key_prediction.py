@@ -44,7 +44,7 @@ class Rigged(Service):
         faulty = self.rig.faulty
         get_many = faulty.get_many
 
-        async def counted(keys):  # type: ignore[no-untyped-def]
+        async def counted(keys):
             self.reads += 1
             return await get_many(keys)
 

@@ -99,7 +99,7 @@ def handlers(seen: list[Request]) -> dict[int, Callable[[Request], Awaitable[Non
 
 
 @asynccontextmanager
-async def pair(folder: str, seen: list[Request] | None = None):  # type: ignore[no-untyped-def]
+async def pair(folder: str, seen: list[Request] | None = None):
     path = os.path.join(folder, "s")
     server = RpcServer(handlers([] if seen is None else seen), name="server")
     await server.listen_unix(path)

@@ -58,7 +58,7 @@ def frame(kind: int, header: bytes, payload: bytes = b"", size: int | None = Non
 
 
 @asynccontextmanager
-async def listening(seen: list[Request] | None = None, tls: ssl.SSLContext | None = None):  # type: ignore[no-untyped-def]
+async def listening(seen: list[Request] | None = None, tls: ssl.SSLContext | None = None):
     def echo(request: Request) -> None:
         request.reply(bytes(request.header), (request.payload,))
 
