@@ -28,6 +28,9 @@ def run_until_signal(
     main: Callable[[asyncio.Event, Callable[[str], None]], Awaitable[None]], role: str
 ) -> None:
     """Run a process's main on uvloop until SIGTERM or SIGINT. Exits with 1 when it refuses."""
+    # Log rotation must not end the process. A role that has log files installs its own handler.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
     import gc
 
     from ops.processes.event_loop import run_event_loop

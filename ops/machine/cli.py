@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import sys
 import time
 from functools import partial
@@ -46,6 +47,9 @@ def up(
     """Run all that this machine needs to be part of a cluster: as a service where root says so and systemd
     runs, else in the foreground. Without options it goes on as it was set up. With the folder of a store of
     `serve` as --dir, that store becomes the first machine of a cluster."""
+    # Log rotation may send SIGHUP during set-up, before the supervisor installs its handler.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
     from ops.machine import service
     from ops.machine.demands import demand_fit
     from ops.machine.etcd_program import find_etcd

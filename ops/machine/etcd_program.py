@@ -42,7 +42,7 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
 
 def run_etcd(command: list[str]) -> int:
     """In the place of this process, which is a child made for it. Raises OSError."""
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+    for number in (signal.SIGTERM, signal.SIGINT):  # SIGHUP stays ignored, also after the exec
         signal.signal(number, signal.SIG_DFL)
     not_for_it = ("OSTRAKA_", "ETCD_", "NOTIFY_SOCKET")
     environment = {n: v for n, v in os.environ.items() if not n.startswith(not_for_it)}

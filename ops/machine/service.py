@@ -35,6 +35,7 @@ ConditionPathExists=!{left}
 Type=notify
 User={user}
 ExecStart={program} up --foreground --dir {folder}
+ExecReload=/bin/kill -HUP $MAINPID
 # Only the supervisor is told to stop: it ends its processes in order.
 KillMode=mixed
 # A process for which there was no memory is started again by the supervisor.
@@ -42,12 +43,15 @@ OOMPolicy=continue
 TimeoutStartSec=infinity
 TimeoutStopSec=200
 Restart=on-failure
+# SIGHUP can end the program while it loads, and systemd counts that as a clean exit.
+RestartForceExitStatus=SIGHUP
 RestartSec=2
 # What was said wrongly does not become right by itself.
 RestartPreventExitStatus=2
 LimitNOFILE=65536
 LogsDirectory=ostraka
-ReadWritePaths={writable}
+# "-": a path that is missing, as on a dead disk, must not keep the service from starting.
+ReadWritePaths={folder} {optional}
 NoNewPrivileges=yes
 PrivateTmp=yes
 ProtectSystem=strict
@@ -80,8 +84,8 @@ def own_program() -> str:
 
 def unit(folder: MachineFolder, settings: MachineSettings, program: str) -> str:
     """The unit's text. Raises ConfigError for paths that systemd would read as something else."""
-    paths = [str(folder.path), *settings.drives, *(str(log.parent) for log in _logs(settings))]
-    for path in (program, *paths):
+    optional = [*settings.drives, *(str(log.parent) for log in _logs(settings))]
+    for path in (program, str(folder.path), *optional):
         if set(path) & set(" \t\n\"'\\%$"):
             raise ConfigError(
                 f"a service cannot use the path {path!r}: rename it, or say --foreground"
@@ -91,7 +95,7 @@ def unit(folder: MachineFolder, settings: MachineSettings, program: str) -> str:
         program=program,
         folder=folder.path,
         left=folder.left_mark,
-        writable=" ".join(paths),
+        optional=" ".join(f"-{path}" for path in optional),
     )
 
 

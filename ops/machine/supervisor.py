@@ -36,6 +36,7 @@ STOP_SECONDS: Final = {"gateway": 75.0, "node": 60.0}
 """How long a process may take to end; 20 s otherwise."""
 _STOP_SECONDS: Final = 20.0
 _STOP_ORDER: Final = (("gateway",), ("keeper", "agent"), ("node",), ("etcd",))
+_WITH_LOG_FILES: Final = ("gateway", "keeper")
 _PAUSE_SECONDS: Final = 0.2
 _PAUSE_SECONDS_MAX: Final = 10.0
 _CALM_SECONDS: Final = 30.0
@@ -70,6 +71,7 @@ class MachineSupervisor:
         self._command_line = command_line
         self._processes: dict[str, _Process] = {}
         self._stopping = False
+        self._must_reopen_logs = False
         self._errors = 2
         """Where the processes write what they report."""
         self._state = folder.state()
@@ -80,7 +82,8 @@ class MachineSupervisor:
         """What was told about etcd's data since they are gone."""
 
     def run(self) -> None:
-        """Until SIGTERM, SIGINT, or until the machine has left its cluster."""
+        """Run until SIGTERM or SIGINT, or until the machine has left its cluster."""
+        signal.signal(signal.SIGHUP, self._reopen_requested)
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, self._stop_requested)
         if sys.stderr.isatty():
@@ -88,6 +91,7 @@ class MachineSupervisor:
             self._errors = os.open(self._folder.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         try:
             while not self._stopping and not self._folder.has_left():
+                self._forward_sighup()
                 self._look()
                 time.sleep(LOOK_SECONDS)
         finally:
@@ -96,6 +100,19 @@ class MachineSupervisor:
 
     def _stop_requested(self, *_: object) -> None:
         self._stopping = True
+
+    def _reopen_requested(self, *_: object) -> None:
+        self._must_reopen_logs = True
+
+    def _forward_sighup(self) -> None:
+        """Make the children reopen their log files. A child ignores SIGHUP until it has opened them."""
+        if not self._must_reopen_logs:
+            return
+        self._must_reopen_logs = False
+        for name in _WITH_LOG_FILES:
+            process = self._processes.get(name)
+            if process is not None and process.fork is not None:
+                process.fork.send_signal(signal.SIGHUP)
 
     def _look(self) -> None:
         now = time.monotonic()

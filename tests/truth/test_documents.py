@@ -58,7 +58,8 @@ def test_units_start_what_the_program_understands(unit: Path) -> None:
         assert setting in text
     for path in re.findall(r"--drive (\S+)", line):
         writable = set(re.findall(r"^ReadWritePaths=(.*)$", text, re.MULTILINE)[0].split())
-        assert writable & {path, *map(str, Path(path).parents)}, path
+        # Without "-", a missing drive would keep the whole service from starting.
+        assert writable & {f"-{path}", *map(str, Path(path).parents)}, path
 
 
 def blocks(page: str, word: str) -> list[str]:

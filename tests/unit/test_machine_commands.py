@@ -192,7 +192,8 @@ def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
 def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> None:
     settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1", "/mnt/d2"])
     text = service.unit(MachineFolder(Path("/var/lib/ostraka")), settings, "/bin/true")
-    assert "ReadWritePaths=/var/lib/ostraka /mnt/d1 /mnt/d2\n" in text
+    assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2\n" in text
+    assert "ExecReload=/bin/kill -HUP $MAINPID\n" in text
     assert "User=ostraka\n" in text
     if shutil.which("systemd-analyze"):
         (tmp_path / "ostraka-up.service").write_text(text)
@@ -205,7 +206,7 @@ def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> 
         assert "ostraka-up" not in done.stderr
     logging = msgspec.structs.replace(settings, s3=S3Options(audit_log="/srv/logs/audit"))
     text = service.unit(MachineFolder(Path("/var/lib/ostraka")), logging, "/bin/true")
-    assert "ReadWritePaths=/var/lib/ostraka /mnt/d1 /mnt/d2 /srv/logs\n" in text
+    assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2 -/srv/logs\n" in text
     with pytest.raises(ConfigError, match="cannot use the path '/mnt/my drive'"):
         service.unit(
             MachineFolder(tmp_path),
