@@ -18,6 +18,7 @@ def test_sighup_reopens_the_logs_and_ends_no_process(tmp_path):
         logs = [tmp_path / "access.log", tmp_path / "audit.log"]
         machine.up("--machines", "1", "--access-log", str(logs[0]), "--audit-log", str(logs[1]))
         process = machine.process
+        assert process is not None
         eventually(machine.state.exists, START_SECONDS)
 
         def is_ready_despite_sighup():
