@@ -1,5 +1,6 @@
 """The metadata port on etcd: `open_etcd(EtcdOptions(...))`. The only module that knows gRPC."""
 
+from placement.metastore.etcd.maintenance import Alarm, AlarmKind, Maintenance, MemberStatus
 from placement.metastore.etcd.member_api import EtcdMember, MemberApi
 from placement.metastore.etcd.options import EtcdOptions, listed_endpoints
 from placement.metastore.etcd.store import EtcdMetastore, open_etcd
@@ -7,10 +8,14 @@ from placement.metastore.etcd.versions import NEEDED, fault_of
 
 __all__ = [
     "NEEDED",
+    "Alarm",
+    "AlarmKind",
     "EtcdMember",
     "EtcdMetastore",
     "EtcdOptions",
+    "Maintenance",
     "MemberApi",
+    "MemberStatus",
     "fault_of",
     "listed_endpoints",
     "open_etcd",

@@ -25,6 +25,7 @@ from placement.metastore.coalesce import (
     take_writes,
 )
 from placement.metastore.etcd import watch
+from placement.metastore.etcd.maintenance import Maintenance
 from placement.metastore.etcd.member_api import MemberApi
 from placement.metastore.etcd.members import Members, NoSpace, NotKept, Stream, Unary
 from placement.metastore.etcd.messages import (
@@ -96,6 +97,7 @@ class EtcdMetastore:
         self._options = options
         self._clock = clock
         self._members = Members(options, clock=clock, randomness=randomness)
+        self.maintenance = Maintenance(self._members, options, clock)
         self._alarm = SpaceAlarm(self._members, clock)
         self._pages = Pages()
         self._reads: Coalescer[WaitingRead] = Coalescer(
@@ -235,6 +237,7 @@ class EtcdMetastore:
         self._reads.close()
         self._writes.close()
         await self._members.close()
+        await self.maintenance.close()
 
     async def _read(self, call: Unary, request: bytes) -> Any:
         try:

@@ -1,0 +1,295 @@
+"""etcd's maintenance API, addressed to individual members: status, alarms, hashes and defragmentation.
+
+Ordinary requests go to whichever member responds. These go to one chosen member, over separate connections, so that
+a slow defragmentation or a dead member never delays a client's request.
+"""
+
+import asyncio
+import contextlib
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+from urllib.parse import urlsplit
+
+from placement.clock import Clock
+from placement.errors import MetastoreUnavailable
+from placement.metastore.etcd.calls import Http2Calls, Metadata
+from placement.metastore.etcd.errors import CallFailed, Verdict, verdict_of
+from placement.metastore.etcd.members import Members, Unary
+from placement.metastore.etcd.options import EtcdOptions
+from placement.metastore.etcd.stubs import rpc_pb2 as pb
+from placement.tls import client_context
+
+STATUS_TIMEOUT_SECONDS: Final = 2.0
+SCAN_TIMEOUT_SECONDS: Final = 600.0
+"""Timeout for hashing and defragmentation, which read a member's whole database."""
+_QUOTA_CACHE_SECONDS: Final = 60.0
+_METRICS_SIZE_BYTES_MAX: Final = 4 << 20
+_QUOTA_METRIC: Final = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)\n", re.MULTILINE)
+_ALARM_TEXT: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(NOSPACE|CORRUPT)")
+_HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
+_DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
+_MOVE_LEADER: Final = "/etcdserverpb.Maintenance/MoveLeader"
+
+
+class AlarmKind(StrEnum):
+    """The alarms that etcd raises. An alarm on any member restricts the whole cluster."""
+
+    NOSPACE = "NOSPACE"
+    """The database reached its quota. etcd rejects every transaction that puts a key."""
+    CORRUPT = "CORRUPT"
+    """The members' data differs. etcd rejects all writes."""
+
+
+class Alarm(NamedTuple):
+    """An active alarm. `member_id` is 0 if etcd could not attribute it to a member."""
+
+    kind: AlarmKind
+    member_id: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MemberStatus:
+    """The state of one etcd member. The fields after `error` are valid only if `error` is empty."""
+
+    id: int
+    """0 if no member responded, so that only the configured address is known."""
+    name: str
+    """The member's name, or its address if it has never started or no member responded."""
+    address: str
+    """The member's client `host:port`. Empty if it has never started."""
+    peer_urls: tuple[str, ...] = ()
+    learner: bool = False
+    reachable: bool = False
+    error: str = ""
+    """Why there is no status. A member that denies permission is reachable and has an error."""
+    version: str = ""
+    leader: bool = False
+    """Whether this member is the leader."""
+    has_leader: bool = False
+    """Whether this member knows a leader, which means that it is part of a quorum."""
+    revision: int = 0
+    size_bytes: int = 0
+    """Size of the database file. etcd compares this with the quota."""
+    in_use_bytes: int = 0
+    """The part of the file that holds data. Defragmentation releases the rest."""
+    quota_bytes: int = 0
+    """0 if unknown."""
+    alarms: tuple[Alarm, ...] = ()
+    """All active alarms of the cluster that this member knows, including those of other members."""
+
+
+class KeyValueHash(NamedTuple):
+    """A member's hash of all keys and values up to a revision.
+
+    Two hashes are comparable only if they were taken at the same revision and have the same `compact_revision`.
+    """
+
+    hash: int
+    compact_revision: int
+
+
+class MemberCallFailed(MetastoreUnavailable):
+    """A request to one particular member failed."""
+
+    def __init__(self, address: str, failure: CallFailed) -> None:
+        super().__init__(f"etcd member {address}: {failure}")
+        self.verdict = verdict_of(failure)
+
+
+class Maintenance:
+    """Maintenance requests to the members of one etcd cluster."""
+
+    def __init__(self, members: Members, options: EtcdOptions, clock: Clock) -> None:
+        self._members = members
+        self._options = options
+        self._clock = clock
+        self._grpc_tls = client_context(options.files, alpn=["h2"]) if options.tls else None
+        self._connections: dict[str, Http2Calls] = {}
+        self._quotas: dict[str, tuple[float, int]] = {}
+        """By address: when the quota was read from the member's metrics, and its value."""
+
+    async def statuses(self, timeout_seconds: float = STATUS_TIMEOUT_SECONDS) -> list[MemberStatus]:
+        """Return the status of every member, sorted by name. This needs no quorum and does not raise.
+
+        The configured endpoints are asked first. Members that none of them leads to are asked at their advertised
+        addresses. If no member responds, the result has one unreachable entry for each configured endpoint.
+        """
+        configured = self._configured_addresses()
+        probes = await asyncio.gather(*(self._probe(one, timeout_seconds) for one in configured))
+        listed = await self._list_members(probes, timeout_seconds)
+        if not listed:
+            return sorted(probes, key=lambda status: status.name)
+        by_id = {status.id: status for status in probes if status.id}
+        failed = {status.address: status for status in probes if not status.id}
+
+        async def status_of(member: Any) -> MemberStatus:
+            address = _first_address(member.clientURLs)
+            status = by_id.get(member.ID) or failed.get(address)
+            if status is None and address:
+                status = await self._probe(address, timeout_seconds)
+            if status is None:
+                status = MemberStatus(id=0, name="", address="", error="it has not started yet")
+            elif status.id not in (0, member.ID):
+                error = "another member responds at its address"
+                status = MemberStatus(id=0, name="", address=address, error=error)
+            return replace(
+                status,
+                id=member.ID,
+                name=member.name or _first_address(member.peerURLs),
+                peer_urls=tuple(member.peerURLs),
+                learner=member.isLearner,
+            )
+
+        statuses = await asyncio.gather(*map(status_of, listed))
+        await self._close_connections_except({*configured, *(one.address for one in statuses)})
+        return sorted(statuses, key=lambda status: status.name)
+
+    async def alarms(self) -> list[Alarm]:
+        """Return the active alarms, as a quorum sees them. Raises MetastoreUnavailable."""
+        request = pb.AlarmRequest(action=pb.AlarmRequest.GET)
+        response = await self._members.read(Unary.ALARM, request.SerializeToString())
+        return [
+            Alarm(AlarmKind(pb.AlarmType.Name(alarm.alarm)), alarm.memberID)
+            for alarm in response.alarms
+            if alarm.alarm in (pb.NOSPACE, pb.CORRUPT)
+        ]
+
+    async def disarm(self, alarm: Alarm) -> None:
+        """Clear an alarm. etcd raises it again if its cause remains. Raises MetastoreUnavailable."""
+        request = pb.AlarmRequest(
+            action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.member_id, alarm=alarm.kind.value
+        )
+        await self._members.read(Unary.ALARM, request.SerializeToString())
+
+    async def hash_kv(
+        self, address: str, revision: int, timeout_seconds: float = SCAN_TIMEOUT_SECONDS
+    ) -> KeyValueHash:
+        """Return one member's hash at a revision. Learners do not support this. Raises MemberCallFailed."""
+        request = pb.HashKVRequest(revision=revision).SerializeToString()
+        raw = await self._call(address, _HASH_KV, request, timeout_seconds)
+        response = pb.HashKVResponse.FromString(raw)
+        return KeyValueHash(response.hash, response.compact_revision)
+
+    async def defragment(self, address: str, timeout_seconds: float = SCAN_TIMEOUT_SECONDS) -> None:
+        """Rewrite one member's database without its free pages. Raises MemberCallFailed.
+
+        The member serves no requests meanwhile, and needs free disk space for a second copy of its data.
+        """
+        await self._call(address, _DEFRAGMENT, b"", timeout_seconds)
+
+    async def move_leader(self, leader_address: str, target_id: int) -> None:
+        """Ask the leader to hand leadership to another voting member. Raises MemberCallFailed."""
+        request = pb.MoveLeaderRequest(targetID=target_id).SerializeToString()
+        await self._call(leader_address, _MOVE_LEADER, request, self._options.timeout_seconds)
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._close_connections_except(set())
+
+    def _configured_addresses(self) -> tuple[str, ...]:
+        if self._options.endpoints_file:
+            with contextlib.suppress(OSError, ValueError):  # fall back to the list read at start-up
+                return self._options.newest_addresses()
+        return self._options.addresses
+
+    async def _probe(self, address: str, timeout_seconds: float) -> MemberStatus:
+        path, parser = Unary.STATUS.value
+        try:
+            response = parser.FromString(await self._call(address, path, b"", timeout_seconds))
+        except MemberCallFailed as error:
+            denied = error.verdict in (Verdict.REFUSED, Verdict.TOKEN)
+            reason = str(error.__cause__)
+            return MemberStatus(id=0, name=address, address=address, reachable=denied, error=reason)
+        return MemberStatus(
+            id=response.header.member_id,
+            name=address,
+            address=address,
+            learner=response.isLearner,
+            reachable=True,
+            version=response.version,
+            leader=response.leader == response.header.member_id,
+            has_leader=bool(response.leader),
+            revision=response.header.revision,
+            size_bytes=response.dbSize,
+            in_use_bytes=response.dbSizeInUse,
+            quota_bytes=response.dbSizeQuota or await self._cached_quota(address, timeout_seconds),
+            alarms=parse_alarms(response.errors),
+        )
+
+    async def _list_members(
+        self, probes: Iterable[MemberStatus], timeout_seconds: float
+    ) -> list[Any]:
+        """Return the member list of the best-informed member that provides one."""
+        path, parser = Unary.MEMBER_LIST.value
+        for probe in sorted(probes, key=lambda one: (not one.leader, not one.has_leader)):
+            if probe.reachable and not probe.learner:
+                with contextlib.suppress(MemberCallFailed):  # try the next member
+                    raw = await self._call(probe.address, path, b"", timeout_seconds)
+                    return list(parser.FromString(raw).members)
+        return []
+
+    async def _cached_quota(self, address: str, timeout_seconds: float) -> int:
+        """Return the quota of a 3.5 member, which reports it only as a metric."""
+        now = self._clock.monotonic()
+        cached = self._quotas.get(address)
+        if cached is None or now - cached[0] > _QUOTA_CACHE_SECONDS:
+            try:
+                async with asyncio.timeout(timeout_seconds):
+                    quota_bytes = await self._read_quota_metric(address)
+            except (OSError, ValueError):
+                return cached[1] if cached else 0
+            cached = self._quotas[address] = (now, quota_bytes)
+        return cached[1]
+
+    async def _read_quota_metric(self, address: str) -> int:
+        host, _, port = address.rpartition(":")
+        tls = client_context(self._options.files) if self._options.tls else None
+        reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=tls)
+        try:
+            writer.write(f"GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())
+            text = b""
+            while len(text) < _METRICS_SIZE_BYTES_MAX and (chunk := await reader.read(1 << 16)):
+                text += chunk
+                if found := _QUOTA_METRIC.search(text):
+                    return max(int(float(found[1])), 0)
+            return 0
+        finally:
+            writer.transport.abort()
+
+    async def _call(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
+        if address not in self._connections:
+            self._connections[address] = Http2Calls(address, self._grpc_tls)
+        connection, metadata = self._connections[address], await self._token()
+        try:
+            return await connection.call(
+                path, request, timeout_seconds=timeout_seconds, metadata=metadata
+            )
+        except CallFailed as error:
+            if verdict_of(error) is Verdict.TOKEN:
+                self._members.forget_token(metadata)
+            self._quotas.pop(address, None)  # the member may restart with another quota
+            raise MemberCallFailed(address, error) from error
+
+    async def _token(self) -> Metadata:
+        """Return the authentication token, if any. Omit `hasleader`, so that a member without a leader responds."""
+        try:
+            return tuple(pair for pair in await self._members.metadata() if pair[0] == "token")
+        except MetastoreUnavailable:
+            return ()  # logging in needs a quorum; a member that requires a token will say so
+
+    async def _close_connections_except(self, kept: set[str]) -> None:
+        closing = [self._connections.pop(address) for address in self._connections.keys() - kept]
+        await asyncio.gather(*(connection.close() for connection in closing))
+
+
+def parse_alarms(errors: Iterable[str]) -> tuple[Alarm, ...]:
+    """Extract the alarms from a status response, which lists them as text: "memberID:7 alarm:NOSPACE"."""
+    matches = filter(None, map(_ALARM_TEXT.search, errors))
+    return tuple(Alarm(AlarmKind(found[2]), int(found[1] or 0)) for found in matches)
+
+
+def _first_address(urls: Iterable[str]) -> str:
+    return next((urlsplit(url).netloc for url in urls), "")

@@ -1,0 +1,77 @@
+"""The per-member maintenance API, against a real etcd."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+from placement.errors import MetastoreUnavailable
+from placement.metastore.etcd import AlarmKind, EtcdOptions, open_etcd
+from placement.metastore.port import Put, Txn
+from placement.tls import TlsFiles
+from tests.contract.etcd_operator import write_certificates
+from tests.contract.etcd_process import EtcdCluster, etcd_binary
+
+pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="no etcd")
+QUOTA = 1 << 20
+FAST = ("--heartbeat-interval=20", "--election-timeout=200")
+
+
+def test_status_covers_every_member_with_and_without_a_quorum(tmp_path):
+    async def scene(cluster):
+        files = TlsFiles(*(str(tmp_path / name) for name in ("ca.pem", "client.pem", "client.key")))
+        etcd = await open_etcd(EtcdOptions(cluster.endpoints[:1], files=files))
+        try:
+            revision = (await etcd.txn(Txn((), (Put(b"key", b"value"),)))).revision
+            statuses = await etcd.maintenance.statuses()
+            assert [(s.name, s.reachable, s.quota_bytes) for s in statuses] == [
+                (name, True, QUOTA) for name in ("m0", "m1", "m2")
+            ]
+            assert all(s.version and 0 < s.in_use_bytes <= s.size_bytes for s in statuses)
+            assert (await etcd.maintenance.hash_kv(statuses[0].address, revision)).hash
+
+            cluster.members[1].kill()
+            cluster.members[2].kill()
+            statuses = await etcd.maintenance.statuses()
+            assert [(s.name, s.reachable, bool(s.error)) for s in statuses] == [
+                ("m0", True, False),
+                ("m1", False, True),
+                ("m2", False, True),
+            ]
+
+            cluster.members[0].kill()
+            (unknown,) = await etcd.maintenance.statuses()
+            assert (unknown.id, unknown.reachable) == (0, False)
+        finally:
+            await etcd.close()
+
+    write_certificates(tmp_path)
+    arguments = (f"--quota-backend-bytes={QUOTA}", *FAST)
+    with closing(EtcdCluster(3, tls=tmp_path, arguments=arguments)) as cluster:
+        asyncio.run(scene(cluster))
+
+
+def test_a_full_member_is_defragmented_and_its_alarm_disarmed():
+    async def scene(cluster):
+        etcd = await open_etcd(EtcdOptions(cluster.endpoints))
+        try:
+            with pytest.raises(MetastoreUnavailable):  # noqa: PT012
+                while True:
+                    await etcd.txn(Txn((), (Put(b"key", bytes(100_000)),)))
+                    await asyncio.sleep(0.01)
+            (alarm,) = await etcd.maintenance.alarms()
+            (full,) = await etcd.maintenance.statuses()
+            assert alarm == (AlarmKind.NOSPACE, full.id)
+            assert full.alarms == (alarm,)
+            assert full.leader
+
+            await etcd.compact((await etcd.status()).revision)
+            while (await etcd.maintenance.statuses())[0].size_bytes > QUOTA // 2:
+                await etcd.maintenance.defragment(full.address)
+            await etcd.maintenance.disarm(alarm)
+            assert await etcd.maintenance.alarms() == []
+        finally:
+            await etcd.close()
+
+    with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={QUOTA}", *FAST))) as cluster:
+        asyncio.run(scene(cluster))
