@@ -7,6 +7,7 @@ import ssl
 from collections.abc import Sequence
 from pathlib import Path
 
+from gateway.metadata import keys
 from ops.process_settings import ClusterSettings
 from ops.serve_config import NODE_CA, ConfigError
 from placement.clock import Clock, Randomness
@@ -32,6 +33,7 @@ def etcd_options(settings: ClusterSettings) -> EtcdOptions:
         endpoints=tuple(settings.etcd),
         endpoints_file=settings.etcd_file,
         files=TlsFiles(settings.etcd_ca, settings.etcd_cert, settings.etcd_key),
+        data_prefixes=(keys.OBJECTS, keys.VERSIONS, keys.UPLOADS, keys.PARTS),
     )
 
 

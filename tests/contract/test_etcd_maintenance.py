@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from placement.errors import MetastoreUnavailable
+from placement.errors import MetastoreFull, MetastoreUnavailable
 from placement.metastore.etcd import AlarmKind, EtcdOptions, open_etcd
-from placement.metastore.port import Put, Txn
+from placement.metastore.port import DeleteRange, Put, Txn
 from placement.tls import TlsFiles
 from tests.contract.etcd_operator import write_certificates
 from tests.contract.etcd_process import EtcdCluster, etcd_binary
@@ -74,4 +74,34 @@ def test_a_full_member_is_defragmented_and_its_alarm_disarmed():
             await etcd.close()
 
     with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={QUOTA}", *FAST))) as cluster:
+        asyncio.run(scene(cluster))
+
+
+def test_new_data_is_rejected_while_deletes_and_leases_still_have_room():
+    async def fill(etcd):
+        for number in range(2000):
+            await etcd.txn(Txn((), (Put(b"o/%d" % number, bytes(3000)),)))
+            await asyncio.sleep(0.004 if number > 400 else 0)
+
+    async def scene(cluster):
+        etcd = await open_etcd(EtcdOptions(cluster.endpoints, data_prefixes=(b"o/", b"v/")))
+        try:
+            with pytest.raises(MetastoreFull, match="reserved for deletes"):
+                await fill(etcd)
+            assert etcd.full
+            lease = await etcd.lease_grant(60)
+            await etcd.txn(Txn((), (Put(b"m/node/1", b"", lease),)))
+            await etcd.txn(Txn((), (DeleteRange(b"o/1"), Put(b"v/1", b"noncurrent"))))
+            deleted = await etcd.txn(Txn((), (DeleteRange(b"o/", b"o0"), Put(b"g/1", b""))))
+            assert await etcd.maintenance.alarms() == []
+
+            await etcd.compact(deleted.revision)
+            while etcd.full:
+                await etcd.maintenance.defragment(f"127.0.0.1:{cluster.members[0].client_port}")
+                await asyncio.sleep(0.1)
+            await etcd.txn(Txn((), (Put(b"o/new", b""),)))
+        finally:
+            await etcd.close()
+
+    with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={4 * QUOTA}", *FAST))) as cluster:
         asyncio.run(scene(cluster))

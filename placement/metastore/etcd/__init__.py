@@ -5,6 +5,7 @@ from placement.metastore.etcd.member_api import EtcdMember, MemberApi
 from placement.metastore.etcd.options import EtcdOptions, listed_endpoints
 from placement.metastore.etcd.store import EtcdMetastore, open_etcd
 from placement.metastore.etcd.versions import NEEDED, fault_of
+from placement.metastore.etcd.write_limit import headroom_bytes, write_limit_bytes
 
 __all__ = [
     "NEEDED",
@@ -17,6 +18,8 @@ __all__ = [
     "MemberApi",
     "MemberStatus",
     "fault_of",
+    "headroom_bytes",
     "listed_endpoints",
     "open_etcd",
+    "write_limit_bytes",
 ]

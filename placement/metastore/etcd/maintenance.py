@@ -76,7 +76,7 @@ class MemberStatus:
     in_use_bytes: int = 0
     """The part of the file that holds data. Defragmentation releases the rest."""
     quota_bytes: int = 0
-    """0 if unknown."""
+    """0 if unknown. New data is rejected before the quota is reached: see `write_limit.headroom_bytes`."""
     alarms: tuple[Alarm, ...] = ()
     """All active alarms of the cluster that this member knows, including those of other members."""
 

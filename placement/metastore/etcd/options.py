@@ -32,6 +32,8 @@ class EtcdOptions:
     """Batches of reads under way at once; what comes meanwhile goes into the next."""
     writes_in_flight: int = 2
     """Batches of transactions under way at once."""
+    data_prefixes: tuple[bytes, ...] = ()
+    """Prefixes of the keys that may not be added when etcd is nearly at its quota (write_limit.py)."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:

@@ -43,6 +43,7 @@ from placement.metastore.etcd.no_space import SpaceAlarm
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.paging import Pages
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
+from placement.metastore.etcd.write_limit import WriteLimit, write_limit_bytes
 from placement.metastore.leases import clamp_ttl
 from placement.metastore.port import (
     OPERATIONS_MAX,
@@ -86,7 +87,7 @@ class Status(NamedTuple):
     quota_bytes: int
     """What its file may grow to; 0 before etcd 3.6, which does not tell."""
     full: bool
-    """Whether the NOSPACE alarm is on: etcd takes no writes."""
+    """Whether new data is rejected: the NOSPACE alarm is on, or the write limit is reached."""
 
 
 class EtcdMetastore:
@@ -99,6 +100,7 @@ class EtcdMetastore:
         self._members = Members(options, clock=clock, randomness=randomness)
         self.maintenance = Maintenance(self._members, options, clock)
         self._alarm = SpaceAlarm(self._members, clock)
+        self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
         self._pages = Pages()
         self._reads: Coalescer[WaitingRead] = Coalescer(
             take_reads, self._send_reads, in_flight_max=options.reads_in_flight
@@ -113,8 +115,8 @@ class EtcdMetastore:
 
     @property
     def full(self) -> bool:
-        """Whether etcd is out of space: it takes no writes."""
-        return self._alarm.active
+        """Whether etcd is out of space: it takes no new data."""
+        return self._alarm.active or self._limit.reached
 
     @property
     def shared(self) -> Shared:
@@ -162,6 +164,7 @@ class EtcdMetastore:
     async def txn(self, txn: Txn) -> TxnResult:
         """Apply atomically and durably. Raises MetastoreFull too."""
         check_txn(txn)
+        self._limit.admit(txn)
         if self._alarm.active:
             await self._alarm.refuse(txn)
         result: TxnResult = await self._writes.ask(WaitingWrite(txn, encode_txn(txn)))
@@ -225,7 +228,8 @@ class EtcdMetastore:
             bool(answer.leader),
             answer.dbSizeQuota,
             # Alarms are told as text: "memberID:… alarm:NOSPACE".
-            any("NOSPACE" in error for error in answer.errors),
+            any("NOSPACE" in error for error in answer.errors)
+            or 0 < write_limit_bytes(answer.dbSizeQuota) <= answer.dbSizeInUse,
         )
 
     async def silent_members(self, timeout_seconds: float) -> list[str]:
@@ -236,6 +240,7 @@ class EtcdMetastore:
         """End all calls."""
         self._reads.close()
         self._writes.close()
+        await self._limit.close()
         await self._members.close()
         await self.maintenance.close()
 

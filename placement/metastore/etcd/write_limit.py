@@ -1,0 +1,121 @@
+"""Rejects new data shortly before etcd reaches its quota.
+
+At its quota etcd rejects every put and grants no lease. That also stops deletes, which queue their garbage with a
+put, and keeps a restarted node from registering. So clients stop adding data at a lower limit, and the space between
+that limit and the quota is reserved for deletes, leases and bookkeeping.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from placement.clock import Clock
+from placement.errors import MetastoreFull
+from placement.metastore.etcd.maintenance import Maintenance, MemberStatus
+from placement.metastore.port import DeleteRange, Operation, Put, Txn
+
+_CHECK_SECONDS_MIN: Final = 0.25
+_CHECK_SECONDS_MAX: Final = 30.0
+_FULL_CHECK_SECONDS: Final = 1.0
+_STATUS_TIMEOUT_SECONDS: Final = 1.0
+_GROWTH_BYTES_PER_SECOND: Final = 20 << 20
+"""Upper estimate of how fast etcd can fill. It determines how often its size is checked."""
+_log = logging.getLogger(__name__)
+
+
+def reserve_bytes(quota_bytes: int) -> int:
+    """Return the reserved part of a quota: a tenth, or up to a quarter of a small quota."""
+    return max(quota_bytes // 10, min(quota_bytes // 4, 64 << 20))
+
+
+def write_limit_bytes(quota_bytes: int) -> int:
+    """Return the number of bytes in use at which new data is rejected."""
+    return quota_bytes - reserve_bytes(quota_bytes)
+
+
+def headroom_bytes(members: Iterable[MemberStatus]) -> int | None:
+    """Return how far the fullest member is below its write limit, or None if no member reports a quota.
+
+    New data is rejected when the result is zero or negative.
+    """
+    return min(
+        (write_limit_bytes(m.quota_bytes) - m.in_use_bytes for m in members if m.quota_bytes),
+        default=None,
+    )
+
+
+def adds_data(txn: Txn, prefixes: tuple[bytes, ...]) -> bool:
+    """Return whether a transaction puts a key under one of the prefixes without deleting such a key."""
+    changes = [change for change in _changes(txn) if change.key.startswith(prefixes)]
+    return bool(changes) and all(isinstance(change, Put) for change in changes)
+
+
+def _changes(operation: Operation) -> Iterator[Put | DeleteRange]:
+    if isinstance(operation, Txn):
+        for nested in (*operation.success, *operation.failure):
+            yield from _changes(nested)
+    elif isinstance(operation, Put | DeleteRange):
+        yield operation
+
+
+class WriteLimit:
+    """Tracks whether etcd has reached the write limit. It polls only while this process writes."""
+
+    def __init__(self, maintenance: Maintenance, prefixes: tuple[bytes, ...], clock: Clock) -> None:
+        self.reached = False
+        self._maintenance = maintenance
+        self._prefixes = prefixes
+        self._clock = clock
+        self._next_check = 0.0
+        self._checking: asyncio.Future[None] | None = None
+
+    def admit(self, txn: Txn) -> None:
+        """Raise MetastoreFull if the transaction adds data and the limit is reached. This never waits for etcd."""
+        if (
+            self._prefixes
+            and self._checking is None
+            and self._clock.monotonic() >= self._next_check
+        ):
+            self._checking = asyncio.ensure_future(self._check())
+        if self.reached and adds_data(txn, self._prefixes):
+            raise MetastoreFull("etcd is nearly at its quota: the rest is reserved for deletes")
+
+    async def close(self) -> None:
+        """Stop polling."""
+        if self._checking is not None:
+            self._checking.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._checking
+
+    async def _check(self) -> None:
+        """Check once. At the limit keep checking, so that the first write after there is room again succeeds."""
+        try:
+            headroom = await self._update()
+            while self.reached:
+                await self._clock.sleep(_FULL_CHECK_SECONDS)
+                headroom = await self._update()
+            seconds = (
+                _CHECK_SECONDS_MAX if headroom is None else headroom / _GROWTH_BYTES_PER_SECOND
+            )
+            seconds = min(max(seconds, _CHECK_SECONDS_MIN), _CHECK_SECONDS_MAX)
+            self._next_check = self._clock.monotonic() + seconds
+        finally:
+            self._checking = None
+
+    async def _update(self) -> int | None:
+        members = await self._maintenance.statuses(_STATUS_TIMEOUT_SECONDS)
+        if not any(member.reachable for member in members):
+            return 0  # nothing was learned: keep the state and check again soon
+        headroom = headroom_bytes(members)
+        reached = headroom is not None and headroom <= 0
+        if reached and not self.reached:
+            _log.error(
+                "etcd is nearly at its quota, so new objects are rejected. Reads and deletes still work."
+                " Delete objects or raise the quota."
+            )
+        elif self.reached and not reached:
+            _log.warning("etcd has room for new objects again")
+        self.reached = reached
+        return headroom
