@@ -25,6 +25,8 @@ keys.
     d/<partition 2><slot 2>         damage: a write left this drive out of this partition
     e/<key id>                      master keys of the local key ring (sealed)
     h/scrub                         how far the scrub is
+    h/sweep                         what the sweep remembers between passes
+    h/aside/<blob 16>               when an orphan was set aside
     h/lifecycle                     how far the lifecycle rules of all buckets are applied
     h/existing/<bucket 8><0xfe><id 8>  how far older versions were queued for a destination
     h/report/<bucket 8><id>         how far the newest S3 Inventory report of a configuration is
@@ -76,6 +78,8 @@ NARROW = b"n/"
 DAMAGE = b"d/"
 KMS_KEYS = b"e/"
 SCRUB = b"h/scrub"
+SWEEP = b"h/sweep"
+SET_ASIDE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
 EXISTING = b"h/existing/"
 REPORTS = b"h/report/"

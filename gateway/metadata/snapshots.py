@@ -36,6 +36,8 @@ _NOT_COPIED = (
     LEADERS,
     PROGRESS,
     keys.SCRUB,
+    keys.SWEEP,
+    keys.SET_ASIDE,
     keys.LIFECYCLE,
     keys.REPORTS,
     keys.SNAPSHOT,

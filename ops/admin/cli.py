@@ -20,6 +20,7 @@ from ops.admin import (
     locate_cli,
     lost_cli,
     migrate_cli,
+    orphans_cli,
     rebuild_cli,
     remotes_cli,
     request_cli,
@@ -46,6 +47,7 @@ bucket = typer.Typer(
 admin.add_typer(bucket, name="bucket")
 cluster_cli.register(admin)
 rebuild_cli.register(admin)
+orphans_cli.register(admin)
 migrate_cli.register(admin)
 
 

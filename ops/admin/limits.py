@@ -34,6 +34,8 @@ from gateway.metadata.store import Metadata
 from ops.admin.bucket_sizes import BucketSizes, bucket_sizes
 from ops.admin.errors import AdminError
 from ops.keeper.bucket_counts import BucketCount
+from ops.keeper.orphan_ledger import retention_hours
+from ops.keeper.orphan_rules import RETENTION_HOURS_MAX
 from ops.metrics import BucketHeld
 from placement.clock import Clock
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
@@ -112,6 +114,7 @@ class SettingsView:
 
     default_encryption: str
     bucket_metrics: int
+    orphan_retention_hours: float
 
 
 class Limits:
@@ -206,7 +209,10 @@ class Limits:
         return _shown(await _answered(store_settings(self._metadata)))
 
     async def set_settings(
-        self, default_encryption: str | None, bucket_metrics: int | None
+        self,
+        default_encryption: str | None,
+        bucket_metrics: int | None,
+        orphan_retention_hours: float | None = None,
     ) -> SettingsView:
         """Change what is not None."""
         if default_encryption not in (None, NO_ENCRYPTION, AES256):
@@ -215,6 +221,12 @@ class Limits:
             raise AdminError(
                 400, "InvalidInput", f"Metrics tell of 0 to {BUCKET_METRICS_MAX} buckets."
             )
+        if not 0 <= (orphan_retention_hours or 0) <= RETENTION_HOURS_MAX:
+            raise AdminError(
+                400,
+                "InvalidInput",
+                f"The orphan retention must be between 0 and {RETENTION_HOURS_MAX} hours.",
+            )
 
         def change(now: StoreSettings) -> StoreSettings:
             if default_encryption is not None:
@@ -222,6 +234,8 @@ class Limits:
                 now = msgspec.structs.replace(now, default_encryption=algorithm)
             if bucket_metrics is not None:
                 now = msgspec.structs.replace(now, bucket_metrics=bucket_metrics)
+            if orphan_retention_hours is not None:
+                now = msgspec.structs.replace(now, orphan_retention_hours=orphan_retention_hours)
             return now
 
         return _shown(await _answered(change_settings(self._metadata, change)))
@@ -304,4 +318,8 @@ def _limit(quota: Quota | None) -> Limit | None:
 
 
 def _shown(settings: StoreSettings) -> SettingsView:
-    return SettingsView(settings.default_encryption or NO_ENCRYPTION, settings.bucket_metrics)
+    return SettingsView(
+        settings.default_encryption or NO_ENCRYPTION,
+        settings.bucket_metrics,
+        retention_hours(settings),
+    )

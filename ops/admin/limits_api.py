@@ -23,6 +23,7 @@ class NewSettings(BaseModel, extra="forbid"):
 
     default_encryption: str | None = None
     bucket_metrics: int | None = None
+    orphan_retention_hours: float | None = None
 
 
 def limits_routes(
@@ -72,4 +73,8 @@ def limits_routes(
 
     @app.put("/api/v1/settings", dependencies=guard)
     async def change_settings(new: NewSettings) -> dict[str, Any]:
-        return asdict(await limits().set_settings(new.default_encryption, new.bucket_metrics))
+        return asdict(
+            await limits().set_settings(
+                new.default_encryption, new.bucket_metrics, new.orphan_retention_hours
+            )
+        )

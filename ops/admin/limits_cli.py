@@ -229,15 +229,23 @@ def _settings(app: typer.Typer, ask: Ask) -> None:
             int | None,
             typer.Option(help="Show the N largest buckets in metrics. 0: none."),
         ] = None,
+        orphan_retention_hours: Annotated[
+            float | None,
+            typer.Option(help="Hours to keep shards that no record refers to. Initially 72."),
+        ] = None,
         url: Url = URL_DEFAULT,
         directory: Dir = None,
         as_json: Json = False,
     ) -> None:
         """Change settings of the whole store. Gateways follow at once."""
-        given = {"default_encryption": default_encryption, "bucket_metrics": bucket_metrics}
+        given = {
+            "default_encryption": default_encryption,
+            "bucket_metrics": bucket_metrics,
+            "orphan_retention_hours": orphan_retention_hours,
+        }
         document = {name: value for name, value in given.items() if value is not None}
         if not document:
-            raise refuse("give --default-encryption, --bucket-metrics or both")
+            raise refuse("give --default-encryption, --bucket-metrics or --orphan-retention-hours")
         _show_settings(ask(url, directory, "PUT", path, document), as_json)
 
 
@@ -247,3 +255,5 @@ def _show_settings(settings: dict[str, Any], as_json: bool) -> None:
         return
     typer.echo(f"default encryption  {settings['default_encryption']}")
     typer.echo(f"bucket metrics      {settings['bucket_metrics'] or 'none'}")
+    if (hours := settings.get("orphan_retention_hours")) is not None:
+        typer.echo(f"orphan retention    {hours:g} hours")

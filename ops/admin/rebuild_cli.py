@@ -2,6 +2,8 @@
 
 import json
 import time
+from collections.abc import Collection
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -33,17 +35,17 @@ def register(admin: typer.Typer) -> None:
     admin.add_typer(rebuild_app, name="rebuild")
 
 
-def _store_meant(directory: Path | None, cluster: ClusterOptions) -> Path | None:
-    """The folder that was named; else, where nothing names a cluster, the one store that runs here."""
-    if directory is not None or cluster.etcd or cluster.cluster_key_file is not None:
-        return directory
-    stores = running_stores()
-    return stores[0] if len(stores) == 1 else None
+def find_store(
+    directory: Path | None, cluster: ClusterOptions
+) -> tuple[Path | None, ClusterSettings | None]:
+    """Return the directory of the `serve` that a command refers to, or else the cluster's settings.
 
-
-def _unless(directory: Path | None, cluster: ClusterOptions) -> ClusterSettings | None:
-    """The cluster that is meant; None where it is the store of a folder."""
-    return None if directory is not None else settings_of(cluster)
+    If the options name neither, and exactly one `serve` runs on this machine, that one is chosen.
+    """
+    if directory is None and not cluster.etcd and cluster.cluster_key_file is None:
+        stores = running_stores()
+        directory = stores[0] if len(stores) == 1 else None
+    return directory, settings_of(cluster) if directory is None else None
 
 
 def _tell(words: str) -> None:
@@ -116,43 +118,67 @@ def later(
     as_json: Json = False,
 ) -> None:
     """What shards tell that the rebuilt metadata does not: one line of JSON each with --json."""
+    counts = list_or_restore(directory, cluster, restore=put_back, only=only or (), as_json=as_json)
+    if not as_json:
+        words = f"{counts.found} found"
+        if put_back:
+            words += f", {counts.restored} put back, {counts.skipped} left"
+            words += "; then `ostraka admin rebuild confirm`"
+        typer.echo(words)
+
+
+@dataclass(slots=True)
+class RestoreCounts:
+    """How many objects and parts were found on the drives, and what became of them."""
+
+    found: int = 0
+    restored: int = 0
+    skipped: int = 0
+
+
+def list_or_restore(
+    directory: Path | None,
+    cluster: ClusterOptions,
+    *,
+    since_ms: int | None = None,
+    restore: bool = False,
+    only: Collection[str] = (),
+    as_json: bool,
+) -> RestoreCounts:
+    """Print the objects that exist only as shards, and optionally commit their records again.
+
+    Only objects written since `since_ms` count. The default is the time of the rebuilt metadata.
+    """
     from ops.rebuild.newer_shards import NewerShards, later_shards, put_all_back
     from ops.rebuild.progress import Progress, shards_in
     from ops.rebuild.served_node import settled
     from ops.rebuild.targets import running
 
-    directory = _store_meant(directory, cluster)
-    settings = _unless(directory, cluster)
-    wanted = set(only or ())
+    store = find_store(directory, cluster)
 
-    async def work() -> dict[str, int]:
-        counts = {"told": 0, "put_back": 0, "left": 0}
-        async with running(directory, settings) as clients:
+    async def work() -> RestoreCounts:
+        counts = RestoreCounts()
+        async with running(*store) as clients:
             found: list[NewerShards] = []
-            # What a drive does not know yet would not be told, and go once all is confirmed.
+            # A drive that is still rebuilding its index would not list all its shards.
             await settled(clients.live_nodes, _tell)
             progress = Progress(await shards_in(clients.nodes), time.monotonic, _tell)
-            async for item in later_shards(clients, progress.looked_at):
-                if wanted and f"{item.bucket}/{item.key}" not in wanted:
+            async for item in later_shards(clients, progress.looked_at, since_ms):
+                if only and f"{item.bucket}/{item.key}" not in only:
                     continue
-                counts["told"] += 1
+                counts.found += 1
                 progress.found += 1
-                if put_back:
+                if restore:
                     found.append(item)
                 else:
                     _say(item.shown(), as_json=as_json)
             async for item, refused in put_all_back(clients, found):
-                counts["left" if refused else "put_back"] += 1
+                counts.skipped += bool(refused)
+                counts.restored += not refused
                 _say(item.shown() | {"refused": refused}, as_json=as_json)
         return counts
 
-    counts = run(work)
-    if not as_json:
-        words = f"{counts['told']} found"
-        if put_back:
-            words += f", {counts['put_back']} put back, {counts['left']} left"
-            words += "; then `ostraka admin rebuild confirm`"
-        typer.echo(words)
+    return run(work)
 
 
 def _say(item: dict[str, Any], *, as_json: bool) -> None:
@@ -179,11 +205,10 @@ def confirm(
     from ops.rebuild.restore import confirm as work
     from ops.rebuild.targets import running
 
-    directory = _store_meant(directory, cluster)
-    settings = _unless(directory, cluster)
+    store = find_store(directory, cluster)
 
     async def confirmed() -> int:
-        async with running(directory, settings) as clients:
+        async with running(*store) as clients:
             return (await work(clients.metastore)).incarnation
 
     incarnation = run(confirmed)

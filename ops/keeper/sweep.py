@@ -1,276 +1,326 @@
-"""The sweep: deletes shards that no record refers to.
+"""The sweep: finds blobs that no record refers to, sets them aside, and deletes them later.
 
-It walks the drives, asks the metadata who uses what it finds, and claims before it deletes
-(`gateway.metadata.objects.blob_groups.claim`), so that a slow upload and the sweep cannot both win.
+A pass has two stages. It first scans all drives, and stops if it finds more new orphans than failed
+writes explain. Only then does it update the ledger and delete the orphans whose time is up. Setting
+a blob aside does not touch its shards, so it is in use again as soon as a record names it.
 """
 
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from gateway.metadata import keys
-from gateway.metadata.objects import uploads
-from gateway.metadata.objects.blob_groups import blobs_of, claim
-from gateway.metadata.records import ObjectRecord, RecordError, decode
-from gateway.metadata.snapshots import SnapshotPart
+import msgspec
+
 from gateway.objects.port import Objects
-from ops.keeper.blob_envelopes import BlobEnvelopes, correct, envelopes_of
-from ops.keeper.blob_usage import Usage, claim_part, ref_of, usage_of
-from ops.keeper.garbage import delete_blobs
-from ops.keeper.part_tables import PartTables
-from ops.keeper.shard_rebuild import NotRebuilt
+from ops.keeper import orphan_rules
+from ops.keeper.blob_envelopes import BlobEnvelopes
+from ops.keeper.blob_usage import Usage, ref_of
+from ops.keeper.orphan_ledger import (
+    Ledger,
+    SweepState,
+    add_entries,
+    read_ledger,
+    read_state,
+    remove_entries,
+    write_state,
+)
+from ops.keeper.orphan_moves import leaving_drives, move_off_leaving_drives
+from ops.keeper.orphan_rules import OrphanCount, is_low_on_space, is_unreadable_remnant
+from ops.keeper.orphan_search import NoOrphan, OrphanSearch, Suspect
+from ops.keeper.repair import View
 from placement.clock import Clock
-from placement.ids import BlobId
-from placement.metastore.port import KeyValue, Metastore, Txn
-from storage_node.port import LOST, NodePort, ShardId, ShardInfo
-from storage_node.shard import ShardEnvelope, decode_envelope
+from placement.cluster_map import DriveState
+from placement.ids import BlobId, DriveId
+from placement.metastore.port import Metastore
+from storage_node.port import LOST, DriveReport, NodePort, ShardId
 
 GRACE_SECONDS = 30.0
-"""From a shard's arrival to its commit, all retries included. A commit that takes longer loses."""
+"""Shards younger than this are ignored, because their commit may still arrive."""
 FIRST_AFTER_SECONDS = 35.0
 EVERY_SECONDS = 600.0
+POLL_SECONDS = 5.0
+"""How often the duty checks whether a pass is due."""
+EARLY_PASS_GAP_SECONDS = 30.0
+"""Minimum time between passes that a full or draining drive triggers."""
+IDLE_SAVE_MS = 300_000
+"""With an empty ledger the state is saved at most this often."""
 PAGE_SHARDS = 500
-KEYS_PER_READ = 120
 NAMED_MAX = 10
-"""So many disputed blobs the status names."""
+"""Maximum number of disputed blobs that the status names."""
 
 log = logging.getLogger("ostraka.keeper.sweep")
 
 
 @dataclass(slots=True)
 class SweepProgress:
-    """What the gauges show; `orphans` of the last whole pass that could not be removed yet."""
+    """The sweep's figures for status and metrics."""
 
     orphans: int = 0
+    """Suspected orphans that the last pass could neither set aside nor delete."""
     removed: int = 0
+    """Shards deleted, in all passes."""
     passes: int = 0
     looked_at: int = 0
-    """Shards, in all passes."""
+    """Shards scanned, in all passes."""
     corrected: int = 0
-    """Shards stored anew that named another owner than the others of their blob."""
+    """Shards that named another owner than the rest of their blob, and were rewritten."""
     disputed: tuple[str, ...] = ()
-    """Blobs of the last whole pass whose shards name different owners, and nobody can say which is
-    right: nothing of them is deleted."""
+    """Blobs whose shards name different owners, with no majority. They are never deleted."""
     left: int | None = 0
-    """Shards that the pass under way will look at, by the one before; None while that is not known."""
-    _found: int = field(default=0, repr=False)
+    """Estimated shards that the current pass has still to scan, or None if unknown."""
+    set_aside_blobs: int = 0
+    set_aside_bytes: int = 0
+    """Space that the blobs which are set aside take on the drives."""
+    halted_orphans: int = 0
+    """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
+    reclaimed_early_blobs: int = 0
+    """Blobs recently deleted before their retention time because a drive was low on space."""
+
+
+@dataclass(slots=True)
+class _Scan:
+    """What one pass has found so far. Its size is bounded by the size of the ledger."""
+
+    ledger: Ledger
+    search: OrphanSearch
+    count: OrphanCount
+    orphans: dict[BlobId, int] = field(default_factory=dict)
+    """The orphans that belong in the ledger, with the bytes of their shards."""
+    new: set[BlobId] = field(default_factory=set)
+    undecided: set[BlobId] = field(default_factory=set)
+    overflow: int = 0
+    """Shards of orphans for which the ledger has no room."""
+    on_low_drives: set[BlobId] = field(default_factory=set)
+    on_leaving_drives: set[BlobId] = field(default_factory=set)
+    drives: set[DriveId] = field(default_factory=set)
+    """The drives that hold any of `orphans`."""
+
+    @property
+    def must_halt(self) -> bool:
+        return self.count.is_unexplained and not self.ledger.state.resumed
 
 
 class Sweep:
-    """The duty: one whole pass a call."""
+    """The duty. `work` runs one complete pass, and `is_due` says when to call it."""
 
     def __init__(
         self,
         metastore: Metastore,
         nodes: Mapping[str, NodePort],
+        view: Callable[[], View],
         clock: Clock,
         objects: Objects | None = None,
     ) -> None:
-        """Without `objects`, which read part tables, every blob beside a long object's counts as its own."""
         self._metastore = metastore
-        self._tables = None if objects is None else PartTables(objects)
         self._nodes = nodes
+        self._view = view
         self._clock = clock
+        self._objects = objects
         self._started = clock.monotonic()
         self.first_after_seconds = FIRST_AFTER_SECONDS
         self.every_seconds = EVERY_SECONDS
         self.progress = SweepProgress()
-        self._shards_of_a_pass: int | None = None
-        self._disputed: list[str] = []
-        self._claimed: set[bytes] = set()
-        """Groups that this pass has claimed: nobody can come to use them, so all their blobs may go."""
+        self._shards_per_pass: int | None = None
+        self._ended_at: float | None = None
+        self._drives_with_orphans: set[DriveId] = set()
+        self._last_save: tuple[int, float] | None = None
+        """The revision and monotonic time of the state that this process saved last."""
+
+    async def is_due(self) -> bool:
+        """Return whether to run a pass: on schedule, after a resume, or because a drive needs it."""
+        if self._ended_at is None:
+            return True
+        waited = self._clock.monotonic() - self._ended_at
+        if waited >= self.every_seconds:
+            return True
+        if self.progress.halted_orphans:
+            state, _ = await read_state(self._metastore)
+            return state.resumed
+        if not self._drives_with_orphans or waited < EARLY_PASS_GAP_SECONDS:
+            return False
+        low = {report.drive for _, report in await self._drives() if is_low_on_space(report)}
+        return not self._drives_with_orphans.isdisjoint(low | leaving_drives(self._view()))
 
     async def work(self) -> None:
-        """Walk every drive of every node once."""
-        left = 0
-        done: set[bytes] = set()
-        self._claimed.clear()
-        if self._tables is not None:
-            self._tables.forget()
-        begun_at, before = self.progress.looked_at, self._shards_of_a_pass
-        self.progress.left = before
-        for node in self._nodes.values():
-            for report in await node.reports():
-                if report.condition in LOST:
-                    continue
-                after: ShardId | None = None
-                while page := await node.list(report.drive, after, PAGE_SHARDS):
-                    left += await self._page(node, page, done)
-                    self.progress.looked_at += len(page)
-                    if before is not None:
-                        looked = self.progress.looked_at - begun_at
-                        self.progress.left = max(before - looked, 0)
-                    after = page[-1].shard
-        self.progress.orphans = left
-        self.progress.disputed, self._disputed = tuple(self._disputed[:NAMED_MAX]), []
+        """Run one pass over every drive of every node."""
+        began, began_ms = self._clock.monotonic(), self._clock.now_ns() // 1_000_000
+        ledger = await read_ledger(self._metastore)
+        scan = _Scan(
+            ledger,
+            OrphanSearch(self._metastore, self._nodes, self._clock, self._objects),
+            OrphanCount(len(self._view().placement.map.drives), ledger.state.previous_pass_ms),
+        )
+        scanned_before = self.progress.looked_at
+        self.progress.left = self._shards_per_pass
+        for node, report in await self._drives():
+            await self._scan_drive(scan, node, report)
+        if scan.must_halt:
+            await self._halt(scan)
+        else:
+            await self._finish(scan, began, began_ms)
+            self._shards_per_pass = self.progress.looked_at - scanned_before
+        self.progress.corrected += scan.search.corrected
+        self.progress.disputed = tuple(scan.search.disputed[:NAMED_MAX])
         self.progress.passes += 1
         self.progress.left = 0
-        self._shards_of_a_pass = self.progress.looked_at - begun_at
+        self._ended_at = self._clock.monotonic()
 
-    async def _page(self, node: NodePort, page: Iterable[ShardInfo], done: set[bytes]) -> int:
-        """Remove the orphans among these shards; how many must wait for their grace. One that does
-        not say what it is has decayed, or its file is gone: the node looks at it."""
-        left = 0
-        young: set[bytes] = set()
-        candidates: dict[bytes, ShardEnvelope] = {}
-        strange: list[BlobId] = []
-        uptime = self._clock.monotonic() - self._started
-        for info in page:
-            if info.shard.blob in done:
-                continue
-            try:
-                envelope = decode_envelope(info.envelope)
-                if (envelope.blob, envelope.index) != (info.shard.blob, info.shard.index):
-                    strange.append(info.shard.blob)
+    async def _drives(self) -> list[tuple[NodePort, DriveReport]]:
+        return [
+            (node, report)
+            for node in list(self._nodes.values())
+            for report in await node.reports()
+            if report.condition not in LOST
+        ]
+
+    async def _scan_drive(self, scan: _Scan, node: NodePort, report: DriveReport) -> None:
+        after: ShardId | None = None
+        is_low, is_leaving = is_low_on_space(report), report.drive in leaving_drives(self._view())
+        while not scan.must_halt and (page := await node.list(report.drive, after, PAGE_SHARDS)):
+            for suspect in await scan.search.suspects(node, page):
+                blob = suspect.info.shard.blob
+                if not await self._note(scan, suspect):
                     continue
-            except ValueError as error:
-                log.warning("shard %d of %s: %s", info.shard.index, info.shard.blob.hex(), error)
-                await node.report_damage(info.drive, info.shard)
-                continue
-            candidates[info.shard.blob] = envelope
-            if min(info.age_seconds, uptime) < GRACE_SECONDS:
-                young.add(info.shard.blob)
-        unclear = await self._unclear(list(candidates.values()))
-        for blob in dict.fromkeys([*strange, *(BlobId(envelope.blob) for envelope in unclear)]):
-            left += not await self._settle(blob, blob in young)
-            done.add(blob)
-        return left
+                scan.orphans[blob] = scan.orphans.get(blob, 0) + suspect.info.length
+                scan.drives.add(report.drive)
+                if is_low:
+                    scan.on_low_drives.add(blob)
+                if is_leaving:
+                    scan.on_leaving_drives.add(blob)
+            self.progress.looked_at += len(page)
+            if self.progress.left is not None:
+                self.progress.left = max(self.progress.left - len(page), 0)
+            after = page[-1].shard
 
-    async def _settle(self, blob: BlobId, is_young: bool) -> bool:
-        """Delete a blob that nobody uses; False when that has to wait. It takes all its shards to say
-        so: where they disagree nothing is deleted, and those that are wrong are corrected."""
-        found = await envelopes_of(self._nodes, blob)
-        if not found.shards:
-            return not found.unread
-        usages = [await self._usage(group[0].envelope) for group in found.by_owner]
-        if Usage.QUEUED in usages:
-            return True
-        if len(usages) > 1:
-            return await self._correct(found, usages)
-        if Usage.USED in usages:
-            return True
-        if is_young or found.unread or found.age_seconds < GRACE_SECONDS:
+    async def _note(self, scan: _Scan, suspect: Suspect) -> bool:
+        """Classify a suspect shard. Return whether its blob belongs in the ledger."""
+        blob, envelope = suspect.info.shard.blob, suspect.envelope
+        if blob in scan.orphans or blob in scan.undecided:
+            return blob in scan.orphans
+        if envelope is not None and blob in scan.ledger.set_aside:
+            return await scan.search.usage(envelope) is Usage.ORPHAN
+        unseen = self._unseen_drives()
+        orphan = await self._examine(scan, blob)
+        if orphan is None:
             return False
-        # Envelopes may name different records of the same owner, of which one may be in use.
-        each = {held.envelope.record: held.envelope for held in found.shards}
-        for envelope in each.values():
-            if await self._usage(envelope) is not Usage.ORPHAN:
-                return True
-        return await self._remove(found.shards[0].envelope)
-
-    async def _correct(self, found: BlobEnvelopes, usages: Sequence[Usage]) -> bool:
-        """Have all shards say what those say whose owner uses the blob, or else most of them."""
-        groups = found.by_owner
-        used = [group for group, usage in zip(groups, usages, strict=True) if usage is Usage.USED]
-        first, *others = used or groups
-        blob = first[0].shard.blob.hex()
-        if len(first) <= sum(map(len, others)):
-            log.error("the shards of blob %s disagree whose it is: it is left alone", blob)
-            self._disputed.append(blob)
+        envelope, shards = orphan.shards[0].envelope, len({s.shard.index for s in orphan.shards})
+        if is_unreadable_remnant(ref_of(envelope), shards, max(unseen, self._unseen_drives())):
+            self.progress.removed += await scan.search.delete(envelope)
             return False
-        try:
-            self.progress.corrected += await correct(first[0].envelope, found.shards)
-        except NotRebuilt as error:
-            log.info("shards of %s are not corrected: %s", blob, error)
-        return False
-
-    async def _unclear(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Those that their owner's record does not plainly use, and that nothing is queued to delete: most
-        are settled by one read for many."""
-        unclear: list[ShardEnvelope] = []
-        for start in range(0, len(envelopes), KEYS_PER_READ):
-            some = envelopes[start : start + KEYS_PER_READ]
-            found = await self._metastore.get_many([_place_of_owner(each) for each in some])
-            for envelope, kv in zip(some, found, strict=True):
-                if kv is None or not await self._is_named(kv, envelope):
-                    unclear.append(envelope)
-        return await self._unqueued(unclear)
-
-    async def _is_named(self, owner: KeyValue, envelope: ShardEnvelope) -> bool:
-        """Whether the record plainly says that this blob, of this group, is its own."""
-        blob = envelope.blob
-        try:
-            if owner.key.startswith(keys.SNAPSHOT_PARTS):
-                return decode(SnapshotPart, owner.value).data.blob == blob
-            if not owner.key.startswith((keys.OBJECTS, keys.VERSIONS)):
-                return False
-            record = decode(ObjectRecord, owner.value)
-        except RecordError:
+        if not scan.ledger.state.resumed:
+            scan.count.add(envelope, shards)
+        if len(scan.ledger.set_aside) + len(scan.new) >= orphan_rules.SET_ASIDE_MAX:
+            scan.overflow += 1
             return False
-        if record.group != envelope.group:
-            return False
-        table = record.manifest
-        if table is None:
-            return any(ref.blob == blob for ref in blobs_of(record))
-        return table.blob == blob or (
-            self._tables is not None and await self._tables.names(table, blob)
-        )
-
-    async def _unqueued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
-        """Entries of the queue name a blob, or the group that it is of: then whoever collects it deletes
-        the blob, unless the entry is a claim of this pass."""
-        queues = {
-            e: {keys.garbage(name) for name in (e.blob, e.group) if name not in self._claimed}
-            for e in envelopes
-        }
-        asked = sorted(set().union(*queues.values()))
-        queued: set[bytes] = set()
-        for start in range(0, len(asked), KEYS_PER_READ):
-            some = asked[start : start + KEYS_PER_READ]
-            found = await self._metastore.get_many(some)
-            queued.update(kv.key for kv in found if kv is not None)
-        return [envelope for envelope in envelopes if queues[envelope].isdisjoint(queued)]
-
-    async def _usage(self, envelope: ShardEnvelope) -> Usage:
-        if envelope.group in self._claimed:
-            return Usage.ORPHAN
-        return await usage_of(
-            self._metastore, envelope, now_ms=self._now_ms(), table_names=self._table_names
-        )
-
-    @property
-    def _table_names(self) -> uploads.TableNames | None:
-        return None if self._tables is None else self._tables.names
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
-
-    async def _claim(self, envelope: ShardEnvelope) -> Txn | None:
-        return await claim(
-            self._metastore,
-            envelope.group,
-            envelope.owner_key,
-            now_ms=self._now_ms(),
-        )
-
-    async def _remove(self, envelope: ShardEnvelope) -> bool:
-        """Claim and delete. False when the claim lost: then somebody uses it after all."""
-        if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
-            claimed = await claim_part(self._metastore, envelope)
-        elif envelope.owner_key.startswith(keys.UPLOADS):
-            claimed = await uploads.claim_blob(
-                self._metastore,
-                envelope.owner_key,
-                envelope.blob,
-                now_ms=self._now_ms(),
-                record=envelope.record,
-                table_names=self._table_names,
-            )
-        elif envelope.group in self._claimed:
-            claimed = True
-        else:
-            txn = await self._claim(envelope)
-            claimed = txn is not None and (await self._metastore.txn(txn)).succeeded
-            if claimed:
-                self._claimed.add(envelope.group)
-        if not claimed:
-            return False
-        self.progress.removed += await delete_blobs(self._nodes, [ref_of(envelope)])
-        log.info("orphan blob %s removed", envelope.blob.hex())
+        scan.new.add(blob)
         return True
 
+    async def _examine(self, scan: _Scan, blob: BlobId) -> BlobEnvelopes | None:
+        # Shards from before a node's start have no known age, so this process's uptime counts too.
+        is_starting = self._clock.monotonic() - self._started < GRACE_SECONDS
+        found = await scan.search.examine(blob, GRACE_SECONDS)
+        if found is NoOrphan.UNDECIDED or (is_starting and found is not NoOrphan.SETTLED):
+            scan.undecided.add(blob)
+            return None
+        return None if isinstance(found, NoOrphan) else found
 
-def _place_of_owner(envelope: ShardEnvelope) -> bytes:
-    """Where the record is that most likely names the blob: of a part, the object that its upload became."""
-    owner_key = envelope.owner_key
-    return keys.object_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key
+    def _unseen_drives(self) -> int:
+        """Return how many drives may hold shards that cannot be listed now."""
+        view = self._view()
+        return sum(
+            drive.state is not DriveState.OUT and drive.drive_id not in view.live
+            for drive in view.placement.map.drives
+        )
+
+    async def _halt(self, scan: _Scan) -> None:
+        """Record that the pass stopped. The ledger's clock stands still until a pass completes."""
+        log.error(
+            "the sweep is halted: it found at least %d objects on the drives that no record refers"
+            " to, more than failed writes explain. List them with `ostraka admin orphans list`",
+            scan.count.total,
+        )
+        state = msgspec.structs.replace(scan.ledger.state, halted_orphans=scan.count.total)
+        self.progress.halted_orphans = self.progress.orphans = scan.count.total
+        self._last_save = None
+        if state != scan.ledger.state:
+            await write_state(self._metastore, state, scan.ledger.revision)
+
+    async def _finish(self, scan: _Scan, began: float, began_ms: int) -> None:
+        """Bring the ledger up to date, then delete and move what is due."""
+        ledger = scan.ledger
+        if not await self._advance_clock(scan, began, began_ms):
+            return
+        now = ledger.state.clock_seconds
+        await remove_entries(self._metastore, sorted(ledger.set_aside.keys() - scan.orphans.keys()))
+        expired = {
+            blob
+            for blob in scan.orphans
+            if now - ledger.set_aside.get(blob, now) >= ledger.retention_seconds
+        }
+        deleted = await self._delete(scan, expired)
+        early = await self._delete(scan, scan.on_low_drives - expired)
+        deleted |= early
+        if early:
+            await self._record_early_deletions(ledger, len(early))
+        await remove_entries(self._metastore, sorted(deleted - scan.new))
+        await add_entries(self._metastore, sorted(scan.new - deleted), now)
+        for blob in sorted(scan.on_leaving_drives - deleted):
+            if (orphan := await self._examine(scan, blob)) is not None:
+                await move_off_leaving_drives(orphan, self._view(), self._nodes)
+        kept = [size for blob, size in scan.orphans.items() if blob not in deleted]
+        self._drives_with_orphans = scan.drives if kept or scan.overflow else set()
+        self.progress.set_aside_blobs, self.progress.set_aside_bytes = len(kept), sum(kept)
+        self.progress.orphans = len(scan.undecided) + scan.overflow
+        self.progress.halted_orphans = 0
+        self.progress.reclaimed_early_blobs = ledger.state.reclaimed_early_blobs
+
+    async def _advance_clock(self, scan: _Scan, began: float, began_ms: int) -> bool:
+        """Save the state after a complete scan. Return False if another process changed it."""
+        ledger, old = scan.ledger, scan.ledger.state
+        is_idle = not (
+            scan.orphans or old.resumed or old.halted_orphans or old.reclaimed_early_blobs
+        )
+        if is_idle and began_ms - old.previous_pass_ms < IDLE_SAVE_MS:
+            return True
+        if self._last_save is not None and self._last_save[0] == ledger.revision:
+            began = self._last_save[1]
+        now = old.clock_seconds + self._clock.monotonic() - began
+        is_reported = now - old.reclaimed_early_at_seconds < orphan_rules.EARLY_REPORT_SECONDS
+        state = SweepState(
+            clock_seconds=now,
+            previous_pass_ms=began_ms,
+            resumed=old.resumed and scan.overflow > 0,
+            reclaimed_early_blobs=old.reclaimed_early_blobs if is_reported else 0,
+            reclaimed_early_at_seconds=old.reclaimed_early_at_seconds,
+        )
+        return await self._save(ledger, state)
+
+    async def _record_early_deletions(self, ledger: Ledger, blobs: int) -> None:
+        log.warning("%d orphans were deleted early because a drive is low on space", blobs)
+        state = msgspec.structs.replace(
+            ledger.state,
+            reclaimed_early_blobs=ledger.state.reclaimed_early_blobs + blobs,
+            reclaimed_early_at_seconds=ledger.state.clock_seconds,
+        )
+        await self._save(ledger, state)
+
+    async def _save(self, ledger: Ledger, state: SweepState) -> bool:
+        saved_at = self._clock.monotonic()
+        revision = await write_state(self._metastore, state, ledger.revision)
+        if revision is None:
+            return False
+        ledger.state, ledger.revision = state, revision
+        self._last_save = (revision, saved_at)
+        return True
+
+    async def _delete(self, scan: _Scan, blobs: set[BlobId]) -> set[BlobId]:
+        """Delete the blobs that are still orphans now, and return them."""
+        deleted: set[BlobId] = set()
+        for blob in sorted(blobs):
+            orphan = await self._examine(scan, blob)
+            if orphan is not None and (
+                shards := await scan.search.delete(orphan.shards[0].envelope)
+            ):
+                self.progress.removed += shards
+                deleted.add(blob)
+        return deleted

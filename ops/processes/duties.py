@@ -21,6 +21,7 @@ from ops.keeper.replication import Replications, dialler
 from ops.keeper.scheme_change import SchemeChange
 from ops.keeper.scrub import Scrub
 from ops.keeper.size_samples import SizeSamples
+from ops.keeper.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
 from ops.keeper.sweep import Sweep
 from ops.keeper.width_restoration import WidthRestoration
 from ops.map_store import MapStore
@@ -57,7 +58,7 @@ class Duties:
         nodes = clients.live_nodes
         self.guard = MetadataGuard(clients.metastore)
         self.garbage = Garbage(clients.metastore, clients.objects, nodes, clients.clock)
-        self.sweep = Sweep(clients.metastore, nodes, clients.clock, clients.objects)
+        self.sweep = Sweep(clients.metastore, nodes, self.view, clients.clock, clients.objects)
         self.repair = Repair(
             clients.metastore,
             clients.objects,
@@ -174,7 +175,14 @@ class Duties:
         told["repair"]["stored"] = self.repair.census.told(self.readable())
         told["repair"]["damaged_records"] = self.repair.damaged_records.told()
         told["repair"]["rebuilt_shards"] = repair.rebuilt
-        told["sweep"] |= {"corrected": sweep.corrected, "disputed": list(sweep.disputed)}
+        told["sweep"] |= {
+            "corrected": sweep.corrected,
+            "disputed": list(sweep.disputed),
+            "set_aside_blobs": sweep.set_aside_blobs,
+            "set_aside_bytes": sweep.set_aside_bytes,
+            "halted_orphans": sweep.halted_orphans,
+            "reclaimed_early_blobs": sweep.reclaimed_early_blobs,
+        }
         told["repair"]["misplaced_shards"] = repair.misplaced if repair.epoch else None
         return told
 
@@ -192,6 +200,10 @@ class Duties:
             return await work()
 
         return confirmed
+
+    async def _sweep(self) -> None:
+        if await self.sweep.is_due():
+            await self._once_confirmed(self.sweep.work)()
 
     async def _notify(self) -> bool:
         await self._event_targets.close_idle()
@@ -216,8 +228,8 @@ class Duties:
             Duty("re-encoding", self.reencode.work, every_seconds=1.0),
             Duty(
                 "sweep",
-                self._once_confirmed(self.sweep.work),
-                self.sweep.every_seconds,
+                self._sweep,
+                min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
                 self.sweep.first_after_seconds,
             ),
             Duty("scrub", self.scrub.work, self.scrub.every_seconds, first_after_seconds=2.0),

@@ -83,17 +83,22 @@ class NewerShards:
         } | ({"part": self.part} if self.part else {})
 
 
-async def later_shards(clients: Clients, seen: Callable[[int], None]) -> AsyncIterator[NewerShards]:
-    """All of them, in no order. Raises Refused when nothing was rebuilt. Memory: 32
-    bytes and some for each.
+async def later_shards(
+    clients: Clients, seen: Callable[[int], None], since_ms: int | None = None
+) -> AsyncIterator[NewerShards]:
+    """Yield the unreferenced objects and parts written since `since_ms`, in no order.
+
+    The default is the time of the rebuilt metadata; Refused is raised if there is none. Memory use
+    is about 32 bytes for each result.
 
     A listing reads headers without their checksums: they tell what to look at. What is yielded was
     read, and verified.
     """
-    (found,) = await clients.metastore.get_many([keys.REBUILT])
-    if found is None:
-        raise Refused("no rebuild waits to be confirmed")
-    since_ms = decode(RebuiltRecord, found.value).as_of_ms - MARGIN_MS
+    if since_ms is None:
+        (found,) = await clients.metastore.get_many([keys.REBUILT])
+        if found is None:
+            raise Refused("no rebuild waits to be confirmed")
+        since_ms = decode(RebuiltRecord, found.value).as_of_ms - MARGIN_MS
     names = await _bucket_names(clients)
     told: set[bytes] = set()
     async for page in _unlike(clients, seen, since_ms):

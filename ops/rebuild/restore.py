@@ -20,6 +20,7 @@ from gateway.metadata.snapshots import (
     is_copied,
 )
 from ops.errors import Refused
+from ops.keeper.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
     Unreadable,
@@ -226,7 +227,7 @@ async def confirm(metastore: Metastore) -> RebuiltRecord:
     record = decode(RebuiltRecord, found.value)
     if record.running:
         raise Refused("the rebuild is not finished: run it again")
-    await metastore.txn(Txn((), (DeleteRange(keys.REBUILT),)))
+    await metastore.txn(Txn((), (DeleteRange(keys.REBUILT), accept_orphans())))
     return record
 
 

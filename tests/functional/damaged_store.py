@@ -26,6 +26,7 @@ SOON = {
     "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.5,
     "ops.keeper.sweep.EVERY_SECONDS": 2.0,
     "ops.keeper.sweep.GRACE_SECONDS": 0.5,
+    "ops.keeper.orphan_rules.RETENTION_HOURS": 0.0,
 }
 AT_ONCE = {"ops.keeper.scrub_plan.REST_SECONDS_MAX": 0.0}
 """The scrub does not wait for clients."""

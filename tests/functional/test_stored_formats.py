@@ -18,6 +18,7 @@ SOON = {
     "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.2,
     "ops.keeper.sweep.EVERY_SECONDS": 1.0,
     "ops.keeper.sweep.GRACE_SECONDS": 0.0,
+    "ops.keeper.orphan_rules.RETENTION_HOURS": 0.0,
 }
 
 

@@ -255,6 +255,8 @@ class KeeperLife:
         leadership = Leadership(clients.metastore, self.process.name, self.process)
         leadership.start()
         self.duties = LedDuties(clients, leadership, self._grace_seconds)
+        sweep = self.duties.duties.sweep
+        sweep.every_seconds = min(sweep.every_seconds, self._sweep_seconds)
         keeper = self.duties.keeper()
         for duty in keeper._duties:
             duty.every_seconds = min(duty.every_seconds, self._sweep_seconds)

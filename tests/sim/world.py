@@ -12,6 +12,7 @@ from pathlib import Path
 import gateway.objects.store
 import gateway.objects.topology
 import ops.keeper.garbage
+import ops.keeper.orphan_rules
 import placement.balance_tuning  # noqa: F401 - numpy, once for all seeds that are forked from here
 import storage_node.drive_supervisor
 from gateway.metadata import keys
@@ -282,6 +283,7 @@ def prepare(world: World) -> None:
     gateway.objects.store.ThreadPoolExecutor = InlineExecutor  # type: ignore[attr-defined,assignment]
     gateway.objects.topology.POLL_SECONDS = POLL_SECONDS
     ops.keeper.garbage.GRACE_SECONDS = world.tilt.garbage_seconds
+    ops.keeper.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
     storage_node.drive_supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
     storage_node.drive_supervisor.TEND_TICKS = 2
     root = logging.getLogger()

@@ -4,11 +4,11 @@ import msgspec
 import pytest
 
 from gateway.metadata.records import BlobRef
-from ops.keeper.sweep import Sweep
 from placement.ids import BlobId
 from placement.metastore.port import DeleteRange, Put, Txn
 from storage_node.port import ShardId
 from storage_node.shard import ShardEnvelope, decode_envelope, encode_envelope
+from tests.unit.sweeps import ImmediateSweep
 from tests.unit.test_keeper_repair import Cluster, run
 
 
@@ -43,8 +43,8 @@ def garble(cluster: Cluster, ref: BlobRef, *indexes: int, **fields: object) -> N
                 )
 
 
-def sweep_of(cluster: Cluster) -> Sweep:
-    return Sweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
+def sweep_of(cluster: Cluster) -> ImmediateSweep:
+    return ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
 
 
 @pytest.mark.parametrize("k", [1, 4])

@@ -11,12 +11,13 @@ from gateway.operations.error_map import to_s3_error
 from ops.keeper.garbage import GRACE_SECONDS as GARBAGE_SECONDS
 from ops.keeper.garbage import Garbage
 from ops.keeper.inventory import find
-from ops.keeper.sweep import GRACE_SECONDS, Sweep
+from ops.keeper.sweep import GRACE_SECONDS
 from placement.ids import BucketId, UploadId
 from placement.metastore.port import Metastore, Put, Txn
 from tests.unit import multipart_service
 from tests.unit.metadata_doubles import OWNER
 from tests.unit.multipart_service import texts_of, uploaded
+from tests.unit.sweeps import ImmediateSweep
 from tests.unit.test_keeper_repair import DRIVES, Cluster
 from tests.unit.test_keeper_repair import run as run_repair
 from tests.unit.test_objects_operations import Run, Service, bytes_of, run
@@ -113,7 +114,7 @@ def test_what_cannot_be_mended_is_named_and_its_shards_stay() -> None:
         told = cluster.repair.damaged_records.told()
         assert told["count"] == 1
         assert "6 in bucket" in str(told["keys"])
-        sweep = Sweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
+        sweep = ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
         cluster.clock.seconds += 2 * GRACE_SECONDS
         await sweep.work()
         assert cluster.bodies() == before

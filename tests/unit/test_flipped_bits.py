@@ -17,7 +17,6 @@ from gateway.objects.topology import Topology
 from gateway.s3.checksums import Digests
 from ops.keeper.inventory import find
 from ops.keeper.repair import Repair, View
-from ops.keeper.sweep import Sweep
 from placement.clock import SystemClock, SystemRandomness
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import PeerUnavailable
@@ -42,6 +41,7 @@ from storage_node.port import (
 from storage_node.server import serve_node
 from storage_node.shard import decode_envelope, encode_envelope
 from tests.contract.test_node import node_config, write
+from tests.unit.sweeps import ImmediateSweep
 from tests.unit.test_drive_identity import UnflushedFiles
 from tests.unit.test_objects import BytesBody
 
@@ -166,14 +166,14 @@ class Served:
             if not isinstance(told, ShardInfo)
         ]
 
-    async def mend(self) -> Sweep:
+    async def mend(self) -> ImmediateSweep:
         """Scrub, repair and sweep, until there is nothing left to do."""
         everything = View(self.topology.placement, frozenset(self.store.drives))
         repair = Repair(
             self.store.metastore, self.objects, self.nodes, lambda: everything, self.store.clock,
             term=lambda: 1,
         )  # fmt: skip
-        sweep = Sweep(self.store.metastore, self.nodes, self.store.clock)
+        sweep = ImmediateSweep(self.store.metastore, self.nodes, self.store.clock)
         rounds = 0
         while rounds < 3:
             try:
@@ -261,7 +261,7 @@ def test_shards_that_name_another_owner_are_stored_anew_on_their_drives(
                     commit = CommitShard(drive, staged.token, wrong, info.length)
                     assert await client.commit([commit]) == (Outcome.STORED,)
             assert len(before) >= 3
-            sweep = Sweep(store.metastore, served.nodes, store.clock)
+            sweep = ImmediateSweep(store.metastore, served.nodes, store.clock)
             await sweep.work()
             assert (sweep.progress.removed, sweep.progress.corrected) == (0, len(before))
             after = await client.list(store.drives[0], None, 100)

@@ -14,7 +14,6 @@ from gateway.metadata.records import BlobRef, GarbageRecord, ObjectRecord, decod
 from gateway.objects.errors import BlobOutOfReach
 from ops.keeper.inventory import find
 from ops.keeper.repair import Repair, View
-from ops.keeper.sweep import Sweep
 from placement.clock import SystemClock
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.codec import checksum_bytes, codec_for
@@ -28,6 +27,7 @@ from placement.schemes import Scheme
 from storage_node.port import Outcome, PutShard, ShardId, ShardInfo
 from storage_node.shard import ShardEnvelope, decode_envelope, encode_envelope
 from tests.unit.memory_node import MemoryNode
+from tests.unit.sweeps import ImmediateSweep
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
 STRIPE = 4096
@@ -584,7 +584,7 @@ def test_a_decayed_envelope_stops_neither_repair_nor_sweep() -> None:
         assert lost in cluster.node.drives[order[5].drive_id].shards
         assert set(cluster.node.reported) <= decayed
         cluster.node.reported.clear()
-        sweep = Sweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
+        sweep = ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
         cluster.clock.seconds += 3600.0
         await sweep.work()
         assert set(cluster.node.reported) == decayed
@@ -615,7 +615,7 @@ def test_a_sweep_under_load_asks_for_many_new_shards_at_once() -> None:
         found = await cluster.metastore.range(Range(b"\x00", b"\xff"))
         for kv in found.kvs:
             await counting.txn(Txn((), (Put(kv.key, kv.value),)))
-        sweep = Sweep(counting, {"local": cluster.node}, cluster.clock)
+        sweep = ImmediateSweep(counting, {"local": cluster.node}, cluster.clock)
         await sweep.work()
         assert sweep.progress.orphans == 0
         assert sweep.progress.looked_at > 5 * len(cluster.node.drives)

@@ -28,7 +28,6 @@ from gateway.metadata.records import (
 )
 from gateway.objects.port import Stored
 from ops.keeper.ended_uploads import EndedUploads
-from ops.keeper.sweep import Sweep
 from placement.clock import SystemClock
 from placement.errors import OutcomeUnknown
 from placement.ids import Partition, Slot, UploadId
@@ -44,6 +43,7 @@ from placement.metastore.port import (
 )
 from tests.unit.metadata_doubles import OWNER, Rig
 from tests.unit.multipart_service import Service, runner_in
+from tests.unit.sweeps import ImmediateSweep
 
 KEY = "key"
 
@@ -538,7 +538,9 @@ def test_the_sweep_finds_a_lost_part_beside_a_long_object_and_reads_the_table_on
 
         monkeypatch.setattr(service.store, "read_bytes", counted)
         before = service.blobs()
-        sweep = Sweep(service.rig.memory, {"n": service.node}, service.rig.clock, service.store)
+        sweep = ImmediateSweep(
+            service.rig.memory, {"n": service.node}, service.rig.clock, service.store
+        )
         await sweep.work()
         assert len(read) == 1
         assert service.blobs() == before - stray
@@ -566,7 +568,9 @@ def test_a_sweep_asks_no_node_about_parts_that_an_object_names(
         parts = [(n, await service.part(upload_id, n, b"p" * 4096)) for n in numbers]
         await service.complete(upload_id, parts)
         service.node.calls.clear()
-        sweep = Sweep(service.rig.memory, {"n": service.node}, service.rig.clock, service.store)
+        sweep = ImmediateSweep(
+            service.rig.memory, {"n": service.node}, service.rig.clock, service.store
+        )
         await sweep.work()
         assert sweep.progress.looked_at > count
         assert "locate" not in service.node.calls

@@ -25,7 +25,6 @@ from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import Usage, usage_of
 from ops.keeper.inventory import blobs
 from ops.keeper.metadata_snapshots import Snapshot
-from ops.keeper.sweep import Sweep
 from ops.metadata_age import MetadataGuard
 from ops.processes.duties import Duties
 from ops.rebuild.plan import plans
@@ -41,6 +40,7 @@ from storage_node.port import Outcome, ShardId
 from storage_node.shard import decode_envelope
 from tests.unit.metadata_doubles import SeededRandomness
 from tests.unit.snapshot_store import CLUSTER_ID, CLUSTER_KEY, IDENTITY, Store, content, run
+from tests.unit.sweeps import ImmediateSweep
 
 
 def test_a_snapshot_and_the_changes_since_give_the_key_space_back(
@@ -365,7 +365,7 @@ def test_the_sweep_takes_what_was_begun_and_never_counted(monkeypatch: pytest.Mo
         passed = await stray(state.number, 0)
         foreign = await stray(state.number + 1, 0)
         before = {s.blob for d in store.node.drives.values() for s in d.shards}
-        sweep = Sweep(store.metastore, store.nodes, store.clock)
+        sweep = ImmediateSweep(store.metastore, store.nodes, store.clock)
         store.clock.now += 40
         monkeypatch.setattr("ops.keeper.sweep.GRACE_SECONDS", -1.0)  # arrived just now
         await sweep.work()

@@ -178,11 +178,12 @@ def test_the_command_to_confirm_finds_the_store_of_this_machine(
         etcd=None, etcd_ca=None, etcd_cert=None, etcd_key=None, cluster_key_file=None
     )
     monkeypatch.setattr(rebuild_cli, "running_stores", lambda: [tmp_path])
-    assert rebuild_cli._store_meant(None, nothing) == tmp_path
+    monkeypatch.setattr(rebuild_cli, "settings_of", lambda cluster: None)
+    assert rebuild_cli.find_store(None, nothing)[0] == tmp_path
     named = dataclasses.replace(nothing, etcd=["http://e:2379"])
-    assert rebuild_cli._store_meant(None, named) is None
+    assert rebuild_cli.find_store(None, named)[0] is None
     monkeypatch.setattr(rebuild_cli, "running_stores", lambda: [tmp_path, tmp_path / "b"])
-    assert rebuild_cli._store_meant(None, nothing) is None
+    assert rebuild_cli.find_store(None, nothing)[0] is None
 
 
 def test_a_gateway_of_version_0_1_0_tells_enough_of_its_drives() -> None:

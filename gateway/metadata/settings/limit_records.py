@@ -57,3 +57,5 @@ class StoreSettings(Record, frozen=True, kw_only=True):
 
     default_encryption: str = ""
     bucket_metrics: int = 0
+    orphan_retention_hours: float | None = None
+    """How long the sweep keeps orphans, or None for the default."""

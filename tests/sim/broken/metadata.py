@@ -18,7 +18,7 @@ import gateway.metadata.transaction_retry
 import gateway.objects.commit
 import ops.keeper.blob_usage
 import ops.keeper.garbage
-import ops.keeper.sweep
+import ops.keeper.orphan_search
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry
@@ -30,7 +30,7 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transaction_retry import Applied, Transactions
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.keeper.sweep import Sweep
+from ops.keeper.orphan_search import OrphanSearch
 from ops.keeper.write_windows import Windows
 from ops.processes.duties import Duties
 from placement.errors import OutcomeUnknown
@@ -157,7 +157,7 @@ def copies_ignore_their_source(world: World) -> None:
 def _claim_by(claim: Any) -> None:
     for module in (
         ops.keeper.garbage,
-        ops.keeper.sweep,
+        ops.keeper.orphan_search,
         ops.keeper.blob_usage,
         gateway.metadata.objects.blob_groups,
     ):
@@ -186,7 +186,7 @@ def the_sweep_does_not_claim(world: World) -> None:
         return None if txn is None else Txn((), (Put(keys.SCRUB, b""),))
 
     claim = gateway.metadata.objects.blob_groups.claim
-    ops.keeper.sweep.claim = nothing
+    ops.keeper.orphan_search.claim = nothing
 
 
 @rule("the transaction that ends a record queues its group", "power")
@@ -209,9 +209,11 @@ def shards_name_no_owner(world: World) -> None:
 @rule("the sweep knows snapshots", "power")
 def snapshots_are_swept(world: World) -> None:
     """What no object names is an orphan, also a copy of the metadata."""
-    is_named = Sweep._is_named
+    is_named = OrphanSearch._is_named
 
-    async def only_objects_name(self: Sweep, owner: KeyValue, envelope: ShardEnvelope) -> bool:
+    async def only_objects_name(
+        self: OrphanSearch, owner: KeyValue, envelope: ShardEnvelope
+    ) -> bool:
         is_snapshot = owner.key.startswith(keys.SNAPSHOT_PARTS)
         return not is_snapshot and await is_named(self, owner, envelope)
 
@@ -221,9 +223,9 @@ def snapshots_are_swept(world: World) -> None:
     async def claimed(*ignored: Any) -> bool:
         return True
 
-    Sweep._is_named = only_objects_name
+    OrphanSearch._is_named = only_objects_name
     ops.keeper.blob_usage._usage_of_part = orphan
-    ops.keeper.sweep.claim_part = claimed
+    ops.keeper.orphan_search.claim_part = claimed
 
 
 @rule("a claim looks for references", "copies")

@@ -15,7 +15,7 @@ import gateway.operations.get_object
 import ops.keeper.absent_drives
 import ops.keeper.epoch_closing
 import ops.keeper.garbage
-import ops.keeper.sweep
+import ops.keeper.orphan_search
 import ops.keeper.width_restoration
 import placement.map_changes
 import storage_node.committer
@@ -30,8 +30,8 @@ from ops.keeper.blob_envelopes import BlobEnvelopes, envelopes_of
 from ops.keeper.epoch_closing import EpochClosing
 from ops.keeper.garbage import Garbage
 from ops.keeper.inventory import Found
+from ops.keeper.orphan_search import OrphanSearch
 from ops.keeper.repair import Repair
-from ops.keeper.sweep import Sweep
 from ops.keeper.width_restoration import WidthRestoration
 from ops.keeper_command import LedDuties
 from placement.cluster_map import MapDrive
@@ -112,9 +112,9 @@ def one_shard_decides(world: World) -> None:
         data = pread(entry.envelope_length, entry.offset + HEADER_SIZE_BYTES)
         return None if data is None else bytes(data)
 
-    unclear, told = Sweep._unclear, {}
+    unclear, told = OrphanSearch._unclear, {}
 
-    async def remembered(self: Sweep, envelopes: Any) -> Any:
+    async def remembered(self: OrphanSearch, envelopes: Any) -> Any:
         found = await unclear(self, envelopes)
         told.update({envelope.blob: envelope for envelope in found})
         return found
@@ -123,9 +123,9 @@ def one_shard_decides(world: World) -> None:
         found = await envelopes_of(nodes, blob)
         return BlobEnvelopes(tuple(h for h in found.shards if h.envelope == told.get(blob)), 0)
 
-    Sweep._unclear = remembered
+    OrphanSearch._unclear = remembered
     storage_node.drive.read_envelope = unverified
-    ops.keeper.sweep.envelopes_of = the_one
+    ops.keeper.orphan_search.envelopes_of = the_one
 
 
 @rule("a commit compares the map that it was placed by", "moves")

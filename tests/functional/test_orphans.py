@@ -1,0 +1,86 @@
+"""Objects whose records vanish from a running store can be brought back."""
+
+import asyncio
+import json
+import os
+
+from gateway.metadata import keys
+from placement.metastore.port import DeleteRange, Put, Range, Txn, prefix_end
+from tests.functional.store_metadata import metadata_of
+from tests.functional.store_process import served
+from tests.waiting import eventually
+
+FAST_SWEEP = {
+    "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.sweep.EVERY_SECONDS": 0.3,
+    "ops.keeper.sweep.GRACE_SECONDS": 0.0,
+}
+
+
+def lose_records(store, marker: bytes) -> Txn:
+    """Delete the object records whose key contains `marker`, and return how to put them back."""
+
+    async def lose():
+        async with metadata_of(store) as metastore:
+            found = await metastore.range(Range(keys.OBJECTS, prefix_end(keys.OBJECTS)))
+            lost = [kv for kv in found.kvs if marker in kv.key]
+            await metastore.txn(Txn((), tuple(DeleteRange(kv.key) for kv in lost)))
+            return Txn((), tuple(Put(kv.key, kv.value) for kv in lost))
+
+    return asyncio.run(lose())
+
+
+def apply(store, txn: Txn) -> None:
+    async def commit():
+        async with metadata_of(store) as metastore:
+            await metastore.txn(txn)
+
+    asyncio.run(commit())
+
+
+def sweep_status(store):
+    return store.admin("status")["duties"]["sweep"]
+
+
+def orphans(store, *arguments: str) -> list[dict[str, object]]:
+    result = store.run_admin_apart("orphans", *arguments, "--dir", str(store.directory), "--json")
+    assert result.exit_code == 0, result.output
+    return [json.loads(line) for line in result.stdout.splitlines()]
+
+
+def fill(store, count: int) -> dict[str, bytes]:
+    bodies = {f"lost-{n}": os.urandom((100, 40_000, 700_000)[n % 3]) for n in range(count)}
+    s3 = store.client()
+    s3.create_bucket(Bucket="pots")
+    for key, body in bodies.items():
+        s3.put_object(Bucket="pots", Key=key, Body=body)
+    return bodies
+
+
+def read_all(store) -> dict[str, bytes]:
+    s3 = store.client()
+    listed = s3.list_objects_v2(Bucket="pots").get("Contents", [])
+    return {o["Key"]: s3.get_object(Bucket="pots", Key=o["Key"])["Body"].read() for o in listed}
+
+
+def test_orphans_return_with_their_records_or_by_command_until_their_time_is_up(tmp_path):
+    with served(tmp_path / "store", constants=FAST_SWEEP) as store:
+        bodies = fill(store, 3)
+        records = lose_records(store, b"lost-")
+        eventually(lambda: sweep_status(store)["set_aside_blobs"] == 3, 30)
+        apply(store, records)
+        assert read_all(store) == bodies
+        eventually(lambda: sweep_status(store)["set_aside_blobs"] == 0, 30)
+
+        lose_records(store, b"lost-")
+        eventually(lambda: sweep_status(store)["set_aside_blobs"] == 3, 30)
+        assert sorted(item["key"] for item in orphans(store, "list")) == sorted(bodies)
+        orphans(store, "restore", "--only", "pots/lost-1", "--only", "pots/lost-2")
+        del bodies["lost-0"]
+        assert read_all(store) == bodies
+
+        assert store.admin("settings", "show")["orphan_retention_hours"] == 72
+        assert "between 0 and" in store.refused("settings", "set", "--orphan-retention-hours=-1")
+        store.admin("settings", "set", "--orphan-retention-hours", "0")
+        eventually(lambda: orphans(store, "list") == [], 30)
+        assert read_all(store) == bodies
