@@ -1,34 +1,19 @@
-"""What the drives tell of the store's folder, when that is lost: whose they are and in which order, and its
-secrets, if the operator wants them kept there."""
+"""Copies of the cluster key and root's credentials on the drives (`--key-on-drives`), for when DIR is lost."""
 
 import contextlib
 import json
 import os
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from ops.drive_probe import run_on_drives
 from ops.serve_config import DriveSetting
 from storage_node.checked_fields import is_intact, with_checksum
 from storage_node.files import RealFiles, fsync_directory, read_whole, write_whole
-from storage_node.identity import DriveIdentity, DriveRefused, read_identity
+from storage_node.identity import DriveRefused, read_identity
 
 SECRETS_NAME = "ostraka.key"
 _SIZE_BYTES_MAX = 64 << 10
-SLOTS_MAX = 1 << 16
-"""More than a store comes to in its life; drives of clusters say that they have none."""
-
-
-class StoreLost(Exception):
-    """The drives do not tell enough; the message is one sentence for the operator."""
-
-
-class FoundStore(NamedTuple):
-    """A store by its drives, which are in slot order. The drives of slots that are missing there were removed, or
-    are not named: the metadata tells which."""
-
-    cluster_id: bytes
-    drives: tuple[DriveSetting, ...]
 
 
 class Secrets(NamedTuple):
@@ -36,35 +21,6 @@ class Secrets(NamedTuple):
 
     cluster_key: bytes
     credentials: bytes | None
-
-
-def find_store(drives: Sequence[DriveSetting]) -> FoundStore | None:
-    """The store whose drives lie in some of these folders; None where they are in none. Raises StoreLost."""
-    known: dict[int, tuple[DriveSetting, DriveIdentity]] = {}
-    unknown: list[DriveSetting] = []
-    for drive in drives:
-        identity = None
-        with contextlib.suppress(DriveRefused, OSError):
-            identity = read_identity(RealFiles(), drive.path)
-        if identity is None:
-            unknown.append(drive)
-        elif identity.slot in known or identity.slot >= SLOTS_MAX:
-            raise StoreLost(f"{drive.path} is another store's drive, or a node's")
-        else:
-            known[identity.slot] = drive, identity
-    if not known:
-        return None
-    clusters = {identity.cluster_id for _, identity in known.values()}
-    if len(clusters) > 1:
-        raise StoreLost("the drives belong to different stores")
-    ordered: list[DriveSetting] = []
-    for slot in range(max(max(known) + 1, len(drives))):
-        if slot in known:
-            drive, identity = known[slot]
-            ordered.append(DriveSetting(drive.path, identity.adopted_by_drives_flag, slot=slot))
-        elif unknown:
-            ordered.append(replace(unknown.pop(0), slot=slot))
-    return FoundStore(clusters.pop(), tuple(ordered))
 
 
 def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secrets) -> list[str]:
@@ -75,38 +31,49 @@ def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secret
         "credentials": None if kept.credentials is None else kept.credentials.decode(),
     }
     data = json.dumps(with_checksum(fields), indent=1).encode()
-    files, refused = RealFiles(), []
-    for drive in _of_cluster(drives, cluster_id):
-        if _read(drive.path) != data:
-            try:
-                write_whole(files, drive.path, SECRETS_NAME, data)
-                fsync_directory(files, drive.path)
-            except OSError:
-                refused.append(drive.path)
-    return refused
+
+    def keep(root: str) -> None:
+        if _cluster_of(root) == cluster_id and _read(root) != data:
+            write_whole(RealFiles(), root, SECRETS_NAME, data)
+            fsync_directory(RealFiles(), root)
+
+    return _failures(keep, drives)
 
 
 def drop_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[str]:
-    """Keep them there no longer; which drives refused that. Where another store's drive lies in a folder,
-    its copy may be the only one."""
-    refused = []
-    for drive in drives:
-        if _is_of_another(drive.path, cluster_id):
-            continue
+    """Delete the copies, and return the drives on which that failed.
+
+    Another store's drive keeps its copy, which may be the only one.
+    """
+
+    def drop(root: str) -> None:
+        # Check first: on a frozen filesystem, unlink blocks even if there is no such file.
+        if os.path.lexists(f"{root}/{SECRETS_NAME}") and _cluster_of(root) in (None, cluster_id):
+            os.unlink(f"{root}/{SECRETS_NAME}")
+
+    return _failures(drop, drives)
+
+
+def _failures(work: Callable[[str], None], drives: Sequence[DriveSetting]) -> list[str]:
+    """Run `work` on each drive, and return the drives on which it failed or timed out."""
+
+    def attempt(root: str) -> bool:
         try:
-            os.unlink(f"{drive.path}/{SECRETS_NAME}")
-        except (FileNotFoundError, NotADirectoryError):
-            continue
+            work(root)
         except OSError:
-            refused.append(drive.path)
-    return refused
+            return False
+        return True
+
+    paths = [drive.path for drive in drives]
+    succeeded = run_on_drives(attempt, paths)
+    return [path for path in paths if not succeeded.get(path)]
 
 
 def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> Secrets | None:
-    """What any of the drives holds of them."""
-    for drive in drives:
+    """Return the first intact copy on these drives."""
+    for data in run_on_drives(_read, [drive.path for drive in drives]).values():
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
-            fields = json.loads(_read(drive.path))
+            fields = json.loads(data)
             if is_intact(fields) and fields["cluster_id"] == cluster_id.hex():
                 kept = fields["credentials"]
                 return Secrets(
@@ -115,21 +82,11 @@ def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> Secrets |
     return None
 
 
-def _of_cluster(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[DriveSetting]:
-    found = []
-    for drive in drives:
-        with contextlib.suppress(DriveRefused, OSError):
-            identity = read_identity(RealFiles(), drive.path)
-            if identity is not None and identity.cluster_id == cluster_id:
-                found.append(drive)
-    return found
-
-
-def _is_of_another(root: str, cluster_id: bytes) -> bool:
+def _cluster_of(root: str) -> bytes | None:
     with contextlib.suppress(DriveRefused, OSError):
         identity = read_identity(RealFiles(), root)
-        return identity is not None and identity.cluster_id != cluster_id
-    return False
+        return None if identity is None else identity.cluster_id
+    return None
 
 
 def _read(root: str) -> bytes:

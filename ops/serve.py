@@ -3,6 +3,7 @@
 import contextlib
 import os
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import TextIO
 
@@ -22,6 +23,7 @@ from ops.store_directory import (
     DirectoryRefused,
     credentials_shown,
     keep_secrets_on_drives,
+    load_directory,
     open_directory,
     root_credentials,
     write_marker,
@@ -51,10 +53,18 @@ def _write(line: str, stream: TextIO) -> None:
 def serve(config: ServeConfig, given: Credentials | None) -> int:
     """Run the store in the foreground until SIGINT or SIGTERM; the exit status."""
     randomness = SystemRandomness()
-    try:
-        directory = open_directory(config.directory.absolute(), config.drives, randomness)
-        scheme = scheme_for(config.scheme, len(directory.drives))
+    ports: Ports
+
+    def check_scheme_and_listen(drive_count: int) -> None:
+        nonlocal ports
+        scheme_for(config.scheme, drive_count)
         ports = Ports(config)
+
+    try:
+        directory = open_directory(
+            config.directory.absolute(), config.drives, randomness, check_scheme_and_listen
+        )
+        scheme = scheme_for(config.scheme, len(directory.drives))
         credentials, fresh = root_credentials(directory, given, randomness)
     except (DirectoryRefused, ConfigError) as error:
         complain(str(error))
@@ -75,6 +85,12 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
             write_marker(directory)
             if not directory.is_new:
                 say(f"{directory.path}/ostraka.json is written anew from what the drives tell")
+        elif directory.is_path_assumed:
+            # If too many drives are missing, the refusal tells the operator to run `drive out` with these paths.
+            recorded = load_directory(directory.path)
+            moved = {drive.slot: drive for drive in directory.moved}
+            drives = tuple(moved.get(drive.slot, drive) for drive in recorded.drives)
+            write_marker(replace(recorded, drives=drives))
         supervisor.start()
         write_marker(directory)  # drives that were added count once they are in use
         for drive in keep_secrets_on_drives(directory, wanted=config.key_on_drives):
@@ -100,6 +116,8 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
         say(f"new store in {directory.path}: {len(directory.drives)} drives, scheme {scheme}")
         if scheme.m == 0:
             say("warning: one drive has no redundancy: losing it loses everything")
+    for moved_drive in directory.moved:
+        say(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
     for path in directory.passed_over:
         say(
             f"{path} was removed from this store, and is not used: leave its --drive out. To use a new"

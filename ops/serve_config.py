@@ -144,7 +144,8 @@ class ServeConfig:
         """Refuse contradictions before anything starts."""
         if len(self.drives) > DRIVES_MAX:
             raise ConfigError(f"at most {DRIVES_MAX} drives are served, not {len(self.drives)}")
-        paths = [os.path.realpath(drive.path) for drive in self.drives]
+        # Links are resolved later, with a timeout: a drive may hang.
+        paths = [drive.path for drive in self.drives]
         if len(set(paths)) != len(paths):
             raise ConfigError("two --drive options name the same folder")
         ports = {"--port": self.port, "--admin-port": self.admin_port}

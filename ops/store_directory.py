@@ -14,20 +14,21 @@ import fcntl
 import json
 import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from ops.lost_directory import (
-    Secrets,
-    StoreLost,
-    drop_secrets,
-    find_store,
-    keep_secrets,
-    read_secrets,
+from ops.drive_matching import (
+    DriveList,
+    DriveMismatch,
+    find_cluster_id,
+    match_drives,
+    require_distinct,
 )
+from ops.drive_probe import Probe, probe_drives, run_on_drives
+from ops.lost_directory import Secrets, drop_secrets, keep_secrets, read_secrets
 from ops.mistyped_paths import missing_mount, neighbour_meant
 from ops.serve_config import (
     DRIVES_DEFAULT,
@@ -60,6 +61,9 @@ _UNSHOWN_NAME = "root-key-unshown"
 """In DIR/run from the moment root's key pair is made until a start has succeeded and shown it."""
 _ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
+
+LastCheck = Callable[[int], None]
+"""Called with the number of drives once they are accepted, before anything is written. It may raise."""
 
 
 class Stage(Enum):
@@ -97,12 +101,24 @@ class Directory:
     list of a folder that was lost."""
     passed_over: tuple[str, ...] = ()
     """Paths of those that `--drive` still names."""
+    moved: tuple[DriveSetting, ...] = ()
+    """Drives whose path differs from the one in the marker."""
+    is_path_assumed: bool = False
+    """Some drives were found at new paths, and a missing one is assumed to have moved with them."""
+    unresponsive: frozenset[str] = frozenset()
+    """Paths of the drives that hung when their identity was read."""
+
+    @property
+    def responsive_drives(self) -> tuple[DriveSetting, ...]:
+        """The drives that can be accessed without waiting for another timeout."""
+        return tuple(drive for drive in self.drives if drive.path not in self.unresponsive)
 
     @property
     def never_served(self) -> bool:
         """No start has come as far as to write metadata or to take a drive."""
         return self.is_new or not (
             any(self.metadata.iterdir())
+            or self.unresponsive
             or any(os.path.lexists(f"{drive.path}/{IDENTITY_NAME}") for drive in self.drives)
         )
 
@@ -153,29 +169,63 @@ def flush_folder(path: Path) -> None:
 
 
 def open_directory(
-    path: Path, drives: tuple[DriveSetting, ...], randomness: Randomness
+    path: Path,
+    drives: tuple[DriveSetting, ...],
+    randomness: Randomness,
+    last_check: LastCheck = lambda _: None,
 ) -> Directory:
-    """Lock DIR and read or make its marker. Raises DirectoryRefused, and OSError for what the
-    filesystem refuses."""
-    marker = path / "ostraka.json"
+    """Lock DIR and find its drives, or create a new store.
+
+    Raises DirectoryRefused, what `last_check` raises, and OSError for what the filesystem refuses. A refusal
+    leaves no new file or directory behind.
+    """
     _refuse_moved(path)
-    if not marker.exists():
+    if not (path / "ostraka.json").exists():
         _refuse_mistaken(path)
-    try:
-        path.mkdir(parents=True, exist_ok=True)
-        (path / "run").mkdir(mode=0o700, exist_ok=True)
-        (path / "metadata").mkdir(mode=0o700, exist_ok=True)
-    except OSError as error:
-        raise DirectoryRefused(f"{path} cannot be used: {error.strerror}") from error
-    lock = _lock(path)
-    _refuse_moved(path)  # it may have done so until the lock was free
+    with contextlib.ExitStack() as undo:
+        try:
+            for folder in (*reversed(path.parents), path, path / "run", path / "metadata"):
+                if not folder.is_dir():
+                    folder.mkdir(mode=0o700 if folder.parent == path else 0o777, exist_ok=True)
+                    undo.callback(_remove_if_empty, folder)
+        except OSError as error:
+            raise DirectoryRefused(f"{path} cannot be used: {error.strerror}") from error
+        had_lock_file = (path / "run" / "lock").exists()
+        lock = _lock(path)
+        undo.callback(os.close, lock)
+        if not had_lock_file:
+            undo.callback((path / "run" / "lock").unlink)
+        _refuse_moved(path)  # it may have done so until the lock was free
+        try:
+            directory = _open_locked(path, drives, randomness, last_check, lock)
+        except DriveMismatch as error:
+            raise DirectoryRefused(str(error)) from error
+        undo.pop_all()
+    return directory
+
+
+def _remove_if_empty(folder: Path) -> None:
+    with contextlib.suppress(OSError):
+        folder.rmdir()
+
+
+def _open_locked(
+    path: Path,
+    drives: tuple[DriveSetting, ...],
+    randomness: Randomness,
+    last_check: LastCheck,
+    lock: int,
+) -> Directory:
+    marker = path / "ostraka.json"
     damage: MarkerDamaged | None = None
     if marker.exists():
         try:
-            return _open_existing(path, marker, drives, lock)
+            return _open_existing(path, _read_marker(path, marker), drives, lock, last_check)
         except MarkerDamaged as error:
             damage = error
-    restored = _restored(path, drives, lock)
+    there = drives or tuple(d for d in own_folders(path, DRIVES_MAX) if Path(d.path).is_dir())
+    probes = probe_drives(drive.path for drive in there)
+    restored = _restored(path, there, probes, lock, last_check)
     if restored is not None:
         marker.unlink(missing_ok=True)  # it is written anew before anything else is
         return restored
@@ -186,64 +236,97 @@ def open_directory(
         ) from damage
     if (path / "metadata" / "metadata.sqlite").exists():
         raise DirectoryRefused(f"{path} holds metadata but its marker ostraka.json is missing")
+    require_distinct(list(probes), probes)
     drives = drives or own_folders(path, DRIVES_DEFAULT)
-    for drive in drives:
-        refuse_unfit(drive)
-    for drive in drives:
-        if drive.may_adopt:
-            Path(drive.path).mkdir(exist_ok=True)
+    _require_fit(drives, probes)
+    last_check(len(drives))
+    _create_folders(drives)
     key = path / "cluster.key"
     if not key.exists():  # else it may be the only copy of what opens another store
         write_durably(key, randomness.token(32))
     return Directory(path, randomness.token(16), _cluster_key(path), True, numbered(drives), lock)
 
 
-def _restored(path: Path, drives: tuple[DriveSetting, ...], lock: int) -> Directory | None:
-    """The folder of a store of which only the drives are left, with what they tell; None when there are no
-    such drives. Raises DirectoryRefused."""
-    there = drives or tuple(d for d in own_folders(path, DRIVES_MAX) if Path(d.path).is_dir())
-    if (used := next((drive.path for drive in there if _is_in_use(drive)), None)) is not None:
-        raise DirectoryRefused(
-            f"drive {used} is in use by another ostraka process: name empty drives for a new store, or the"
-            " folder of the store that has this one"
-        )
-    try:
-        found = find_store(there)
-    except StoreLost as error:
-        raise DirectoryRefused(f"{path} holds no store, and {error}") from error
-    if found is None:
+def _require_fit(drives: Sequence[DriveSetting], probes: Mapping[str, Probe]) -> None:
+    """Raise DirectoryRefused unless all these drives can be formatted."""
+    for drive in drives:
+        if drive.path in probes and not probes[drive.path].is_responsive:
+            raise DirectoryRefused(
+                f"drive {drive.path} does not respond: check its disk and its mount, or leave it out"
+            )
+        refuse_unfit(drive)
+
+
+def _create_folders(drives: Sequence[DriveSetting]) -> None:
+    for drive in drives:
+        if drive.may_adopt:
+            Path(drive.path).mkdir(exist_ok=True)
+
+
+def _restored(
+    path: Path,
+    given: tuple[DriveSetting, ...],
+    probes: Mapping[str, Probe],
+    lock: int,
+    last_check: LastCheck,
+) -> Directory | None:
+    """Reconstruct a lost marker from the drives' identities. Return None if there are no drives.
+
+    Raises DirectoryRefused and DriveMismatch.
+    """
+    responsive = [drive for drive in given if probes[drive.path].is_responsive]
+    for drive, is_used in run_on_drives(_is_in_use, [d.path for d in responsive]).items():
+        if is_used:
+            raise DirectoryRefused(
+                f"drive {drive} is in use by another ostraka process: name empty drives for a new store, or"
+                " the folder of the store that has this one"
+            )
+    cluster_id = find_cluster_id(list(probes), probes)
+    if cluster_id is None:
         return None
-    kept = read_secrets(found.drives, found.cluster_id)
+    given = tuple(
+        replace(drive, may_adopt=found.adopted_by_drives_flag and Path(drive.path).parent == path)
+        if (found := probes[drive.path].identity)
+        else drive
+        for drive in given
+    )
+    match = match_drives(DriveList(cluster_id), given, probes)
+    kept = read_secrets(responsive, cluster_id)
+    if kept is None:
+        if not (path / "cluster.key").exists():
+            raise DirectoryRefused(
+                f"the drives belong to a store whose folder is lost, and {path / 'cluster.key'} with it: put"
+                " your copy of that file there; without it no secret and no encrypted object can be opened"
+            )
+        _cluster_key(path)
+    last_check(len(match.drives))
     for name, data in (
         ("cluster.key", kept.cluster_key if kept else None),
         ("credentials.json", kept.credentials if kept else None),
     ):
         if data is not None and not (path / name).exists():
             write_durably(path / name, data)
-    if not (path / "cluster.key").exists():
-        raise DirectoryRefused(
-            f"the drives belong to a store whose folder is lost, and {path / 'cluster.key'} with it: put your"
-            " copy of that file there; without it no secret and no encrypted object can be opened"
-        )
-    slots = {drive.slot for drive in found.drives}
-    lacking = [slot for slot in range(max(slots)) if slot not in slots]
-    removed = tuple(DriveSetting("", may_adopt=False, slot=slot) for slot in lacking)
     return Directory(
         path,
-        found.cluster_id,
+        cluster_id,
         _cluster_key(path),
         is_new=False,
-        drives=found.drives,
+        drives=match.drives,
         lock=lock,
-        removed=removed,
+        removed=match.removed,
+        unresponsive=_unresponsive(probes),
     )
 
 
-def _is_in_use(drive: DriveSetting) -> bool:
+def _unresponsive(probes: Mapping[str, Probe]) -> frozenset[str]:
+    return frozenset(path for path, probe in probes.items() if not probe.is_responsive)
+
+
+def _is_in_use(drive: str) -> bool:
     """Whether a running store or node holds the drive's lock."""
     files = RealFiles()
     try:
-        files.close(files.lock(f"{drive.path}/{IDENTITY_NAME}"))
+        files.close(files.lock(f"{drive}/{IDENTITY_NAME}"))
     except OSError as error:
         return error.errno == errno.EBUSY
     return False
@@ -253,11 +336,11 @@ def keep_secrets_on_drives(directory: Directory, *, wanted: bool) -> list[str]:
     """Have the drives hold copies of the key and root's credentials, or none; which drives refused that.
     Raises OSError."""
     if not wanted:
-        return drop_secrets(directory.drives, directory.cluster_id)
+        return drop_secrets(directory.responsive_drives, directory.cluster_id)
     file = directory.path / "credentials.json"
     credentials = file.read_bytes() if file.exists() else None
     secrets = Secrets(directory.cluster_key, credentials)
-    return keep_secrets(directory.drives, directory.cluster_id, secrets)
+    return keep_secrets(directory.responsive_drives, directory.cluster_id, secrets)
 
 
 def _refuse_mistaken(path: Path) -> None:
@@ -339,7 +422,12 @@ def open_moving(path: Path) -> Directory:
         marker = path / stage.value
         if marker.exists():
             lock = _lock(path)
-            opened = _open_existing(path.absolute(), marker, (), lock)
+            root = path.absolute()
+            try:
+                opened = _open_existing(root, _read_marker(root, marker), (), lock)
+            except DriveMismatch as error:
+                os.close(lock)
+                raise DirectoryRefused(str(error)) from error
             return replace(opened, stage=stage)
     raise DirectoryRefused(f"{path} is no store: there is no ostraka.json")
 
@@ -350,7 +438,10 @@ def load_directory(path: Path) -> Directory:
     marker = path / "ostraka.json"
     if not marker.exists():
         raise DirectoryRefused(f"{path} is no store: there is no ostraka.json")
-    return _open_existing(path.absolute(), marker, (), -1)
+    root = path.absolute()
+    store = _read_marker(root, marker)
+    key = _cluster_key(root)
+    return Directory(root, store.cluster_id, key, False, store.drives, -1, removed=store.removed)
 
 
 def write_marker(directory: Directory) -> None:
@@ -405,7 +496,8 @@ def _read_fields(file: Path) -> dict[str, Any]:
 
 def _stored_path(root: Path, drive: DriveSetting) -> str:
     # Relative, so that DIR may be moved as a whole.
-    return os.path.relpath(drive.path, root) if drive.may_adopt else drive.path
+    is_inside = Path(drive.path).is_relative_to(os.path.abspath(root))
+    return os.path.relpath(drive.path, root) if drive.may_adopt or is_inside else drive.path
 
 
 def _lock(path: Path) -> int:
@@ -420,9 +512,8 @@ def _lock(path: Path) -> int:
     return descriptor
 
 
-def _open_existing(
-    path: Path, marker: Path, drives: tuple[DriveSetting, ...], lock: int
-) -> Directory:
+def _read_marker(path: Path, marker: Path) -> DriveList:
+    """Raises MarkerDamaged and DirectoryRefused."""
     content = _read_fields(marker)
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION
@@ -440,36 +531,37 @@ def _open_existing(
         raise DirectoryRefused(
             f"{path} was written by a newer version of ostraka, which this one cannot read"
         )
-    # Slots are for life: drives that are not known yet are appended, none is ever dropped here.
-    stored = {os.path.realpath(drive.path) for drive in known}
-    before = {os.path.realpath(drive.path) for drive in removed if drive.path} - stored
-    given = {os.path.realpath(drive.path) for drive in drives}
-    left_out = [d for d in known if not d.by_command and os.path.realpath(d.path) not in given]
-    if drives and left_out:
-        raise DirectoryRefused(
-            f"this store has {len(known)} drives and {left_out[0].path} is not among those given:"
-            " drives can be added, not left out. Start as before, then add a drive with"
-            " `ostraka admin drive add`, or empty one with `ostraka admin drive drain`"
-        )
-    new = [drive for drive in drives if os.path.realpath(drive.path) not in stored]
-    passed_over = tuple(drive.path for drive in new if os.path.realpath(drive.path) in before)
-    added = numbered((drive for drive in new if drive.path not in passed_over), len(listed))
-    for drive in added:
-        refuse_unfit(drive, cluster_id)
-    for drive in added:
-        if drive.may_adopt:
-            Path(drive.path).mkdir(exist_ok=True)
-    if lock >= 0:
-        _mend_secrets(path, known, cluster_id)
+    return DriveList(cluster_id, tuple(known), tuple(removed))
+
+
+def _open_existing(
+    path: Path,
+    store: DriveList,
+    given: tuple[DriveSetting, ...],
+    lock: int,
+    last_check: LastCheck = lambda _: None,
+) -> Directory:
+    """Find the recorded drives, wherever they are now. Raises DirectoryRefused, DriveMismatch and ConfigError."""
+    probes = probe_drives(d.path for d in (*store.drives, *store.removed, *given) if d.path)
+    match = match_drives(store, given, probes)
+    _require_fit(match.new, probes)
+    last_check(len(match.drives))
+    _create_folders(match.new)
+    _mend_secrets(path, [d for d in match.drives if probes[d.path].is_responsive], store.cluster_id)
+    recorded = {drive.slot: drive.path for drive in store.drives}
+    moved = tuple(d for d in match.drives if d.path != recorded.get(d.slot, d.path))
     return Directory(
         path,
-        cluster_id,
+        store.cluster_id,
         _cluster_key(path),
         is_new=False,
-        drives=(*known, *added),
+        drives=match.drives,
         lock=lock,
-        removed=tuple(removed),
-        passed_over=passed_over,
+        removed=match.removed,
+        passed_over=match.skipped,
+        moved=moved,
+        is_path_assumed={probes[drive.path].identity is None for drive in moved} == {True, False},
+        unresponsive=_unresponsive(probes),
     )
 
 

@@ -6,7 +6,7 @@ record is there and each blob that it needs can be read, as all that was acknowl
 """
 
 import logging
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
@@ -35,6 +35,8 @@ class DrivesLog:
     records: list[LogRecord]
     away: Sequence[str] = field(default=())
     partly: Collection[str] = field(default=())
+    slots: Mapping[str, int] = field(default_factory=dict)
+    """The slot of each drive, by path."""
 
     @property
     def lacks_too_many(self) -> int:
@@ -50,7 +52,14 @@ class DrivesLog:
         # Drives that were added since have no part in it. What one hides nobody can bring back, but others that
         # are away may have it.
         away = last.drives - len(self.roots)
+        if last.members and self.slots and not self._has_gap():
+            away = len(set(last.members) - {self.slots[root] for root in self.roots})
         return max(0, min(away, away + len(self.partly) - last.copies + 1))
+
+    def _has_gap(self) -> bool:
+        """Whether earlier records are missing. They may be on drives that have since left the log."""
+        place = self.since.place or _NO_PLACE
+        return follow(self.records, self.since.revision, place, lambda _: True).is_broken
 
     def follow(self, revision: int, place: Place) -> LogEnd:
         """Where it leads from there."""

@@ -19,6 +19,7 @@ from typing import NamedTuple
 import msgspec
 import xxhash
 
+from placement.ids import Slot
 from placement.metastore.commit_log import (
     Cargo,
     LogDamaged,
@@ -131,6 +132,7 @@ class MetadataLog:
         self._node = node
         self._secret = secret
         self._turn = 0
+        self._members: list[Slot] = []
 
     @property
     def drives(self) -> int:
@@ -149,7 +151,13 @@ class MetadataLog:
         """See CommitLog."""
         target = COPIED_LOG if is_late else (0, 0)
         if record is not None:
-            record = msgspec.structs.replace(record, drives=self.all_drives)
+            node = self._node
+            members = [slot for slot, drive in node.slots.items() if drive not in node.leaving]
+            if members != self._members:
+                # Recovery trusts the members in the last record it finds, so every drive must learn of new ones.
+                everywhere |= bool(self._members) and not set(members) <= set(self._members)
+                self._members = members
+            record = msgspec.structs.replace(record, drives=self.all_drives, members=members)
         self._turn += 1
         one = _Append(self._node, self._secret, record, cargo, done, target)
         one.begin(None if everywhere else self._turn)

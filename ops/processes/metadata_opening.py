@@ -27,6 +27,7 @@ from ops.processes.metadata_recovery import (
     refuse_without,
     tell_supervisor,
 )
+from ops.processes.store_drives import unneeded_slots
 from placement.clock import Clock, Randomness
 from placement.errors import MetastoreUnavailable
 from placement.membership import (
@@ -232,10 +233,12 @@ async def _write_anew(settings: ProcessSettings, path: str, trouble: str, older:
                     "the drives have seen a later incarnation of the metadata: this store was moved to"
                     " a cluster, whose nodes serve them"
                 )
+            unneeded = unneeded_slots(copied.map)
             away = [
                 drive.path
                 for drive in settings.drives
-                if drive.path not in reports or reports[drive.path].condition in LOST
+                if drive.slot not in unneeded
+                and (drive.path not in reports or reports[drive.path].condition in LOST)
             ]
             # The newest copy may lie on those that are away alone, and an older one looks just as whole.
             if (needed := len(away) - copied.map.scheme.m) > 0:

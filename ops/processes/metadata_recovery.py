@@ -7,6 +7,7 @@ import os
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing
+from dataclasses import replace
 from pathlib import Path
 
 from gateway.metadata import keys
@@ -177,7 +178,8 @@ def read_drives_log(settings: ProcessSettings, since: Position) -> DrivesLog:
     """What the drives hold of the metadata's log from there on."""
     paths = [drive.path for drive in settings.drives]
     here = [path for path, _ in identities(settings)]
-    return read_log(RealFiles(), paths, here, secret_of(settings.cluster_key), since)
+    found = read_log(RealFiles(), paths, here, secret_of(settings.cluster_key), since)
+    return replace(found, slots={drive.path: drive.slot for drive in settings.drives})
 
 
 def has_drives_log(settings: ProcessSettings, path: str) -> bool:
@@ -220,7 +222,8 @@ def refuse_without(
     command = f"ostraka admin drive out --dir {settings.directory} {' '.join(awaited)}"
     raise Refused(
         f"{len(away)} drives are missing ({', '.join(away)}), and {reason}: bring"
-        f" {min(needed, len(awaited))} of them back with their data. If they are gone for good, objects that need"
+        f" {min(needed, len(awaited))} of them back with their data, or name their new paths with"
+        " --drive. If they are gone for good, objects that need"
         f" them are lost, and perhaps the last changes before the stop; to serve the rest run `{command}`, and"
         " start again"
     )

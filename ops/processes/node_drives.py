@@ -1,13 +1,14 @@
 """Decides which drive a node of a cluster expects in each folder, and gives new drives the places of dead ones."""
 
 import asyncio
-import contextlib
 import logging
-import os
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from ops.drive_matching import DriveMismatch, require_distinct
+from ops.drive_probe import Probe, probe_drives
 from ops.errors import Refused
 from ops.map_store import MapStore
 from placement.cluster_map import ClusterMap
@@ -70,14 +71,10 @@ class Successor:
 
 
 async def cluster_of(paths: Sequence[str]) -> bytes:
-    """The cluster that the drives belong to; b"" when they are new. Those that cannot be read are told of
-    later."""
-    for path in paths:
-        with contextlib.suppress(DriveRefused, OSError):
-            identity = await asyncio.to_thread(read_identity, RealFiles(), path)
-            if identity is not None:
-                return identity.cluster_id
-    return b""
+    """Return the id of the cluster that most of the drives belong to, or b"" if all are new or unreadable."""
+    probes = await asyncio.to_thread(probe_drives, paths)
+    votes = Counter(probe.identity.cluster_id for probe in probes.values() if probe.identity)
+    return votes.most_common(1)[0][0] if votes else b""
 
 
 async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -> ServedBefore:
@@ -96,10 +93,12 @@ async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -
 
 async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveConfig, ...]:
     """The drives that are there, or are missed there. Raises Refused."""
+    probes = await asyncio.to_thread(probe_drives, paths)
+    _require_no_duplicates(probes)
     identities: dict[str, DriveIdentity | None] = {}
-    for path in paths:
+    for path, probe in probes.items():
         try:
-            identities[path] = await asyncio.to_thread(_identity_in, path)
+            identities[path] = await asyncio.to_thread(_identity_in, path, probe)
         except DriveRefused as error:
             raise Refused(str(error)) from error
         except _Unusable as error:
@@ -108,20 +107,54 @@ async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveCo
                 identities[path] = None
             else:
                 log.error("%s: it is left out until the node starts again", error)  # noqa: TRY400
-    if not any(map(os.path.isdir, identities)):
+    if not any(probes[path].inode for path in identities):
         raise Refused("none of the drives is there")
-    here = {identity.drive for identity in identities.values() if identity is not None}
-    # A drive that is mounted elsewhere on this host now has left its folder free.
-    missed = {path: served for path, served in before.held.items() if served.drive not in here}
+    missed = _missed_drives(identities, before.held)
     return tuple(_drive_at(*found, missed, before.mapped) for found in identities.items())
+
+
+def _require_no_duplicates(probes: Mapping[str, Probe]) -> None:
+    """Raise Refused if one drive is given twice, or together with a copy of it."""
+    try:
+        require_distinct(list(probes), probes)
+    except DriveMismatch as error:
+        raise Refused(str(error)) from error
+    seen: dict[DriveId, str] = {}
+    for path, probe in probes.items():
+        if probe.identity and (first := seen.setdefault(probe.identity.drive, path)) != path:
+            raise Refused(
+                f"{first} and {path} bear one identity: one of them is a copy. Keep the one that the cluster"
+                " used last, and unmount or move the other"
+            )
+
+
+def _missed_drives(
+    identities: Mapping[str, DriveIdentity | None], held: Mapping[str, Served]
+) -> dict[str, Served]:
+    """Return the drive to wait for in each folder that has none.
+
+    A folder whose drive is now mounted elsewhere is free for a new drive, unless that drive took the folder of a
+    missing one. Then the mounts were swapped, and the missing drive belongs in the vacated folder.
+    """
+    here = {identity.drive for identity in identities.values() if identity is not None}
+    missed = {path: served for path, served in held.items() if served.drive not in here}
+    displaced = [
+        served
+        for path, served in missed.items()
+        if (found := identities.get(path)) is not None and found.replaces != served.drive
+    ]
+    vacated = [path for path in held if path not in missed and identities.get(path) is None]
+    return missed | dict(zip(vacated, displaced, strict=False))
 
 
 class _Unusable(Exception):
     """A folder that says nothing of its drive now."""
 
 
-def _identity_in(path: str) -> DriveIdentity | None:
+def _identity_in(path: str, probe: Probe) -> DriveIdentity | None:
     """None: no drive was made there. Raises DriveRefused, _Unusable."""
+    if not probe.is_responsive:
+        raise _Unusable(f"drive {path} does not respond")
     try:
         if not Path(path).is_dir():
             raise _Unusable(f"drive {path} is not a folder")

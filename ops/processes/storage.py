@@ -32,6 +32,7 @@ from ops.processes.store_drives import (
     log_copies,
     next_map,
     not_forgotten,
+    unneeded_slots,
 )
 from ops.store_directory import DirectoryRefused, raise_format
 from placement.clock import SystemClock, SystemRandomness
@@ -236,7 +237,8 @@ def _refuse_missing(
     now: ClusterMap | None, reports: tuple[DriveReport, ...], settings: ProcessSettings
 ) -> None:
     assert now is not None
-    out = {drive.drive_id for drive in now.drives if drive.state is DriveState.OUT}
+    unneeded = unneeded_slots(now)
+    out = {drive.drive_id for drive in now.drives if drive.slot in unneeded}
     away = [r.path for r in reports if r.condition in LOST and r.drive not in out]
     if (needed := len(away) - now.scheme.m) > 0:
         tolerated = f"scheme {now.scheme} does without {now.scheme.m}"

@@ -62,7 +62,13 @@ def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozense
     removed = frozenset(Slot(drive.slot) for drive in store.removed if drive.path)
     known = {drive.slot for drive in (*store.drives, *store.removed)}
     new = [drive for drive in settings.drives if drive.slot not in known]
-    return [*drive_entries(store.drives), *new], removed
+    # The marker gets the paths of drives that have moved only after the start has succeeded.
+    started = {drive.slot: drive for drive in settings.drives}
+    listed = [
+        drive if started.get(drive.slot, drive).path == drive.path else started[drive.slot]
+        for drive in drive_entries(store.drives)
+    ]
+    return [*listed, *new], removed
 
 
 def not_forgotten(settings: ProcessSettings, now: ClusterMap | None) -> list[DriveEntry]:
@@ -111,6 +117,12 @@ def next_map(
 
 def _place(slot: Slot, drive: DriveId) -> MapDrive:
     return MapDrive(slot, drive, NODE, HOST, ZONE)
+
+
+def unneeded_slots(now: ClusterMap) -> frozenset[Slot]:
+    """Return the slots whose drives a start does not wait for: those that are out or completely drained."""
+    states = {DriveState.OUT} if now.open_epochs else {DriveState.OUT, DriveState.DRAINING}
+    return frozenset(drive.slot for drive in now.drives if drive.state in states)
 
 
 def log_copies(now: ClusterMap) -> int:

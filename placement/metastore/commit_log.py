@@ -57,6 +57,9 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     drives: int = 0
     follows: int = 0
     is_short: bool = False
+    members: Sequence[int] = ()
+    """Slots of the drives that take part in the log: all but those that are out or draining. Empty in records of
+    earlier versions."""
 
     @property
     def place(self) -> Place:

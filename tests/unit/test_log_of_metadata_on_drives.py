@@ -380,3 +380,16 @@ def test_nobody_waits_for_a_commit_while_it_is_looked_what_a_copy_has(
             await owner.close()
 
     asyncio.run(scene())
+
+
+def test_only_members_of_the_log_count_as_missing_or_as_present():
+    slots = {name: slot for slot, name in enumerate("abcdefg")}
+    last = LogRecord(1, 5, 4, 5, copies=3, drives=7, members=range(6))
+
+    def lacks(here, revision=4):
+        since = Position(revision, Place(1, 5))
+        return DrivesLog(RealFiles(), list(here), b"", since, [last], slots=slots).lacks_too_many
+
+    assert lacks("cdef") == 0
+    assert lacks("defg") == 1, "g is present, but has none of the records"
+    assert lacks("cdef", revision=2) == 1, "g may have the records that are missing"

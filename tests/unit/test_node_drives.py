@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -77,3 +78,34 @@ def test_a_successor_has_the_slot_and_the_share_of_the_dead_drive() -> None:
         assert (place.node, place.host, place.zone) == ("n9", "h9", "z9")
 
     asyncio.run(scene())
+
+
+def formatted(folder, cluster_id=b"c" * 16):
+    folder.mkdir()
+    return create_identity(
+        RealFiles(), SystemRandomness(), str(folder), cluster_id=cluster_id, slot=Slot(0),
+        incarnation=0, adopted_by_drives_flag=False,
+    ).drive  # fmt: skip
+
+
+def test_a_dead_drive_is_waited_for_although_the_mounts_were_swapped(tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    alive = formatted(first)
+    second.mkdir()
+    held = {str(first): Served(OLD, Slot(0)), str(second): Served(alive, Slot(0))}
+    assert expected([first, second], ServedBefore(held, {OLD, alive})) == [alive, OLD]
+
+
+def test_a_foreign_drive_named_first_does_not_decide_the_cluster(tmp_path):
+    formatted(tmp_path / "foreign", b"f" * 16)
+    formatted(tmp_path / "a")
+    formatted(tmp_path / "b")
+    paths = [str(tmp_path / name) for name in ("foreign", "a", "b")]
+    assert asyncio.run(node_drives.cluster_of(paths)) == b"c" * 16
+
+
+def test_a_copy_of_a_drive_is_refused_before_any_drive_is_opened(tmp_path):
+    formatted(tmp_path / "a")
+    shutil.copytree(tmp_path / "a", tmp_path / "b")
+    with pytest.raises(Refused, match=r"one of them is a copy.*unmount or move the other"):
+        expected([tmp_path / "a", tmp_path / "b"], ServedBefore({}, ()))

@@ -104,9 +104,10 @@ def test_a_mistake_is_answered_by_one_sentence(
     assert said.out == ""
     marked = [path for path in place.rglob("ostraka.*") if path.parent.name != "store"]
     assert not marked, "nothing is written down of what was refused"
-    if "$PORT" not in typed and "--bind" not in typed:
-        after = sorted(str(path) for path in place.rglob("*") if "new" not in str(path))
-        assert [path for path in before if "new" not in path] == after
+    after = sorted(str(path) for path in place.rglob("*"))
+    if typed.startswith("serve"):
+        assert after == before
+    assert [path for path in after if "new" not in path] == [p for p in before if "new" not in p]
 
 
 def test_the_version_is_told(capfd: pytest.CaptureFixture[str]) -> None:

@@ -1,0 +1,91 @@
+"""`serve` restarts with its drives at other paths, and with as many lost as status allows."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.functional.store_process import StoreProcess
+from tests.functional.test_drain import contents
+from tests.waiting import eventually
+
+
+def options(mounts):
+    return ("--workers", "1", *(word for mount in mounts for word in ("--drive", str(mount))))
+
+
+def new_store(root, count):
+    mounts = [root / f"d{number}" for number in range(1, count + 1)]
+    for mount in mounts:
+        mount.mkdir()
+    return StoreProcess(root / "store", options(mounts), {"OSTRAKA_SNAPSHOT_SECONDS": "20"}), mounts
+
+
+def fill(store):
+    s3 = store.client()
+    s3.create_bucket(Bucket="bucket")
+    stored = {f"k{n}": bytes([n]) * (1000, 300_000)[n % 2] for n in range(8)}
+    for key, body in stored.items():
+        s3.put_object(Bucket="bucket", Key=key, Body=body)
+    return stored
+
+
+def test_a_killed_store_starts_with_its_drives_moved_and_reordered(tmp_path):
+    store, mounts = new_store(tmp_path, 6)
+    try:
+        stored = fill(store.start())
+        store.kill()
+        moved = [mount.rename(tmp_path / f"e{6 - n}") for n, mount in enumerate(mounts)]
+        store.options = options(sorted(moved))
+        store.start()
+        assert f"drive 1 is now at {moved[0]}" in store.output
+        assert contents(store.client()) == stored
+        drives = store.admin("drive", "list")
+        assert [(drive["path"], drive["condition"]) for drive in drives] == [
+            (str(mount), "up") for mount in moved
+        ]
+    finally:
+        store.kill()
+
+
+@pytest.mark.soak
+def test_the_advice_for_lost_drives_works_after_the_others_moved(tmp_path):
+    store, mounts = new_store(tmp_path, 6)
+    try:
+        fill(store.start())
+        assert store.stop() == 0
+        for mount in mounts[:3]:
+            shutil.rmtree(mount)
+            mount.mkdir()
+        store.options = options([mount.rename(tmp_path / f"e{mount.name}") for mount in mounts])
+        advice = re.search(r"`ostraka admin (drive out [^`]+)`", store.run_to_end()[1])
+        assert advice is not None
+        done = store.run_admin_apart(*advice[1].split())
+        assert done.exit_code == 0, done.output
+        store.start()
+    finally:
+        store.kill()
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("loses_dir", [False, pytest.param(True, marks=pytest.mark.soak)])
+def test_a_drive_that_is_out_does_not_count_as_missing_at_a_restart(tmp_path, loses_dir):
+    store, mounts = new_store(tmp_path, 7)
+    try:
+        stored = fill(store.start())
+        shutil.rmtree(mounts[6])
+        eventually(lambda: store.run_admin("drive", "out", str(mounts[6])).exit_code == 0, 30)
+
+        def is_rebuilt():
+            status = store.admin("status")
+            return status["tolerance"] == 2 and not status["moving"]
+
+        eventually(is_rebuilt, 120)
+        if loses_dir:
+            store.admin("backup", "create", str(tmp_path / "b.tar"), "--dir", str(store.directory))
+        store.kill()
+        for lost in (*mounts[:2], *([store.directory / "metadata"] if loses_dir else [])):
+            shutil.rmtree(lost)
+        assert contents(store.start().client()) == stored
+    finally:
+        store.kill()
