@@ -112,6 +112,7 @@ def serve(
 app.command("up")(machine_cli.up)
 app.command("invite")(machine_cli.invite)
 app.command("leave")(machine_cli.leave)
+app.command("root-keys")(machine_cli.root_keys)
 app.command("node")(cluster_cli.node)
 app.command("gateway")(cluster_cli.gateway)
 app.command("keeper")(cluster_cli.keeper)

@@ -21,6 +21,12 @@ from ops.serve_config import ConfigError, Credentials, check_address, credential
 from ops.store_directory import load_credentials
 
 REGION = "us-east-1"
+_BACKUP_PATH = "/api/v1/metadata-copy"
+_NO_BACKUPS = (
+    "runs an earlier release of Ostraka, which cannot create backups. For a cluster, run `etcdctl snapshot save FILE`"
+    " and copy the cluster key. For `serve`, stop it and copy its directory without the drives."
+    " `ostraka admin backup create` works after the upgrade"
+)
 
 
 class Refusal(Exception):
@@ -112,6 +118,8 @@ def call(
         raise Refusal(_why_refused(admin)) from error
     except (OSError, http.client.HTTPException) as error:
         raise Refusal(f"{url} cannot be reached: {error}") from error
+    if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
+        raise Refusal(f"{url} {_NO_BACKUPS}")
     if status >= 300:
         raise Refusal(_words_of(status, content))
     try:

@@ -11,6 +11,7 @@ import json
 import logging
 import math
 import signal
+import threading
 from functools import partial
 
 import msgspec
@@ -23,7 +24,9 @@ from ops.machine.etcd_membership import Action, initial_cluster, next_step, want
 from ops.machine.first_scheme import scheme_for_machines
 from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings
 from ops.machine.joining import Ask, Door, NotYet
+from ops.machine.moving import plan_member_changes, require_own_address
 from ops.machine.others import NOT_FOUND, Absences, addresses_of
+from ops.machine.peer_relay import start_relays
 from ops.machine.tokens import TokenRefused
 from ops.map_store import MapStore
 from ops.processes.event_loop import run_event_loop
@@ -89,6 +92,8 @@ async def _run(folder: MachineFolder) -> None:
 
 async def _work(folder: MachineFolder, settings: MachineSettings) -> None:
     clock = SystemClock()
+    registered = threading.Event()
+    start_relays(folder, settings, registered)
     metastore, cluster = await _reach_cluster(folder, settings, clock)
     agent = Agent(folder, settings, metastore, cluster.cluster_id)
     door = Door(folder, clock, agent.check_machine)
@@ -98,7 +103,7 @@ async def _work(folder: MachineFolder, settings: MachineSettings) -> None:
         except OSError as error:
             port = settings.inner_port("join")
             raise Refused(f"cannot listen on port {port}: {error.strerror}") from error
-        await agent.run()
+        await agent.run(registered)
     finally:
         await door.close()
         await metastore.close()
@@ -148,9 +153,11 @@ class Agent:
         self._troubled_since = 0.0
         self._ready = self._has_begun = False
 
-    async def run(self) -> None:
-        """Does not end."""
+    async def run(self, registered: threading.Event) -> None:
+        """Run forever. Set `registered` once the cluster knows this machine at its current address."""
         while True:
+            if self._has_begun:
+                registered.set()
             try:
                 busy = await self._look()
             except (PlacementError, MapRefused, Refused, ValueError, OSError) as error:
@@ -183,18 +190,26 @@ class Agent:
             raise NotYet("the cluster's etcd does not answer") from error
 
     async def _demand_free(self, ask: Ask) -> None:
-        """That name. Raises TokenRefused."""
-        known = (await machines_of(self._metastore)).get(ask.name)
-        if known is not None and known.address != ask.address:
-            raise TokenRefused(
-                f"there is a machine {ask.name} at {known.address} already: choose another --name"
-            )
-        if known is not None and known.leaving:  # it was to leave, and begins anew
+        """Raise TokenRefused if the name is in use. The name of a lost machine passes to its replacement."""
+        machines = await machines_of(self._metastore)
+        known = machines.get(ask.name)
+        if known is None:
+            return
+        is_other = known.address not in (ask.address, *ask.former_addresses)
+        if is_other:
+            await self._view.load()
+            if ask.name not in self._lost(machines):
+                raise TokenRefused(
+                    f"there is a machine {ask.name} at {known.address} already: choose another --name. To replace"
+                    f" that machine, try again when it has been offline for {self._settings.grace:g} seconds (--grace)"
+                )
+        if is_other or known.leaving:  # a machine that was leaving starts afresh
             await forget_machine(self._metastore, ask.name)
 
     async def _look(self) -> bool:
         """Do what is due; whether there may soon be more."""
         self._renew_certificate()
+        require_own_address(self._settings)
         machines = await machines_of(self._metastore)
         own = machines.get(self._settings.name)
         if own is not None and own.leaving:
@@ -227,11 +242,28 @@ class Agent:
             etcd_peer_url=settings.etcd_url("etcd peers"),
             region=settings.s3.region,
         )
-        if known is not None and known.address != record.address:
-            raise Refused(f"there is another machine {record.name}, at {known.address}")
+        if known is not None and known.address not in (record.address, *settings.former_addresses):
+            raise Refused(
+                f"another machine, at {known.address}, has taken the name {record.name}. To use this one again, stop"
+                f" it, move {self._folder.path} away and run `ostraka up --join TOKEN --name OTHER` with its drives"
+            )
+        if settings.former_addresses:
+            await self._move_member()
         if record != known:
             await self._metastore.txn(Txn((), (Put(machine_key(record.name), encode(record)),)))
+        if settings.former_addresses:
+            self._folder.finish_move(settings.address)
+            self._settings = msgspec.structs.replace(settings, former_addresses=[])
+            say(f"the cluster now knows {settings.name} at {settings.address}")
         return record
+
+    async def _move_member(self) -> None:
+        api = self._metastore.member_api
+        for change in plan_member_changes(self._settings, await api.all()):
+            if change.peer_url:
+                await api.set_peer_url(change.member_id, change.peer_url)
+            else:
+                await api.remove(change.member_id)
 
     # -- etcd -----------------------------------------------------------------------------------
 
@@ -350,9 +382,9 @@ class Agent:
 
     async def _tell_ready(self) -> bool:
         """Say once that the gateway serves."""
-        if not self._ready and await answers(self._settings):
+        if not self._ready and (url := await find_ready_url(self._settings)):
             self._ready = True
-            say(f"ready {self._settings.s3_url}")
+            say(f"ready {url}")
         return self._ready
 
 
@@ -380,10 +412,12 @@ async def machines_of(metastore: EtcdMetastore) -> dict[str, MachineRecord]:
 
 def renew_certificate(folder: MachineFolder, settings: MachineSettings, now_ns: int) -> None:
     """Where it is time, or there is none. The key stays, so the two files fit at every moment."""
-    if folder.certificate.exists() and not certificates.is_due(
-        folder.certificate.read_bytes(), now_ns
-    ):
-        return
+    if folder.certificate.exists():
+        current = folder.certificate.read_bytes()
+        if certificates.is_for_address(current, settings.address) and not certificates.is_due(
+            current, now_ns
+        ):
+            return
     if not folder.key.exists():
         write_durably(folder.key, certificates.new_key())
     made = certificates.new_certificate(
@@ -397,9 +431,20 @@ def renew_certificate(folder: MachineFolder, settings: MachineSettings, now_ns: 
     write_durably(folder.certificate, made)
 
 
-async def answers(settings: MachineSettings) -> bool:
-    """Whether the gateway of this machine says that it is ready. Its admin port speaks TLS where S3 does."""
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.bind, settings.bind)  # noqa: S104
+async def find_ready_url(settings: MachineSettings) -> str:
+    """Return an S3 URL at which this machine's gateway is ready, or "" if it is not ready.
+
+    The machine's address is preferred, but `--bind` may keep the gateway from listening there.
+    """
+    local = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(settings.bind, settings.bind)  # noqa: S104
+    if not await _is_ready_at(settings, local):
+        return ""
+    responds = local == settings.address or await _is_ready_at(settings, settings.address)
+    return settings.s3_url(settings.address if responds else local)
+
+
+async def _is_ready_at(settings: MachineSettings, host: str) -> bool:
+    """Ask the gateway's admin port, which uses TLS if the S3 port does."""
     certificate = settings.s3.tls_cert
     writer = None
     try:

@@ -62,12 +62,7 @@ def new_certificate(
 ) -> bytes:
     """For a machine, which is server and client, PEM."""
     signer, private = x509.load_pem_x509_certificate(authority), _private(key)
-    names: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
-    for text in dict.fromkeys((address, name)):
-        try:
-            names.append(x509.IPAddress(ipaddress.ip_address(text)))
-        except ValueError:
-            names.append(x509.DNSName(text))
+    names = [_general_name(text) for text in dict.fromkeys(("127.0.0.1", address, name))]
     usage = x509.ExtendedKeyUsage(
         [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     )
@@ -103,6 +98,20 @@ def is_due(certificate: bytes, now_ns: int) -> bool:
     left = found.not_valid_after_utc.timestamp() - now_ns / 1e9
     is_of_future = found.not_valid_before_utc.timestamp() > now_ns / 1e9
     return is_of_future or left < life * (1 - RENEWED_SHARE)
+
+
+def is_for_address(certificate: bytes, address: str) -> bool:
+    """Return whether peers accept the certificate from a machine at that address."""
+    extensions = x509.load_pem_x509_certificate(certificate).extensions
+    names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    return _general_name(address) in list(names)
+
+
+def _general_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
 
 
 def _builder(

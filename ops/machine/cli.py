@@ -1,6 +1,7 @@
-"""The commands `ostraka up`, `ostraka invite` and `ostraka leave`."""
+"""The commands `ostraka up`, `ostraka invite`, `ostraka leave` and `ostraka root-keys`."""
 
 import contextlib
+import json
 import os
 import signal
 import sys
@@ -51,7 +52,7 @@ def up(
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
     from ops.machine import service
-    from ops.machine.demands import demand_fit
+    from ops.machine.demands import check_restart, demand_fit
     from ops.machine.etcd_program import find_etcd
     from ops.machine.tokens import TokenRefused
     from ops.processes.forks import call_itself
@@ -66,6 +67,8 @@ def up(
         start = start_of(MachineFolder(directory), how, said, s3_said(context, s3))
         if start.known is None:
             demand_fit(start)
+        else:
+            check_restart(start, start.known)
         program = find_etcd(
             how.etcd_program or start.settings.etcd_program,
             accept_faulty=how.accept_faulty_etcd or start.known is not None,
@@ -125,23 +128,24 @@ def _await_ready(settings: MachineSettings) -> None:
     """For a while: the first object can be put when the command has ended."""
     import asyncio
 
-    from ops.machine.agent import answers
+    from ops.machine.agent import find_ready_url
     from placement.clock import SystemClock
 
     clock = SystemClock()
     end = clock.monotonic() + READY_SECONDS
     _say("waiting until the cluster is ready; the service goes on without this command")
-    while not asyncio.run(answers(settings)):
+    while not (url := asyncio.run(find_ready_url(settings))):
         if clock.monotonic() > end:
             _say("it still waits for other machines")
             return
         time.sleep(0.5)
-    _say(f"ready {settings.s3_url}")
+    _say(f"ready {url}")
 
 
 def _set_up(start: Start) -> MachineSettings:
     """Whatever has to be there before the processes start. Raises ConfigError, TokenRefused, Refused."""
     from ops.machine.agent import renew_certificate
+    from ops.machine.moving import prepare_move
     from ops.machine.restoring import go_on_alone, restore_machine
     from ops.machine.set_up import found_cluster, join_cluster, own_address
     from ops.machine.taking_over import take_over_store
@@ -151,6 +155,8 @@ def _set_up(start: Start) -> MachineSettings:
     folder, settings = start.folder, start.settings
     if start.known is not None:
         _learn(start)
+        if settings.former_addresses:
+            prepare_move(folder, settings)
         if start.how.alone or folder.state().goes_on_alone:
             go_on_alone(folder, settings, _say)
         renew_certificate(folder, settings, SystemClock().now_ns())
@@ -168,6 +174,7 @@ def _set_up(start: Start) -> MachineSettings:
         token = Token.parse(_read_token(join))
         settings = join_cluster(folder, settings, token, _say)
         _introduce(folder, settings)
+        _say("`ostraka root-keys` prints root's keys")
     else:
         settings = msgspec.structs.replace(
             settings,
@@ -183,8 +190,11 @@ def _set_up(start: Start) -> MachineSettings:
 
 def _learn(start: Start) -> None:
     """What a machine that was set up before is told now."""
+    from ops.machine.moving import parse_peers
     from ops.machine.set_up import ask_for_members
 
+    if start.how.peer:
+        start.folder.add_endpoints(parse_peers(start.settings, start.how.peer))
     if start.settings != start.known:
         start.folder.write_settings(start.settings)
     if start.how.join is not None:
@@ -254,6 +264,18 @@ def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
     except OSError as error:
         raise refuse(error, status=1) from None
     _say(f"ostraka up --join {token} --drive …")
+
+
+def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
+    """Print root's access key and secret key as JSON. Works on every machine of a running cluster."""
+    from ops.admin.cluster_gateway import root_of
+
+    _machine(directory)
+    try:
+        root = root_of(directory)
+    except ConfigError as error:
+        raise refuse(error, status=1) from None
+    _say(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))
 
 
 def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:

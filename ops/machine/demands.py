@@ -9,6 +9,12 @@ from typing import Final
 
 from ops.machine.commands import etcd_host
 from ops.machine.folder import PORTS, MachineSettings
+from ops.machine.moving import (
+    find_foreign_address,
+    require_not_cloned,
+    require_own_address,
+    require_quorum,
+)
 from ops.machine.start import Start
 from ops.machine.tokens import Token
 from ops.mistyped_paths import missing_mount
@@ -32,6 +38,27 @@ def demand_fit(start: Start) -> None:
     if not start.takes_over:
         _demand_drives(settings.drives, used=how.join is not None or how.restore is not None)
     _demand_ports(settings)
+
+
+def check_restart(start: Start, known: MachineSettings) -> None:
+    """Validate the address of a machine that was set up before. Raises ConfigError, Refused."""
+    folder, how, settings = start.folder, start.how, start.settings
+    if settings.address == known.address:
+        require_own_address(settings)
+        return
+    _demand_address(settings.address)
+    if find_foreign_address(settings) == settings.address:
+        raise _foreign_address_error(settings.address)
+    require_own_address(settings)
+    if not folder.is_running():
+        require_not_cloned(folder, known)
+        _demand_ports(settings)
+    if not (how.peer or how.alone or how.join):
+        require_quorum(folder, known)
+
+
+def _foreign_address_error(address: str) -> ConfigError:
+    return ConfigError(f"--address {address} is none of this machine's: `ip address` lists them")
 
 
 def _demand_name(name: str) -> None:
@@ -84,7 +111,5 @@ def _demand_ports(settings: MachineSettings) -> None:
             listening_socket(host, port).close()
         except OSError as error:
             if error.errno == errno.EADDRNOTAVAIL and host != settings.bind:
-                raise ConfigError(
-                    f"--address {host} is none of this machine's: `ip address` lists them"
-                ) from error
+                raise _foreign_address_error(host) from error
             raise cannot_listen(host, port, option, error) from error

@@ -40,6 +40,8 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     address: str
+    former_addresses: list[str] = []
+    """Addresses under which the cluster may still know this machine. Empty unless an address change is unfinished."""
     drives: list[str]
     zone: str = "default"
     bind: str = "0.0.0.0"  # noqa: S104 - clients come from other machines
@@ -56,11 +58,10 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     s3: S3Options = S3Options()
     """What the gateway is told beyond its ports."""
 
-    @property
-    def s3_url(self) -> str:
-        """Where clients reach this machine's gateway."""
+    def s3_url(self, host: str) -> str:
+        """Return the URL of this machine's gateway at one of its addresses."""
         scheme = "https" if self.s3.tls_cert else "http"
-        return f"{scheme}://{format_address(self.address, self.port)}"
+        return f"{scheme}://{format_address(host, self.port)}"
 
     def inner_port(self, purpose: str) -> int:
         """One of the ports between the machines."""
@@ -138,6 +139,14 @@ class MachineFolder:
             ) from None
         return descriptor
 
+    def is_running(self) -> bool:
+        """Return whether `ostraka up` runs in this directory."""
+        try:
+            os.close(self.lock())
+        except ConfigError:
+            return True
+        return False
+
     def settings(self) -> MachineSettings | None:
         """None: no machine was set up here. Raises ConfigError."""
         return _read_settings(self._settings)
@@ -149,6 +158,12 @@ class MachineFolder:
     def write_settings(self, settings: MachineSettings) -> None:
         """Durably; with them the machine exists."""
         write_durably(self._settings, _encoded(settings))
+
+    def finish_move(self, address: str) -> None:
+        """Record that the cluster knows this machine at `address`, unless the address has changed again."""
+        settings = self.settings()
+        if settings is not None and settings.address == address:
+            self.write_settings(msgspec.structs.replace(settings, former_addresses=[]))
 
     def plan(self, settings: MachineSettings) -> None:
         """Durably: the store in this folder shall be this machine."""
@@ -241,6 +256,10 @@ class MachineFolder:
             if self.endpoints.read_text().split() == urls:
                 return
         write_durably(self.endpoints, "".join(f"{url}\n" for url in urls).encode())
+
+    def add_endpoints(self, urls: list[str]) -> None:
+        """Add places to look for etcd. The agent drops the wrong ones once it has read the member list."""
+        self.write_endpoints(list(dict.fromkeys([*urls, *self.endpoints.read_text().split()])))
 
     def cluster_settings(self) -> ClusterSettings:
         """How this machine's processes reach the cluster. Raises ConfigError."""

@@ -19,13 +19,15 @@ import msgspec
 from ops.machine.certificates import fingerprint
 from ops.machine.folder import MachineFolder
 from ops.machine.tokens import Token, TokenRefused, admit, invited
-from placement.clock import Clock
+from placement.clock import Clock, SystemClock
 from placement.rpc.handshake import format_address
 from placement.tls import server_context
 
 LINE_SIZE_BYTES_MAX: Final = 16_384
 TIMEOUT_SECONDS: Final = 10.0
 _CONNECTIONS_MAX: Final = 32
+_CLOCK_SKEW_MINUTES_MAX: Final = 15
+"""S3 rejects requests that were signed with a clock this far off."""
 _log = logging.getLogger("ostraka.machine")
 
 
@@ -37,6 +39,8 @@ class Ask(msgspec.Struct, frozen=True, omit_defaults=True):
     address: str = ""
     cluster_id: bytes = b""
     """Of the machine's drives; empty when they are new."""
+    former_addresses: list[str] = []
+    """Set by a machine of the cluster that is changing its address."""
 
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -50,6 +54,8 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     endpoints: list[str] = []
     etcd_members: int = 0
     grace: float = 0.0
+    now_ns: int = 0
+    """The responding machine's clock. Earlier releases do not send it."""
 
 
 class NotYet(Exception):
@@ -110,7 +116,7 @@ class Door:
         assert settings is not None
         authority = folder.authority.read_bytes()
         if not ask.secret:
-            return Answer(authority=authority)
+            return Answer(authority=authority, now_ns=self._clock.now_ns())
         try:
             machine = f"{ask.name} ({ask.address})"
             invited(folder.invitations, ask.secret, machine, self._clock.now_ns())
@@ -144,7 +150,8 @@ def ask_to_join(token: Token, machine: Ask) -> Answer:
     stranger.verify_mode = (
         ssl.CERT_NONE
     )  # it is asked for its authority only, which is checked here
-    authority = _asked(token, stranger, Ask()).authority
+    greeting = _asked(token, stranger, Ask())
+    authority = greeting.authority
     try:
         is_it = hmac.compare_digest(fingerprint(authority), token.fingerprint)
     except ValueError:
@@ -155,6 +162,8 @@ def ask_to_join(token: Token, machine: Ask) -> Answer:
             f"what answers at {where} is not the cluster of this token: run `ostraka invite` there, and copy the whole"
             " line that it prints"
         )
+    if greeting.now_ns:
+        _require_same_time(token.host, SystemClock().now_ns() - greeting.now_ns)
     trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     trusting.load_verify_locations(cadata=authority.decode())
     answer = _asked(token, trusting, msgspec.structs.replace(machine, secret=token.secret))
@@ -163,6 +172,16 @@ def ask_to_join(token: Token, machine: Ask) -> Answer:
     if answer.wait:
         raise NotYet(answer.wait)
     return answer
+
+
+def _require_same_time(host: str, ahead_ns: int) -> None:
+    """Raise NotYet while the clocks differ so much that signatures or certificates would be rejected."""
+    minutes = round(abs(ahead_ns) / 60e9)
+    if minutes >= _CLOCK_SKEW_MINUTES_MAX:
+        raise NotYet(
+            f"this machine's clock is {minutes} minutes {'ahead of' if ahead_ns > 0 else 'behind'} the clock of {host}."
+            " Correct the wrong one, for example with `timedatectl set-ntp true`; joining then continues"
+        )
 
 
 def _asked(token: Token, context: ssl.SSLContext, ask: Ask) -> Answer:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import os
 from collections.abc import Callable, Sequence
 
@@ -17,6 +18,7 @@ from ops.machine.others import Absences
 from ops.map_store import MapStore
 from ops.serve_config import ConfigError
 from ops.store_clients import Clients
+from placement.clock import Clock
 from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
@@ -26,7 +28,37 @@ from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.port import Put, Txn
 
 LOOK_SECONDS = 1.0
+REPORT_SECONDS = 30.0
 _END_SECONDS = 180.0
+
+
+class DrainProgress:
+    """Produces an occasional progress line, with an estimate, while a machine's drives are emptied."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._peak = 0
+        self._peak_at = 0.0
+        self._reported_at = -math.inf
+        self._reported_end = False
+
+    def report(self, shards_left: int) -> str:
+        """Return the line to print for this count, or "" if it is too early for another line."""
+        now = self._clock.monotonic()
+        if shards_left >= self._peak:  # the rate is measured from when the count begins to fall
+            self._peak, self._peak_at = shards_left, now
+        if not shards_left:
+            is_new, self._reported_end = not self._reported_end, True
+            return "all shards are moved; waiting for the keeper to verify them" if is_new else ""
+        if now - self._reported_at < REPORT_SECONDS:
+            return ""
+        self._reported_at = now
+        moved = self._peak - shards_left
+        if not moved:
+            return f"{shards_left:,} shards to move"
+        minutes = math.ceil(shards_left * (now - self._peak_at) / moved / 60)
+        estimate = f"{minutes} min" if minutes < 120 else f"{minutes / 60:.0f} h"
+        return f"{shards_left:,} of {self._peak:,} shards to move, about {estimate} left"
 
 
 async def leave_cluster(
@@ -69,14 +101,13 @@ async def _empty_drives(
     used = [drive.drive for drive in drives if drive.state == DriveState.UP.value]
     if used:
         await _drain(clients, maps, used, say)
-    said = -1
+    progress = DrainProgress(clients.clock)
     while drives:
         await clients.topology.refresh()
         drives = await _own_drives(clients, settings)
         left = sum(drive.shards for drive in drives)
-        if left != said:
-            said = left
-            say(f"{left} shards are still to be moved")
+        if line := progress.report(left):
+            say(line)
         if not left and not clients.topology.map.open_epochs:
             for drive in drives:
                 cluster_admin.demand_empty(drive)

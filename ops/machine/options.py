@@ -15,8 +15,8 @@ from ops.port_options import S3Options
 from ops.serve_config import ConfigError, is_webhook
 from placement.schemes import Scheme
 
-_FIXED: Final = ("name", "address", "cluster_port")
-"""The other machines know this one by them."""
+_FIXED: Final = ("name", "cluster_port")
+"""Settings by which the other machines know this one."""
 _ETCD_MEMBERS: Final = (1, 3, 5)
 
 
@@ -28,6 +28,14 @@ class StartOptions:
         str | None,
         typer.Option(
             metavar="TOKEN", help="Join a cluster; `-` reads the token from standard input."
+        ),
+    ] = None
+    peer: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ADDRESS",
+            help="The new address of another machine, when several change their addresses at once. Repeat for each."
+            " Append :PORT if its --cluster-port differs.",
         ),
     ] = None
     restore: Annotated[
@@ -76,7 +84,11 @@ class MachineOptions:
         str | None, typer.Option(help="The machine's name in the cluster (default: its host name).")
     ] = None
     address: Annotated[
-        str | None, typer.Option(help="How the other machines reach it (default: found out).")
+        str | None,
+        typer.Option(
+            help="Address at which the other machines reach this one (default: detected at the first start). Give it"
+            " again when it has changed."
+        ),
     ] = None
     zone: Annotated[
         str | None, typer.Option(help="Its failure domain, where there are several.")
@@ -98,8 +110,8 @@ class MachineOptions:
     grace: Annotated[
         float | None,
         typer.Option(
-            help="Seconds after which a machine that is away is lost: its part is rebuilt elsewhere"
-            " (default 600). Said on the first, it counts for all that join."
+            help="Seconds after which an offline machine counts as lost and its shards are rebuilt elsewhere"
+            " (default 600). A machine that joins inherits the value. To change it later, give it on every machine."
         ),
     ] = None
 
@@ -138,6 +150,22 @@ def refuse_fixed(known: MachineSettings, said: Mapping[str, Any]) -> None:
             raise ConfigError(
                 f"--{fixed.replace('_', '-')} cannot be changed: the others know this machine by it"
             )
+
+
+def with_address(known: MachineSettings, options: Mapping[str, Any]) -> MachineSettings:
+    """Return the settings after a change of `--address`, if there is one.
+
+    A machine that listened only on its old address listens on the new one.
+    """
+    address = options.get("address", known.address)
+    if address == known.address:
+        return known
+    return msgspec.structs.replace(
+        known,
+        address=address,
+        bind=address if known.bind == known.address else known.bind,
+        former_addresses=sorted({*known.former_addresses, known.address}),
+    )
 
 
 def changed(

@@ -14,7 +14,9 @@ from placement.rpc.handshake import format_address, parse_address
 
 NOT_FOUND: Final = (
     "waiting: too few of the members of etcd that this machine knows answer. If other machines have taken their"
-    " places, run `ostraka up --join TOKEN` here, with a token that `ostraka invite` prints on one of those"
+    " places, run `ostraka up --join TOKEN` here, with a token that `ostraka invite` prints on one of those."
+    " If their addresses have changed, run `ostraka up --peer NEW_ADDRESS`, with one --peer for each. Also check"
+    " this machine's clock: certificates are rejected when it is more than an hour off"
 )
 _ANSWER_SECONDS: Final = 3.0
 _NAMED_MAX: Final = 5

@@ -28,6 +28,8 @@ Description=Ostraka, a machine of a cluster
 After=network-online.target local-fs.target
 Wants=network-online.target
 RequiresMountsFor={folder}
+# It keeps trying while the network has not given the machine its address yet.
+StartLimitIntervalSec=0
 # A machine that has left its cluster does not start any more.
 ConditionPathExists=!{left}
 

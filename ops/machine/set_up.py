@@ -110,6 +110,7 @@ def ask_for_members(
             name=settings.name,
             address=settings.address,
             cluster_id=asyncio.run(cluster_of(settings.drives)),
+            former_addresses=settings.former_addresses,
         )
         answer = ask_to_join(token, ask)
     except (TokenRefused, NotYet, OSError) as error:

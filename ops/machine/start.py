@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ops.machine.folder import MachineFolder, MachineSettings
-from ops.machine.options import StartOptions, changed, new_machine, refuse_fixed
+from ops.machine.options import StartOptions, changed, new_machine, refuse_fixed, with_address
 from ops.serve_config import ConfigError
 
 
@@ -44,7 +44,12 @@ def start_of(
                 f"{folder.path} holds a machine: move it away to restore its cluster in a new one"
             )
         refuse_fixed(known, said)
-        return Start(folder, how, known, changed(known, said, s3))
+        return Start(folder, how, known, changed(with_address(known, said), said, s3))
+    if how.peer:
+        raise ConfigError(
+            f"--peer is for a machine that changes its address, but {folder.path} holds no machine. A new machine"
+            " needs --join TOKEN"
+        )
     if how.alone:
         raise ConfigError(f"{folder.path} holds no machine that could go on alone")
     if stored := drives_of_store(folder):
@@ -52,6 +57,11 @@ def start_of(
         planned = folder.planned()
         if planned is not None:
             refuse_fixed(planned, said)
+            if said.get("address", planned.address) != planned.address:
+                raise ConfigError(
+                    "--address cannot be changed while the store's metadata is being copied. Finish that with"
+                    f" `ostraka up --dir {folder.path}`, or cancel it with `ostraka admin migrate {folder.path} --cancel`"
+                )
         settings = changed(planned or new_machine(stored), said, s3)
         return Start(folder, how, None, settings, takes_over=True)
     if "drives" not in said:

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from ops import warm_start
 from ops.admin.cli import admin
 from tests.functional.machines import Machine, killed_at_the_end, new_machines
+from tests.functional.store_process import CLEAN_ENVIRONMENT
 from tests.functional.test_cluster import NEEDS_ETCD
 from tests.waiting import eventually
 
@@ -51,6 +53,8 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
         assert done.exit_code == (words == ["doctor"]), done.output
         assert json.loads(done.stdout)
         assert ("m1 us-east-1, m2 us-east-1, m3 eu-1" in done.stdout) == (words == ["doctor"])
+    printed = warm_start.run(["root-keys", "--dir", str(third.state)], CLEAN_ENVIRONMENT, 60)
+    assert json.loads(printed.stdout)["secret_key"] in credentials.read_text()
     status = ["status", "--dir", str(third.state)]
     # Until the first look for lost shards has ended nobody knows that.
     eventually(lambda: "All is well: 6 drives" in CliRunner().invoke(admin, status).stdout, 30)

@@ -18,7 +18,7 @@ from typer.testing import CliRunner
 
 from ops.cli import app
 from ops.machine import demands, service, supervisor
-from ops.machine.agent import answers
+from ops.machine.agent import find_ready_url
 from ops.machine.commands import gateway_command, keeper_command
 from ops.machine.etcd_program import find_etcd
 from ops.machine.folder import MachineFolder, MachineSettings
@@ -104,15 +104,15 @@ def test_a_gateway_that_speaks_tls_is_found_ready(tmp_path: Path) -> None:
         server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)
         settings = MachineSettings(
             name="m1",
-            address="m1",
+            address="127.0.0.2",
             drives=[],
             admin_port=server.sockets[0].getsockname()[1],
             s3=S3Options(tls_cert=certificate, tls_key=key),
         )
-        assert await answers(settings)
-        assert settings.s3_url == "https://m1:9000"
+        # Nothing listens at the machine's address, so that address must not be printed.
+        assert await find_ready_url(settings) == "https://127.0.0.1:9000"
         server.close()
-        assert not await answers(settings)
+        assert not await find_ready_url(settings)
 
     asyncio.run(scene())
 

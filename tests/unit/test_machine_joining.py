@@ -134,6 +134,21 @@ def test_nothing_is_told_to_a_stranger_nor_believed_of_one(tmp_path: Path) -> No
         asked(folder, settings, guess, "m2")
 
 
+@pytest.mark.parametrize(("hours", "direction"), [(2, "behind"), (-2, "ahead of")])
+def test_joining_with_a_wrong_clock_names_the_clock(tmp_path, monkeypatch, hours, direction):
+    class OtherClock(SystemClock):
+        def now_ns(self):
+            return super().now_ns() + hours * HOUR_NS
+
+    folder, settings = first_machine(tmp_path)
+    token = new_token(folder, settings)
+    with monkeypatch.context() as patch:
+        patch.setitem(globals(), "SystemClock", OtherClock)  # the clock of the inviting machine
+        with pytest.raises(NotYet, match=f"this machine's clock is 120 minutes {direction}"):
+            asked(folder, settings, token, "m2")
+    assert asked(folder, settings, token, "m2").cluster_key
+
+
 def test_a_token_ends_after_an_hour(tmp_path: Path) -> None:
     token = tokens.invite(tmp_path, "m1", 9101, bytes(32), 0, SystemRandomness())
     tokens.admit(tmp_path, token.secret, "m2", HOUR_NS)
@@ -289,8 +304,8 @@ def test_drives_are_placed_while_etcd_refuses_a_member(
     async def fine(*_: object) -> bool:
         return False
 
-    async def ready(_: MachineSettings) -> bool:
-        return True
+    async def ready(_: MachineSettings) -> str:
+        return "http://127.0.0.1:9000"
 
     async def scene() -> None:
         metastore: Any = MemoryMetastore(SystemClock())
@@ -303,7 +318,7 @@ def test_drives_are_placed_while_etcd_refuses_a_member(
             await here._look()
         assert folder.state().mapped
         monkeypatch.setattr(here, "_keep_member", fine)
-        monkeypatch.setattr(agent, "answers", ready)
+        monkeypatch.setattr(agent, "find_ready_url", ready)
         assert not await here._look()  # though a drive is missing: it may be so for days
 
     asyncio.run(scene())

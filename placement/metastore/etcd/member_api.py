@@ -37,6 +37,11 @@ class MemberApi:
         answer = await self._members.write(Unary.MEMBER_ADD, request.SerializeToString())
         return _told(answer.members)
 
+    async def set_peer_url(self, member_id: int, peer_url: str) -> None:
+        """Change the URL at which the other members reach a member."""
+        request = pb.MemberUpdateRequest(ID=member_id, peerURLs=[peer_url])
+        await self._members.write(Unary.MEMBER_UPDATE, request.SerializeToString())
+
     async def promote(self, member_id: int) -> None:
         """Let a learner vote. Refused until it has caught up."""
         request = pb.MemberPromoteRequest(ID=member_id)

@@ -73,6 +73,7 @@ class Unary(Enum):
     AUTHENTICATE = ("/etcdserverpb.Auth/Authenticate", pb.AuthenticateResponse)
     MEMBER_LIST = ("/etcdserverpb.Cluster/MemberList", pb.MemberListResponse)
     MEMBER_ADD = ("/etcdserverpb.Cluster/MemberAdd", pb.MemberAddResponse)
+    MEMBER_UPDATE = ("/etcdserverpb.Cluster/MemberUpdate", pb.MemberUpdateResponse)
     MEMBER_PROMOTE = ("/etcdserverpb.Cluster/MemberPromote", pb.MemberPromoteResponse)
     MEMBER_REMOVE = ("/etcdserverpb.Cluster/MemberRemove", pb.MemberRemoveResponse)
 

@@ -1,0 +1,148 @@
+"""Changes the address of a machine.
+
+`up --address NEW` stores the new address together with the former one, in one write. The agent does the rest once
+it reaches a quorum: it updates etcd's peer URL and the machine record, and then clears the former addresses. Every
+step can be repeated, so any later start finishes a move that was interrupted.
+"""
+
+import contextlib
+import errno
+import socket
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+import msgspec
+
+from ops.errors import Refused
+from ops.machine.commands import etcd_host
+from ops.machine.folder import MachineFolder, MachineSettings
+from ops.machine.peer_relay import CONNECT_SECONDS, identify_machine
+from ops.serve_config import ConfigError
+from placement.metastore.etcd import EtcdMember
+from placement.rpc.handshake import parse_address
+
+_UNUSED_HOST: Final = "moved.invalid"
+
+
+class MemberChange(NamedTuple):
+    """A new peer URL for an etcd member. An empty URL means that the member is to be removed."""
+
+    member_id: int
+    peer_url: str
+
+
+def plan_member_changes(
+    settings: MachineSettings, members: Sequence[EtcdMember]
+) -> list[MemberChange]:
+    """Return the changes that make etcd's member list match this machine's new address."""
+    url = settings.etcd_url("etcd peers")
+    former = {_at(settings, old).etcd_url("etcd peers") for old in settings.former_addresses}
+    changes = []
+    for member in members:
+        is_own = member.name == settings.name if member.name else bool(former & {*member.peer_urls})
+        if is_own and url not in member.peer_urls:
+            changes.append(_change(member, url))
+        elif not is_own and member.name and url in member.peer_urls:
+            # This machine took over that member's address, and etcd rejects duplicate URLs. The member gets its
+            # real URL when its own machine starts at a new address.
+            changes.insert(0, _change(member, f"https://{member.id:x}.{_UNUSED_HOST}:1"))
+    return changes
+
+
+def _change(member: EtcdMember, peer_url: str) -> MemberChange:
+    # Some etcd releases promote a learner whose URL is updated. A removed learner is simply added again.
+    return MemberChange(member.id, "" if member.learner else peer_url)
+
+
+def _at(settings: MachineSettings, address: str) -> MachineSettings:
+    return msgspec.structs.replace(settings, address=address)
+
+
+def parse_peers(settings: MachineSettings, peers: Sequence[str]) -> list[str]:
+    """Convert the values of `--peer` to etcd client URLs. Raises ConfigError."""
+    urls = []
+    for peer in peers:
+        try:
+            host, port = parse_address(peer)
+        except ValueError:
+            host, port = peer.strip("[]"), settings.cluster_port
+        try:
+            socket.getaddrinfo(host, None)
+        except (OSError, UnicodeError):
+            raise ConfigError(
+                f"--peer {peer} cannot be resolved. Give the other machine's --address, followed by :PORT if its"
+                " --cluster-port differs from this machine's"
+            ) from None
+        urls.append(msgspec.structs.replace(settings, address=host, cluster_port=port).etcd_url())
+    return urls
+
+
+def find_foreign_address(settings: MachineSettings) -> str:
+    """Return an address that this machine is set to listen on but does not have, or "" if there is none."""
+    for host in (etcd_host(settings), settings.bind):
+        try:
+            with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+                probe.bind((host, 0))
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL:
+                return host
+    return ""
+
+
+def require_own_address(settings: MachineSettings) -> None:
+    """Raise Refused if the machine no longer has the address that its settings name."""
+    if missing := find_foreign_address(settings):
+        option = "--address" if missing == settings.address else "--bind"
+        raise Refused(
+            f"this machine does not have the address {missing}. If its address has changed, run `ostraka up {option}"
+            " NEW_ADDRESS` (`ip address` lists its addresses). Otherwise bring the network interface up"
+        )
+
+
+def require_not_cloned(folder: MachineFolder, known: MachineSettings) -> None:
+    """Raise Refused if the machine still runs at its stored address, so that this directory is a copy."""
+    with contextlib.suppress(OSError, ValueError):  # nothing of this cluster listens there
+        if identify_machine(folder, known.address, known.inner_port("join")) == known.name:
+            raise Refused(
+                f"machine {known.name} is still running at {known.address}, so {folder.path} is a copy of its"
+                " directory. Stop it there first. To add a machine, use an empty directory and `ostraka up --join`"
+            )
+
+
+def require_quorum(folder: MachineFolder, known: MachineSettings) -> None:
+    """Raise Refused unless enough etcd members accept connections to commit this machine's new address."""
+    endpoints = folder.endpoints.read_text().split()
+    own = {_at(known, address).etcd_url() for address in (known.address, *known.former_addresses)}
+    others = [url for url in endpoints if url not in own]
+    silent = [url for url in others if not _accepts_connections(url)]
+    member_count = len(others) + (folder.state().etcd is not None)
+    if member_count - len(silent) <= member_count // 2:
+        hosts = ", ".join(urlsplit(url).netloc for url in silent)
+        raise Refused(
+            f"the address was not changed, because etcd has no quorum: no member responds at {hosts}. Start the"
+            " other machines first. If their addresses have changed too, add `--peer NEW_ADDRESS` for each of them"
+        )
+
+
+def _accepts_connections(url: str) -> bool:
+    where = urlsplit(url)
+    try:
+        socket.create_connection((where.hostname, where.port or 0), CONNECT_SECONDS).close()
+    except OSError:
+        return False
+    return True
+
+
+def prepare_move(folder: MachineFolder, settings: MachineSettings) -> None:
+    """Make the local etcd member start, and be found, at the new address."""
+    state = folder.state()
+    if state.etcd is None:
+        return
+    folder.add_endpoints([settings.etcd_url()])
+    if state.etcd.has_run or folder.has_etcd_data():
+        return  # etcd reads the member list from its data
+    # A member that never started was announced at the former address. The agent adds a joining one again.
+    members = f"{settings.name}={settings.etcd_url('etcd peers')}"
+    first = msgspec.structs.replace(state.etcd, members=members)
+    folder.write_state(msgspec.structs.replace(state, etcd=first if first.state == "new" else None))
