@@ -25,6 +25,8 @@ SNAPSHOT_SECONDS = "OSTRAKA_SNAPSHOT_SECONDS"
 """Seconds between whole copies of the metadata to the drives (the keeper reads it)."""
 HUNG_SECONDS = "OSTRAKA_HUNG_SECONDS"
 """Seconds after which a supervisor replaces a process that stands still."""
+CANARY_SECONDS = "OSTRAKA_CANARY_SECONDS"
+"""Seconds between the canary's rounds; 0 turns it off."""
 ROOT_ACCESS_KEY = "OSTRAKA_ROOT_ACCESS_KEY"
 ROOT_SECRET_KEY = "OSTRAKA_ROOT_SECRET_KEY"  # noqa: S105 - the variable's name
 ETCD = "OSTRAKA_ETCD"
@@ -55,6 +57,7 @@ _KNOWN_VARIABLES = frozenset(
         SCRUB_PASS_SECONDS,
         SNAPSHOT_SECONDS,
         HUNG_SECONDS,
+        CANARY_SECONDS,
     }
 )
 _PREFIX = "OSTRAKA_"

@@ -51,6 +51,7 @@ keys.
     z/u/<bucket 8>                  what counted buckets hold
     z/s                             settings of the whole store
     z/g                             how much garbage waits for its collection
+    C/<8 zeros><key><end>           objects of canaries, for the moment that they exist
 
 <key><end>: the key's UTF-8 bytes with 0x00 written as 0x00 0xff, then 0x00 0x01. So any key works,
 byte order is kept, and no key's record is a prefix of another's.
@@ -103,6 +104,7 @@ MIGRATION = b"m/migration"
 WINDOWS = b"m/window/"
 WINDOWED = b"m/windowed"
 READINGS = b"m/reading/"
+CANARY = b"C/"
 _ORDER_MAX = (1 << 64) - 1
 _TO_DESTINATION = b"\xfe"
 """Before a destination's id. No order begins so."""

@@ -50,6 +50,7 @@ _NOT_COPIED = (
     keys.WINDOWS,
     keys.WINDOWED,
     keys.READINGS,
+    keys.CANARY,
 )
 
 Change = tuple[bytes, bytes | None]

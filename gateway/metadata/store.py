@@ -118,10 +118,17 @@ class Metadata:
         clock: Clock,
         randomness: Randomness,
         sealing_key: SealingKey,
+        transactions: Transactions | None = None,
+        buckets: Buckets | None = None,
     ) -> None:
+        """The canary passes its own `transactions` and `buckets`."""
         self.metastore = metastore
-        self.transactions = Transactions(metastore, clock=clock, randomness=randomness)
-        self.buckets = Buckets(metastore, self.transactions, clock=clock, randomness=randomness)
+        self.transactions = transactions or Transactions(
+            metastore, clock=clock, randomness=randomness
+        )
+        self.buckets = buckets or Buckets(
+            metastore, self.transactions, clock=clock, randomness=randomness
+        )
         credentials = Credentials(clock=clock, randomness=randomness, sealing_key=sealing_key)
         self.accounts = Accounts(
             metastore,
@@ -293,10 +300,9 @@ class Metadata:
         done = self.lookup_now(bucket, key, principal)
         if done is not None:
             return done
-        plain_key = key.encode()
         for _ in range(_REFRESHES_MAX):
             entry = await self.buckets.guess(bucket)
-            record_key = keys.object_(entry.bucket_id, plain_key)
+            record_key = entry.object_key(key)
             found_bucket, found = await self.metastore.get_many((entry.key, record_key))
             current = self.buckets.remember(bucket, found_bucket)
             if current.bucket_id == entry.bucket_id:

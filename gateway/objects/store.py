@@ -79,7 +79,10 @@ class ObjectStore:
         *,
         joint: PutAndCommitClient | None = None,
         buffers: int = BUFFERS_DEFAULT,
+        marks_damage: bool = True,
     ) -> None:
+        """`marks_damage` is False only for blobs that are deleted at once and never need repair."""
+        self._marks_damage = marks_damage
         self._nodes = nodes
         self._topology = topology
         self._clock = clock
@@ -377,7 +380,7 @@ class ObjectStore:
         puts: list[Put] = []
         # Also of a drive whose shard another took: it is to come home, and may be there twice.
         slots = tuple(dict.fromkeys((*verdict.marks, *displaced)))
-        if slots:
+        if slots and self._marks_damage:
             partition = self._topology.partition(BlobId(blob.ref.blob))
             if marks_in_commit:
                 puts = [Put(keys.damage(partition, slot), MARK) for slot in slots]

@@ -9,6 +9,7 @@ import typer
 from ops.admin.cli import admin
 from ops.cli import app
 from ops.serve_config import (
+    CANARY_SECONDS,
     HUNG_SECONDS,
     LIFECYCLE_DAY_SECONDS,
     NODE_CA,
@@ -47,6 +48,8 @@ def variables() -> dict[str, str]:
         " default 1209600, 14 days).",
         SNAPSHOT_SECONDS: "Seconds between snapshots of the metadata on the drives (1 to 31622400;"
         " default 86400, a day). Changes are copied twice a minute.",
+        CANARY_SECONDS: "Seconds between the canary's test requests (0.1 to 3600; default: 5)."
+        " 0 turns the canary off.",
         HUNG_SECONDS: "Seconds after which `serve` and `gateway` replace a hung process (5 to 3600;"
         " default 30). The storage process has twice as long.",
     }

@@ -55,6 +55,12 @@ class GarbageBacklog:
         while self._unpublished and self._unpublished[0][0] <= told.revision:
             self._own -= self._unpublished.popleft()[1]
 
+    def copy_of_published(self) -> "GarbageBacklog":
+        """Return a separate backlog that starts from the keeper's last count."""
+        backlog = GarbageBacklog(self._clock)
+        backlog.publish(self._published)
+        return backlog
+
     async def begin(self, entries: int) -> None:
         """Wait until a commit that queues so many may go ahead; then `end` must follow. Raises
         GarbageBacklogged."""

@@ -1,0 +1,125 @@
+"""The canary's bucket, which exists only in the memory of the process that runs a canary.
+
+It has no bucket record, so no gateway can list or address it. Its object records are stored under
+`keys.CANARY` instead of `keys.OBJECTS`, so listings, accounting, repair, events and rebuilds never
+come across them. The sweep follows a shard's owner key wherever it points, so it needs no exception.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from gateway.metadata import keys
+from gateway.metadata.buckets.buckets import Buckets
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.records import BucketRecord
+from gateway.metadata.sealing import SealingKey
+from gateway.metadata.store import Metadata
+from gateway.metadata.transaction_retry import Applied, Transactions
+from gateway.objects.port import Carrier, Staged, Stored
+from gateway.objects.staging import StagedBytes
+from gateway.objects.store import ObjectStore
+from gateway.objects.topology import Topology
+from gateway.s3.message import Principal
+from placement.clock import Clock, Randomness
+from placement.errors import PeerUnavailable
+from placement.ids import BlobId, BucketId
+from placement.metastore.port import KeyValue, Metastore, Put, Txn
+from storage_node.port import NodePort, Outcome, ShardId
+from storage_node.put_and_commit import PutAndCommitClient
+
+OWNER: Final = Principal("canary", "", "", "", "")
+"""Account ids are digits, so no account's quota applies to this owner."""
+_BUCKET_ID: Final = BucketId(bytes(8))
+
+
+class _CanaryBucketEntry(BucketEntry):
+    __slots__ = ()
+
+    def object_key(self, key: str) -> bytes:
+        return keys.CANARY + super().object_key(key).removeprefix(keys.OBJECTS)
+
+
+BUCKET: Final[BucketEntry] = _CanaryBucketEntry(
+    name=".canary",  # not a valid bucket name, so CreateBucket rejects it
+    record=BucketRecord(bucket_id=_BUCKET_ID, owner=OWNER.account_id, region="", created_ms=0),
+    mod_revision=0,  # commits compare that the bucket's key is absent
+    bucket_id=_BUCKET_ID,
+    plain_owner=OWNER.account_id,
+)
+
+
+class _CanaryBuckets(Buckets):
+    def remember(self, name: str, found: KeyValue | None) -> BucketEntry:
+        return BUCKET
+
+    async def guess(self, name: str) -> BucketEntry:
+        return BUCKET
+
+
+class CanaryTransactions(Transactions):
+    """Commits like a gateway, but queues no garbage for a blob whose shards are already deleted.
+
+    Otherwise an idle store would always have garbage to collect and changes to copy to the drives.
+    """
+
+    deleted_blob = b""
+
+    async def _run(self, txn: Txn, carrier: Carrier | None) -> Applied:
+        entry = keys.garbage(self.deleted_blob)
+        writes = tuple(op for op in txn.success if not (isinstance(op, Put) and op.key == entry))
+        return await super()._run(Txn(txn.compares, writes, txn.failure), carrier)
+
+
+def canary_metadata(
+    metastore: Metastore, transactions: Transactions, clock: Clock, randomness: Randomness
+) -> Metadata:
+    """Return a view of the metadata whose only bucket is the canary's. It needs no `start`."""
+    return Metadata(
+        metastore,
+        clock=clock,
+        randomness=randomness,
+        sealing_key=SealingKey(randomness.token(32)),  # the canary has no secrets to seal
+        transactions=transactions,
+        buckets=_CanaryBuckets(metastore, transactions, clock=clock, randomness=randomness),
+    )
+
+
+class CanaryObjects(ObjectStore):
+    """Stores blobs like a gateway, and remembers the last one so that it can be deleted at once."""
+
+    def __init__(
+        self,
+        nodes: Mapping[str, NodePort],
+        topology: Topology,
+        clock: Clock,
+        randomness: Randomness,
+        joint: PutAndCommitClient | None,
+    ) -> None:
+        super().__init__(nodes, topology, clock, randomness, joint=joint, marks_damage=False)
+        self._last: Staged | None = None
+
+    async def commit(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored:
+        """Remember the blob, then store its shards."""
+        self._last = staged
+        return await super().commit(staged, owner_key, record)
+
+    def commit_along(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored | None:
+        """Remember the blob, then prepare to send its shards with the transaction."""
+        self._last = staged
+        return super().commit_along(staged, owner_key, record)
+
+    async def delete_last_blob(self) -> bytes:
+        """Delete the last blob's shards. Return its id, or b"" if a shard may be left."""
+        blob, self._last = self._last, None
+        if not isinstance(blob, StagedBytes):
+            return b""
+        is_gone = True
+        # A shard may also have reached a drive that did not answer in time.
+        for index, drive in dict.fromkeys([*blob.stored.items(), *enumerate(blob.plan.seats)]):
+            shard = (drive.drive_id, ShardId(BlobId(blob.ref.blob), index))
+            try:
+                (outcome,) = await self._nodes[drive.node].delete([shard])
+            except (KeyError, PeerUnavailable):
+                outcome = Outcome.DRIVE_FAILED
+            is_gone &= outcome in (Outcome.DONE, Outcome.MISSING)
+        return blob.ref.blob if is_gone else b""

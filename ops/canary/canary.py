@@ -1,0 +1,252 @@
+"""Runs the canary: PutObject, GetObject and DeleteObject on a hidden object, every few seconds.
+
+Every process with an admin API runs its own canary, so the result does not depend on the metadata
+store that it tests. The requests run the gateway's S3 operations, but do not pass through the HTTP
+layer, which is where requests are logged and counted.
+"""
+
+import asyncio
+import contextlib
+import logging
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from gateway.app import NO_BODY
+from gateway.context import Context, Encryption
+from gateway.metadata import keys
+from gateway.metadata.errors import NoSuchKey
+from gateway.operations.error_map import to_s3_error
+from gateway.operations.registry import OPERATIONS
+from gateway.s3.message import S3Request
+from gateway.s3.payload import BytesBody, make_payload
+from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
+from ops.canary.bucket import BUCKET, OWNER, CanaryObjects, CanaryTransactions, canary_metadata
+from ops.canary.result import CanaryResult, Step, StepResult
+from ops.errors import Refused
+from ops.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
+from ops.serve_config import CANARY_SECONDS
+from ops.store_clients import Clients
+from placement.errors import PlacementError
+from placement.metastore.port import Range, prefix_end
+from placement.supervised_tasks import end, supervised
+from storage_node.client import RemoteNodeClient
+from storage_node.put_and_commit import PutAndCommitClient
+
+INTERVAL_SECONDS = 5.0
+INTERVAL_SECONDS_MIN = 0.1
+INTERVAL_SECONDS_MAX = 3600.0
+RETRY_SECONDS = 1.0
+"""Longest pause after a round that failed, so that a recovery shows quickly."""
+TIMEOUT_SECONDS = 10.0
+"""A request that takes longer has failed."""
+CLEANUP_TIMEOUT_SECONDS = 2.0
+"""Longest wait for the deletion of shards, and for the running round when the process stops."""
+LEFTOVER_SECONDS = 60.0
+"""A record that is unchanged for this long belongs to a canary that was killed. No round is as long."""
+LEFTOVERS_AT_ONCE = 100
+SIZE_BYTES = 1024
+_OPERATIONS: Final = {operation.name: operation for operation in OPERATIONS}
+_TIMED_OUT: Final = "the request timed out"
+
+log = logging.getLogger("ostraka.canary")
+
+
+def canary_interval(environ: Mapping[str, str]) -> float:
+    """Return the seconds between rounds, or 0 if the canary is off. Raises Refused."""
+    text = environ.get(CANARY_SECONDS) or str(INTERVAL_SECONDS)
+    with contextlib.suppress(ValueError):
+        seconds = float(text)
+        if seconds == 0 or INTERVAL_SECONDS_MIN <= seconds <= INTERVAL_SECONDS_MAX:
+            return seconds
+    raise Refused(
+        f"{CANARY_SECONDS} is {text!r}. Set it to a number of seconds from {INTERVAL_SECONDS_MIN:g}"
+        f" to {INTERVAL_SECONDS_MAX:g}, or to 0 to turn the canary off."
+    )
+
+
+class _WrongAnswer(Exception):
+    """A request succeeded, but its response is not what was written."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Finished:
+    began: float
+    ended: float
+    error: str
+
+
+class Canary:
+    """The canary of one process."""
+
+    def __init__(self, clients: Clients, encryption: EncryptionSettings = NO_ENCRYPTION) -> None:
+        """Raises Refused if the interval in the environment is not valid."""
+        self._clients = clients
+        self._clock = clock = clients.clock
+        self._interval_seconds = canary_interval(os.environ)
+        randomness = clients.randomness
+        nodes, joint = clients.nodes, None
+        if clients.machine is not None:
+            # The keeper's own node client has a lower priority than S3 requests.
+            nodes = {NODE: RemoteNodeClient(clients.rpc)}
+            joint = PutAndCommitClient(clients.rpc, NODE)
+        self._objects = CanaryObjects(nodes, clients.topology, clock, randomness, joint)
+        self._transactions = CanaryTransactions(
+            clients.metastore, clock=clock, randomness=randomness
+        )
+        self._context = Context(
+            metadata=canary_metadata(clients.metastore, self._transactions, clock, randomness),
+            objects=self._objects,
+            clock=clock,
+            randomness=randomness,
+            region="",
+            encryption=Encryption(clients.keys, clients.keys, at_rest=encryption.at_rest),
+        )
+        self._key = randomness.token(8).hex()
+        self._finished: dict[Step, _Finished] = {}
+        self._running: tuple[Step, float] | None = None
+        self._in_round = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+        self._seen_records: set[tuple[bytes, int]] = set()
+        self._next_search = 0.0
+
+    def start(self) -> None:
+        """Run rounds in the background until `close`, unless the canary is off."""
+        if self._interval_seconds:
+            self._task = supervised(self._run, self._clock, "canary")
+
+    async def close(self) -> None:
+        """Stop. A running round gets a moment to finish, so that it leaves nothing behind."""
+        if self._task is not None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+                    await self._in_round.acquire()
+            await end(self._task)
+            self._task = None
+        await self._objects.close()
+
+    def result(self) -> CanaryResult:
+        """Return the last outcome of each step."""
+        now = self._clock.monotonic()
+        finished = dict(self._finished)
+        if self._running is not None:
+            # A request can also hang while it is being cancelled.
+            step, began = self._running
+            if now - began > TIMEOUT_SECONDS:
+                finished[step] = _Finished(began, now, _TIMED_OUT)
+        results = {
+            step: StepResult(now - last.ended, last.ended - last.began, last.error)
+            for step, last in finished.items()
+        }
+        return CanaryResult(results.get("write"), results.get("read"), results.get("delete"))
+
+    async def run_round(self) -> None:
+        """Write, read and delete once, unless the canary is off."""
+        if not self._interval_seconds:
+            return
+        async with self._in_round:
+            self._copy_store_state()
+            data = self._clients.randomness.token(SIZE_BYTES)
+            if await self._measure("write", lambda: self._request("PutObject", self._key, data)):
+                await self._measure("read", lambda: self._read(data))
+            else:
+                await self._measure("read", self._read_absent)
+            # The shards go first: a crash then leaves a record, which any canary can find and
+            # delete. If a shard cannot be deleted now, the blob is queued as ordinary garbage.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
+                    self._transactions.deleted_blob = await self._objects.delete_last_blob()
+            await self._measure("delete", lambda: self._request("DeleteObject", self._key))
+
+    async def _run(self) -> None:
+        while True:
+            await self.run_round()
+            pause_seconds = self._interval_seconds
+            if self.result().failures:
+                pause_seconds = min(pause_seconds, RETRY_SECONDS)
+            elif self._clock.monotonic() >= self._next_search:
+                await self._delete_leftovers()
+            await self._clock.sleep(pause_seconds)
+
+    def _copy_store_state(self) -> None:
+        """Apply the store's settings and its garbage backlog, which both affect clients' requests."""
+        real = self._clients.metadata
+        self._context.metadata.quotas.settings = real.quotas.settings
+        self._transactions.backlog = real.transactions.backlog.copy_of_published()
+
+    async def _measure(self, step: Step, request: Callable[[], Awaitable[object]]) -> bool:
+        """Run one step, record its outcome, and return whether it succeeded."""
+        began, text = self._clock.monotonic(), ""
+        self._running = step, began
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                await request()
+        except Exception as error:
+            text = _describe(error) or f"InternalError: {error!r}"
+            last = self._finished.get(step)
+            if not _describe(error) and (last is None or last.error != text):
+                log.exception("the canary's %s failed unexpectedly", step)
+        finally:
+            self._running = None
+        self._finished[step] = _Finished(began, self._clock.monotonic(), text)
+        return not text
+
+    async def _request(self, name: str, key: str, data: bytes = b"") -> bytes:
+        """Run an S3 operation on the canary's bucket, and return the response body."""
+        operation = _OPERATIONS[name]
+        headers = {"content-length": str(len(data))}
+        request = S3Request(
+            method=operation.match.method,
+            bucket=BUCKET.name,
+            key=key,
+            query={},
+            headers=headers,
+            raw_path=b"",
+            raw_query=b"",
+            body=NO_BODY,
+            request_id="",
+            principal=OWNER,
+        )
+        request.body = make_payload(headers, BytesBody(data), Verified(UNSIGNED_PAYLOAD))
+        body = operation.encode(
+            await operation.handle(self._context, operation.decode(request))
+        ).body
+        if isinstance(body, bytes):
+            return body
+        return b"".join([b"".join(group) async for group in body.chunks()])
+
+    async def _read(self, written: bytes) -> None:
+        if await self._request("GetObject", self._key) != written:
+            raise _WrongAnswer("the bytes that were read differ from the bytes that were written")
+
+    async def _read_absent(self) -> None:
+        try:
+            await self._request("GetObject", f"{self._key}-absent")
+        except NoSuchKey:
+            return
+        raise _WrongAnswer("an object was read that was never written")
+
+    async def _delete_leftovers(self) -> None:
+        """Delete the objects of canaries that were killed during a round."""
+        self._next_search = self._clock.monotonic() + LEFTOVER_SECONDS
+        search = Range(keys.CANARY, prefix_end(keys.CANARY), LEFTOVERS_AT_ONCE, keys_only=True)
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                page = await self._clients.metastore.range(search)
+                before = self._seen_records
+                self._seen_records = {(kv.key, kv.mod_revision) for kv in page.kvs}
+                for record_key, _ in sorted(before & self._seen_records):
+                    await self._request("DeleteObject", keys.key_of_object(record_key).decode())
+        except (PlacementError, TimeoutError) as error:
+            log.info("objects of earlier canaries are left for the next search: %r", error)
+
+
+def _describe(error: Exception) -> str:
+    """Return the S3 error code that a client would get, and the cause. Return "" for a bug."""
+    if isinstance(error, TimeoutError):
+        return _TIMED_OUT
+    if isinstance(error, _WrongAnswer):
+        return str(error)
+    known = to_s3_error(error)
+    return "" if known is None else f"{known.code.code}: {str(error) or known.message}"

@@ -1,0 +1,48 @@
+"""What the canary reports: the last outcome of its write, read and delete."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+Step = Literal["write", "read", "delete"]
+
+
+@dataclass(frozen=True, slots=True)
+class StepResult:
+    """The last outcome of one request. `error` is empty if the request succeeded."""
+
+    age_seconds: float
+    duration_seconds: float
+    error: str = ""
+
+    @property
+    def ok(self) -> bool:
+        """Return whether the request succeeded."""
+        return not self.error
+
+
+@dataclass(frozen=True, slots=True)
+class CanaryResult:
+    """The last outcome of each step. A step is None until it has run, or if the canary is off.
+
+    After a failed write there is no object to read or delete. The read and the delete then only
+    show whether the metadata answers.
+    """
+
+    write: StepResult | None = None
+    read: StepResult | None = None
+    delete: StepResult | None = None
+
+    @property
+    def steps(self) -> dict[Step, StepResult]:
+        """Return the steps that have run, in the order in which they run."""
+        steps: dict[Step, StepResult | None] = {
+            "write": self.write,
+            "read": self.read,
+            "delete": self.delete,
+        }
+        return {step: result for step, result in steps.items() if result is not None}
+
+    @property
+    def failures(self) -> dict[Step, str]:
+        """Return the error of each step whose last request failed."""
+        return {step: result.error for step, result in self.steps.items() if result.error}
