@@ -12,7 +12,18 @@ import typer
 from ops.cluster_options import ClusterOptions
 from ops.errors import Refused
 from ops.option_groups import with_option_groups
-from ops.port_options import AdminPort, Bind, EncryptAtRest, Port, S3Options, Vault
+from ops.port_options import (
+    AdminPort,
+    AuditAuthorizationFile,
+    AuditLog,
+    Bind,
+    EncryptAtRest,
+    Port,
+    S3Options,
+    TlsCert,
+    TlsKey,
+    Vault,
+)
 from ops.serve_config import NODE_CERT, NODE_KEY, ConfigError, cannot_listen
 from ops.systemd import READY, notify
 
@@ -176,17 +187,33 @@ def keeper(
     ] = 600.0,
     encrypt_at_rest: EncryptAtRest = False,
     vault: Vault = None,
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    audit_log: AuditLog = "",
+    audit_authorization_file: AuditAuthorizationFile = None,
 ) -> None:
-    """Do a cluster's background duties, in the foreground. Run two: each duty has one leader. It writes
-    objects too (reports of S3 Inventory): tell it of encryption what the gateways are told."""
+    """Run a cluster's background duties, in the foreground. Run two keepers: each duty has one leader.
+    A keeper serves the admin API and writes objects (S3 Inventory reports), so give it the same
+    options for TLS, the audit log and encryption as the gateways."""
+    import msgspec
+
+    from ops.gateway_command import ports_of
     from ops.keeper_command import KeeperOptions, run_cluster_keeper
-    from ops.process_settings import EncryptionSettings
+    from ops.process_settings import process_settings
     from ops.processes.supervisor import listening_socket
-    from ops.vault_file import read_vault_file
 
     try:
-        settings = cluster.settings()
-        encryption = EncryptionSettings(at_rest=encrypt_at_rest, vault=read_vault_file(vault))
+        joined = cluster.settings()
+        shared = S3Options(
+            tls_cert=tls_cert,
+            tls_key=tls_key,
+            audit_log=audit_log,
+            audit_authorization_file=audit_authorization_file,
+            encrypt_at_rest=encrypt_at_rest,
+            vault=vault,
+        )
+        own = process_settings(ports_of(**shared.settings()), "keeper", joined.cluster_key)
+        settings = msgspec.structs.replace(own, cluster=joined, workers=0, region="")
         if grace < 0:
             raise ConfigError("--grace is a number of seconds")
         listener = listening_socket(bind, admin_port)
@@ -194,5 +221,5 @@ def keeper(
         raise refuse(error) from None
     except OSError as error:
         raise refuse(cannot_listen(bind, admin_port, "--admin-port", error)) from None
-    options = KeeperOptions(settings, listener, grace, encryption)
+    options = KeeperOptions(settings, listener, grace)
     run_until_signal(lambda stop, ready: run_cluster_keeper(options, stop, ready), "keeper")

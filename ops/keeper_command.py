@@ -10,9 +10,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from ops.admin.api import admin_app
 from ops.admin.cluster_backend import ClusterBackend, WaitingBackend
-from ops.admin.port import AdminPort, authorizer
+from ops.canary.canary import Canary
 from ops.keeper.absent_drives import AbsentDrives
 from ops.keeper.history_compaction import History
 from ops.keeper.keeper import Duty, Keeper
@@ -20,10 +19,10 @@ from ops.keeper.metadata_snapshots import FINISH_SECONDS
 from ops.map_store import MapStore
 from ops.process_settings import (
     NO_ENCRYPTION,
-    ClusterSettings,
     EncryptionSettings,
     ProcessSettings,
 )
+from ops.processes.admin_port import AdminApiPort
 from ops.processes.counts import ProcessWatch
 from ops.processes.duties import Duties
 from ops.processes.keeper import BUFFERS
@@ -44,13 +43,12 @@ log = logging.getLogger("ostraka.keeper")
 
 @dataclass(frozen=True, slots=True)
 class KeeperOptions:
-    """`listener`: the admin port. `grace_seconds`: how long a drive may be away before it is out.
-    `encryption`: as the gateways have it."""
+    """`settings` name the cluster and configure the admin port, which listens on `listener`.
+    `grace_seconds` is how long a drive may be offline before it is marked out."""
 
-    cluster: ClusterSettings
+    settings: ProcessSettings
     listener: socket.socket
     grace_seconds: float
-    encryption: EncryptionSettings = NO_ENCRYPTION
 
 
 class LedDuties:
@@ -207,27 +205,25 @@ async def run_cluster_keeper(
     log_to_stderr(logging.INFO)
     watch = ProcessWatch("keeper").start()
     waiting = WaitingBackend()
-    connected: list[Clients] = []
-    port = AdminPort(
-        options.listener,
-        admin_app(waiting, authorizer(lambda: connected[0] if connected else None)),
-    )
+    settings = options.settings
+    assert settings.cluster is not None
+    port = AdminApiPort(settings, options.listener, waiting)
     await port.start()
     clients: Clients | None = None
+    canary: Canary | None = None
     leadership: Leadership | None = None
     working: asyncio.Task[None] | None = None
     duties: LedDuties | None = None
     try:
-        clients = await connect_cluster(options.cluster, "keeper", buffers=BUFFERS)
-        connected.append(clients)
+        clients = await connect_cluster(settings.cluster, "keeper", buffers=BUFFERS)
+        port.admit(clients)
+        canary = Canary(clients, settings.encryption)
+        canary.start()
         name = f"{socket.gethostname()}:{options.listener.getsockname()[1]}"
         leadership = Leadership(clients.metastore, name, clients.clock)
         leadership.start()
         duties = LedDuties(
-            clients, leadership, options.grace_seconds, options.encryption, RunQueueDelay()
-        )
-        settings = ProcessSettings(
-            role="keeper", cluster_key=options.cluster.cluster_key, cluster=options.cluster
+            clients, leadership, options.grace_seconds, settings.encryption, RunQueueDelay()
         )
         waiting.backend = ClusterBackend(settings, clients, watch)
         working = asyncio.create_task(duties.keeper().run())
@@ -237,6 +233,8 @@ async def run_cluster_keeper(
             working.result()
     finally:
         watch.stop()
+        if canary is not None:
+            await canary.close()
         if working is not None:
             working.cancel()
             with contextlib.suppress(asyncio.CancelledError):

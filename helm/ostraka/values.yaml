@@ -36,6 +36,8 @@ region: us-east-1
 domains: []
 # Addresses and networks of the proxies before the gateways (the pods of an ingress controller, or the load balancer), such as `10.42.0.0/16`. What they say of a client (Forwarded, X-Forwarded-For, -Proto, -Host, PROXY protocol) counts for policies, logs and links. Name nothing from where clients come themselves.
 trustedProxies: []
+# Audit log of the store, or of all gateways and keepers: `-` for standard output, or the URL of a webhook. Empty: no audit log.
+auditLog: ""
 
 rootCredentials:
   # Secret with the keys `access-key` (3 to 128 letters and digits) and `secret-key` (8 to 128 printable characters). Empty: random ones are made at the first install and kept over upgrades. Other keys in it do not become root's in mode `cluster` (`ops/docs/kubernetes.md`).
@@ -46,7 +48,7 @@ clusterKey:
   existingSecret: ""
 
 tls:
-  # HTTPS on the S3 port and on the admin port.
+  # HTTPS on the S3 port and on the admin ports of gateways and keepers.
   enabled: false
   # Secret of type kubernetes.io/tls, valid for RELEASE.NAMESPACE.svc and RELEASE-admin.NAMESPACE.svc; with `ca.crt` where the authority is none that everybody trusts.
   existingSecret: ""

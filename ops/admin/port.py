@@ -5,11 +5,17 @@ import contextlib
 import hashlib
 import hmac
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Sequence
+from typing import cast
 
 import uvicorn
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.server import ServerState
 
+from gateway.http.connection_acceptor import ConnectionAcceptor
+from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
 from gateway.http.server import PatientServer, serve_renewed
+from gateway.http.trusted_proxies import TrustedProxies
 from gateway.s3.addressing import parse_query
 from gateway.s3.authentication import parse_claim
 from gateway.s3.errors import S3Error
@@ -23,6 +29,54 @@ REGION = "us-east-1"
 """Region of the admin port's signatures, whatever the store's own is."""
 
 
+class _Server(PatientServer):
+    """Accepts connections as the S3 port does, so that a trusted proxy may send a PROXY header.
+
+    Network load balancers send that header with their health checks too.
+    """
+
+    def __init__(self, config: uvicorn.Config, proxies: TrustedProxies | None) -> None:
+        super().__init__(config)
+        self._proxies = proxies
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:
+        await super().startup([])
+        assert sockets is not None
+        (listener,) = sockets
+        acceptor = ConnectionAcceptor(
+            listener,
+            self._new_protocol,
+            tls=self.config.ssl,
+            connected=self.server_state.connections.__len__,
+            make_room=lambda: False,
+            neighbours=None,
+            proxies=self._proxies,
+        )
+        acceptor.open()
+        self.servers = [cast("asyncio.Server", acceptor)]
+
+    def _new_protocol(self, proxy_header: ProxyHeader = NO_HEADER) -> asyncio.Protocol:
+        return _Protocol(self.config, self.server_state, proxy_header.remote)
+
+    @contextlib.contextmanager
+    def capture_signals(self) -> Generator[None, None, None]:
+        """Leave signals to the process's main function."""
+        yield
+
+
+class _Protocol(HttpToolsProtocol):
+    """Reports the client that a PROXY header names instead of the proxy, for the audit log."""
+
+    def __init__(self, config: uvicorn.Config, state: ServerState, remote: str) -> None:
+        super().__init__(config, state, {})
+        self._remote = remote
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        super().connection_made(transport)
+        if self._remote:
+            self.client = (self._remote, 0)
+
+
 class AdminPort:
     """Serves an application on one listening socket."""
 
@@ -32,6 +86,7 @@ class AdminPort:
         app: AdminApplication,
         tls_cert: str = "",
         tls_key: str = "",
+        trusted_proxies: Sequence[str] = (),
     ) -> None:
         self._listener = listener
         config = uvicorn.Config(
@@ -46,9 +101,7 @@ class AdminPort:
             ssl_keyfile=tls_key or None,
         )
         serve_renewed(config)
-        self._server = PatientServer(config)
-        # Signals belong to the process's own main.
-        self._server.capture_signals = contextlib.nullcontext  # type: ignore[assignment, method-assign]
+        self._server = _Server(config, TrustedProxies(trusted_proxies) if trusted_proxies else None)
         self.serving: asyncio.Task[None] = asyncio.get_running_loop().create_task(self._serve())
 
     async def _serve(self) -> None:

@@ -61,8 +61,16 @@ def keeper_command(settings: MachineSettings) -> list[str]:
     port = str(settings.inner_port("keeper"))
     words = ["keeper", "--bind", settings.bind, "--admin-port", port]
     words += ["--grace", f"{settings.grace:g}"]
-    encryption = S3Options(encrypt_at_rest=settings.s3.encrypt_at_rest, vault=settings.s3.vault)
-    return words + encryption.words()
+    s3 = settings.s3
+    shared = S3Options(
+        tls_cert=s3.tls_cert,
+        tls_key=s3.tls_key,
+        audit_log=s3.audit_log,
+        audit_authorization_file=s3.audit_authorization_file,
+        encrypt_at_rest=s3.encrypt_at_rest,
+        vault=s3.vault,
+    )
+    return words + shared.words()
 
 
 def etcd_command(

@@ -5,13 +5,12 @@ import contextlib
 import socket
 from collections.abc import Callable
 
-from ops.admin.api import admin_app
-from ops.admin.port import AdminPort, authorizer
 from ops.admin.serve_backend import AdminBackend
 from ops.asked_scheme import apply_scheme
+from ops.canary.canary import Canary
 from ops.map_store import MapStore
 from ops.process_settings import ProcessSettings
-from ops.processes.audit import open_audit_log, reopen_at_signal
+from ops.processes.admin_port import AdminApiPort
 from ops.processes.counts import ProcessWatch
 from ops.processes.duties import Duties
 from ops.store_clients import connect, log_to_stderr
@@ -33,17 +32,13 @@ async def run_keeper(
             MapStore(clients.metastore), asked, less_redundancy=settings.less_redundancy
         )
     duties = Duties(clients, encryption=settings.encryption, cpu_pressure=RunQueueDelay())
+    canary = Canary(clients, settings.encryption)
     watch = ProcessWatch("keeper").start()
     backend = AdminBackend(settings, clients, duties, watch)
     backend.traffic_log.start()
-    audit_log = open_audit_log(settings, clients)
-    reopen_at_signal(audit_log)
-    port = AdminPort(
-        socket.socket(fileno=settings.admin_fd),
-        admin_app(backend, authorizer(lambda: clients), lambda: audit_log),
-        settings.tls_cert,
-        settings.tls_key,
-    )
+    port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd), backend)
+    port.admit(clients)
+    canary.start()
     working = asyncio.create_task(duties.keeper().run())
     try:
         await port.start()
@@ -53,6 +48,7 @@ async def run_keeper(
             working.result()
     finally:
         watch.stop()
+        await canary.close()  # before the last changes are copied to the drives
         working.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await working
@@ -62,6 +58,4 @@ async def run_keeper(
         await duties.close()
         await port.stop()
         await backend.close()
-        if audit_log is not None:
-            await audit_log.lines.close()
         await clients.close()

@@ -359,7 +359,7 @@ def test_a_snapshot_of_etcd_finds_room_and_is_filed(rendered: dict[str, Any]) ->
 
 
 def test_with_tls_the_admin_port_is_asked_over_tls(rendered: dict[str, Any]) -> None:
-    """The program serves it with the same certificate; a keeper has none."""
+    """The program serves it with the same certificate."""
     for name, kind, called in (
         ("single-secured", "StatefulSet", "pots-ostraka-store"),
         ("cluster-full", "Deployment", "pots-ostraka-gateway"),
@@ -370,8 +370,6 @@ def test_with_tls_the_admin_port_is_asked_over_tls(rendered: dict[str, Any]) -> 
             assert container[probe]["httpGet"]["scheme"] == "HTTPS"
         annotations = thing["spec"]["template"]["metadata"]["annotations"]
         assert annotations["prometheus.io/scheme"] == "https"
-    keeper = the(rendered, "cluster-full", "Deployment", "pots-ostraka-keeper")
-    assert "scheme" not in pod_of(keeper)["containers"][0]["livenessProbe"]["httpGet"]
     monitors = {
         m["metadata"]["name"]: m for m in things(rendered, "cluster-full", "ServiceMonitor")
     }

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.helm.generate import CHART
-from tests.helm.test_chart import the, things
+from tests.helm.test_chart import pod_of, the, things
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED
 
@@ -27,6 +27,23 @@ def test_who_is_kept_from_the_metrics_is_told(rendered: dict[str, Any]) -> None:
     """Prometheus mostly runs in a namespace of its own, and what it never saw raises no alert."""
     for name, is_told in (("cluster", False), ("cluster-wide", True), ("cluster-full", False)):
         assert ("networkPolicy.adminFrom" in rendered[name]["notes"]) == is_told
+
+
+def test_keepers_have_the_tls_and_audit_log_of_the_gateways(rendered):
+    keeper = the(rendered, "cluster-full", "Deployment", "pots-ostraka-keeper")
+    container = pod_of(keeper)["containers"][0]
+    assert {"--tls-cert", "--tls-key", "--audit-log"} <= set(container["args"])
+    assert "tls" in {mount["name"] for mount in container["volumeMounts"]}
+    assert container["livenessProbe"]["httpGet"]["scheme"] == "HTTPS"
+    assert keeper["spec"]["template"]["metadata"]["annotations"]["prometheus.io/scheme"] == "https"
+    of_keepers, of_gateways = (
+        the(rendered, "cluster-full", "ServiceMonitor", name)["spec"]["endpoints"]
+        for name in ("pots-ostraka-keeper", "pots-ostraka")
+    )
+    assert of_keepers == of_gateways
+    plain = pod_of(the(rendered, "cluster", "Deployment", "pots-ostraka-keeper"))["containers"][0]
+    assert plain["livenessProbe"]["httpGet"]["scheme"] == "HTTP"
+    assert "--tls-cert" not in plain["args"]
 
 
 def test_etcd_is_scraped_without_the_operator_too(rendered: dict[str, Any]) -> None:

@@ -48,6 +48,7 @@ ACCEPTED: dict[str, dict[str, Any]] = {
     "cluster": CLUSTER,
     "cluster-full": {
         **CLUSTER,
+        "auditLog": "-",
         "image": {"digest": "sha256:" + "a" * 64, "pullSecrets": [{"name": "registry"}]},
         "tls": {
             "enabled": True,

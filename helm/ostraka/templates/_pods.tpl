@@ -66,7 +66,7 @@ capabilities:
 {{- if and (index . 3) $root.Values.monitoring.scrapeAnnotations -}}
 {{- $port := ternary "2381" "9001" (eq (index . 1) "etcd") -}}
 {{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" $port "prometheus.io/path" "/metrics" -}}
-{{- if and $root.Values.tls.enabled (not (has (index . 1) (list "keeper" "node" "etcd"))) -}}
+{{- if and $root.Values.tls.enabled (not (has (index . 1) (list "node" "etcd"))) -}}
 {{- $_ := set $annotations "prometheus.io/scheme" "https" -}}
 {{- end -}}
 {{- end -}}
@@ -215,6 +215,20 @@ readinessProbe:
 {{- end }}
 {{- end -}}
 
+{{/* TLS and the audit log, for every process that serves the admin API. */}}
+{{- define "ostraka.adminArgs" -}}
+{{- if .Values.tls.enabled }}
+- --tls-cert
+- /etc/ostraka/tls/tls.crt
+- --tls-key
+- /etc/ostraka/tls/tls.key
+{{- end }}
+{{- with .Values.auditLog }}
+- --audit-log
+- {{ . | quote }}
+{{- end }}
+{{- end -}}
+
 {{/* Domains, ports and TLS of what answers S3. */}}
 {{- define "ostraka.frontArgs" -}}
 - --bind
@@ -231,12 +245,7 @@ readinessProbe:
 - {{ .Values.region | quote }}
 - --access-log
 - "-"
-{{- if .Values.tls.enabled }}
-- --tls-cert
-- /etc/ostraka/tls/tls.crt
-- --tls-key
-- /etc/ostraka/tls/tls.key
-{{- end }}
+{{- include "ostraka.adminArgs" . }}
 {{- range .Values.domains }}
 - --domain
 - {{ . | quote }}

@@ -30,6 +30,7 @@ spec:
             - "9001"
             - --grace
             - {{ .Values.keeper.graceSeconds | quote }}
+            {{- include "ostraka.adminArgs" . | trim | nindent 12 }}
             {{- range .Values.keeper.extraArgs }}
             - {{ . | quote }}
             {{- end }}
@@ -42,11 +43,11 @@ spec:
           ports:
             - {name: admin, containerPort: 9001}
           startupProbe:
-            httpGet: {path: /health/live, port: admin}
+            httpGet: {path: /health/live, port: admin, scheme: {{ include "ostraka.endpointScheme" . | upper }}}
             periodSeconds: 2
             failureThreshold: 150
           livenessProbe:
-            httpGet: {path: /health/live, port: admin}
+            httpGet: {path: /health/live, port: admin, scheme: {{ include "ostraka.endpointScheme" . | upper }}}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
@@ -56,6 +57,9 @@ spec:
             {{- include "ostraka.containerSecurity" . | nindent 12 }}
           volumeMounts:
             {{- include "ostraka.clusterMounts" . | nindent 12 }}
+            {{- if .Values.tls.enabled }}
+            - {name: tls, mountPath: /etc/ostraka/tls, readOnly: true}
+            {{- end }}
             {{- with .Values.keeper.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -64,6 +68,12 @@ spec:
         {{- end }}
       volumes:
         {{- include "ostraka.clusterVolumes" . | nindent 8 }}
+        {{- if .Values.tls.enabled }}
+        - name: tls
+          secret:
+            secretName: {{ include "ostraka.tlsSecret" . }}
+            defaultMode: 288
+        {{- end }}
         {{- with .Values.keeper.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -1,4 +1,3 @@
-{{- $name := include "ostraka.fullname" . }}
 {{- $front := include "ostraka.front" . }}
 {{- if .Values.monitoring.serviceMonitor.enabled }}
 apiVersion: monitoring.coreos.com/v1
@@ -17,15 +16,7 @@ spec:
       path: /metrics
       interval: {{ .Values.monitoring.serviceMonitor.interval }}
       {{- if .Values.tls.enabled }}
-      scheme: https
-      tlsConfig:
-        serverName: {{ $name }}-admin.{{ .Release.Namespace }}.svc
-        {{- if or .Values.tls.certManager.enabled .Values.monitoring.serviceMonitor.caFromSecret }}
-        ca:
-          secret:
-            name: {{ include "ostraka.tlsSecret" . }}
-            key: ca.crt
-        {{- end }}
+      {{- include "ostraka.scrapeTLS" . | nindent 6 }}
       {{- end }}
 {{- if eq .Values.mode "cluster" }}
 {{- range $component := list "keeper" "node" }}
@@ -45,6 +36,9 @@ spec:
     - port: admin
       path: /metrics
       interval: {{ $.Values.monitoring.serviceMonitor.interval }}
+      {{- if and $.Values.tls.enabled (eq $component "keeper") }}
+      {{- include "ostraka.scrapeTLS" $ | nindent 6 }}
+      {{- end }}
 {{- end }}
 {{- end }}
 {{- if and (eq .Values.mode "cluster") .Values.etcd.bundled }}
@@ -89,3 +83,16 @@ data:
     {{- $content | toString | trim | nindent 4 }}
 {{- end }}
 {{- end }}
+
+{{/* How Prometheus verifies an admin port. Gateways and keepers share one certificate. */}}
+{{- define "ostraka.scrapeTLS" -}}
+scheme: https
+tlsConfig:
+  serverName: {{ include "ostraka.fullname" . }}-admin.{{ .Release.Namespace }}.svc
+  {{- if or .Values.tls.certManager.enabled .Values.monitoring.serviceMonitor.caFromSecret }}
+  ca:
+    secret:
+      name: {{ include "ostraka.tlsSecret" . }}
+      key: ca.crt
+  {{- end }}
+{{- end -}}

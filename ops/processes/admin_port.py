@@ -1,0 +1,43 @@
+"""Opens the admin API of `serve`'s keeper, of a cluster's gateway and of a cluster's keeper."""
+
+import socket
+
+from gateway.http.audit_log import AuditLog
+from ops.admin.api import Backend, admin_app
+from ops.admin.port import AdminPort, authorizer
+from ops.process_settings import ProcessSettings
+from ops.processes.audit import open_audit_log, reopen_at_signal
+from ops.store_clients import Clients
+
+
+class AdminApiPort(AdminPort):
+    """The admin API with root's signature, TLS, trusted proxies and the audit log.
+
+    Health checks are answered from the start. Signed requests get 503 until `admit` is called.
+    """
+
+    def __init__(
+        self, settings: ProcessSettings, listener: socket.socket, backend: Backend
+    ) -> None:
+        self._settings = settings
+        self._clients: Clients | None = None
+        self._audit_log: AuditLog | None = None
+        super().__init__(
+            listener,
+            admin_app(backend, authorizer(lambda: self._clients), lambda: self._audit_log),
+            settings.tls_cert,
+            settings.tls_key,
+            settings.trusted_proxies,
+        )
+
+    def admit(self, clients: Clients) -> None:
+        """Open the audit log, then accept signed requests. SIGHUP reopens the log."""
+        self._audit_log = open_audit_log(self._settings, clients)
+        reopen_at_signal(self._audit_log)
+        self._clients = clients
+
+    async def stop(self) -> None:
+        """Finish the open requests, then flush and close the audit log."""
+        await super().stop()
+        if self._audit_log is not None:
+            await self._audit_log.lines.close()

@@ -1,0 +1,118 @@
+"""Tests that every admin port has TLS and the audit log, and accepts a trusted proxy's header."""
+
+import json
+import signal
+import socket
+import ssl
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+from typer.testing import CliRunner
+
+from ops.admin.cli import admin
+from ops.local_cluster import LocalCluster
+from tests.functional.conftest import PROXY
+from tests.functional.machines import PORT, killed_at_the_end, new_machines
+from tests.functional.store_process import served
+from tests.functional.test_cluster import NEEDS_ETCD
+from tests.unit.certificates import certificate_for_loopback
+from tests.waiting import eventually
+
+pytestmark = pytest.mark.slow
+
+PROXY_V1 = b"PROXY TCP4 203.0.113.9 192.0.2.1 40000 9001\r\n"
+PROXY_V2_LOCAL = b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x00"
+
+
+def status_line(url, source, header, request=b"GET /health/ready", tls=None):
+    target = urlsplit(url)
+    with socket.create_connection((target.hostname, target.port), 10, (source, 0)) as plain:
+        plain.sendall(header)
+        with plain if tls is None else tls.wrap_socket(plain, server_hostname="127.0.0.1") as sock:
+            sock.sendall(request + b" HTTP/1.1\r\nHost: store\r\nContent-Length: 0\r\n\r\n")
+            return sock.recv(12)
+
+
+def audited(log):
+    return [json.loads(line) for line in log.read_text().splitlines()] if log.exists() else []
+
+
+def test_health_checks_may_carry_a_trusted_proxys_header(store):
+    for header in (PROXY_V1, PROXY_V2_LOCAL, b""):
+        assert status_line(store.admin_url, PROXY, header) == b"HTTP/1.1 200", header
+    assert status_line(store.admin_url, "127.0.0.1", PROXY_V1) == b"HTTP/1.1 400"
+
+
+def test_the_audit_log_names_the_client_of_a_proxy_header_before_tls(tmp_path):
+    certificate, key = certificate_for_loopback(tmp_path)
+    log = tmp_path / "audit.log"
+    options = ("--trusted-proxy", PROXY, "--audit-log", str(log), "--drives", "1")
+    secure = ("--tls-cert", str(certificate), "--tls-key", str(key), "--workers", "1")
+    with served(tmp_path / "data", options + secure) as store:
+        tls = ssl.create_default_context(cafile=certificate)
+        answer = status_line(store.admin_url, PROXY, PROXY_V1, b"DELETE /api/v1/accounts/a", tls)
+        assert answer == b"HTTP/1.1 403"
+    assert [line["remote"] for line in audited(log)] == ["203.0.113.9"]
+
+
+@NEEDS_ETCD
+def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path):
+    certificate, key = certificate_for_loopback(tmp_path)
+    log = tmp_path / "audit.log"
+    cluster = LocalCluster(tmp_path / "cluster", etcd_members=1, nodes=1, gateways=0)
+    try:
+        cluster.start()
+        assert httpx.get(f"{cluster.keeper_url}/metrics", trust_env=False).status_code == 200
+        keeper = cluster.members["keeper"]
+        keeper.stop()
+        keeper.command += ("--tls-cert", str(certificate), "--tls-key", str(key))
+        keeper.command += ("--audit-log", str(log))
+        keeper.start()
+        keeper.await_words("ready ")
+        access_key, secret_key = cluster.credentials
+        environment = {
+            "OSTRAKA_ROOT_ACCESS_KEY": access_key,
+            "OSTRAKA_ROOT_SECRET_KEY": secret_key,
+            "SSL_CERT_FILE": str(certificate),
+        }
+
+        def create_account(name):
+            url = cluster.keeper_url.replace("http:", "https:")
+            words = ["account", "create", name, "--url", url]
+            done = CliRunner().invoke(admin, words, env=environment)
+            assert done.exit_code == 0, done.output
+            eventually(lambda: any(name in line["identity"] for line in audited(log)), 10)
+
+        create_account("before")
+        log.rename(tmp_path / "audit.log.1")
+        keeper.signal(signal.SIGHUP)
+        eventually(log.exists, 10)
+        create_account("after")
+        with pytest.raises(httpx.TransportError):
+            httpx.get(f"{cluster.keeper_url}/metrics", trust_env=False)
+    finally:
+        cluster.stop()
+
+
+@NEEDS_ETCD
+@pytest.mark.soak
+def test_up_gives_its_keeper_the_certificate_and_the_audit_log(tmp_path):
+    certificate, key = certificate_for_loopback(tmp_path)
+    log = tmp_path / "audit.log"
+    tls = ssl.create_default_context(cafile=certificate)
+    tls.check_hostname = False  # the machine has a loopback address of its own
+    with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
+        options = ("--tls-cert", str(certificate), "--tls-key", str(key), "--audit-log", str(log))
+        machine.up("--machines", "1", *options)
+        machine.await_words("ready https://")
+        url = f"https://{machine.address}:{PORT + 13}/api/v1/accounts/a"
+
+        def is_refused():
+            try:
+                return httpx.delete(url, verify=tls, trust_env=False).status_code == 403
+            except httpx.ConnectError:
+                return False
+
+        eventually(is_refused, 30)
+        eventually(lambda: any(line["source"] == "admin" for line in audited(log)), 10)
