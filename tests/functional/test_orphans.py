@@ -20,7 +20,7 @@ FAST_SWEEP = {
 def lose_records(store, marker: bytes) -> Txn:
     """Delete the object records whose key contains `marker`, and return how to put them back."""
 
-    async def lose():
+    async def lose() -> Txn:
         async with metadata_of(store) as metastore:
             found = await metastore.range(Range(keys.OBJECTS, prefix_end(keys.OBJECTS)))
             lost = [kv for kv in found.kvs if marker in kv.key]
@@ -42,7 +42,7 @@ def sweep_status(store):
     return store.admin("status")["duties"]["sweep"]
 
 
-def orphans(store, *arguments: str) -> list[dict[str, object]]:
+def orphans(store, *arguments: str) -> list[dict[str, str]]:
     result = store.run_admin_apart("orphans", *arguments, "--dir", str(store.directory), "--json")
     assert result.exit_code == 0, result.output
     return [json.loads(line) for line in result.stdout.splitlines()]
