@@ -13,6 +13,7 @@ from ops.serve_config import NODE_CA, ConfigError
 from placement.clock import Clock, Randomness
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership import (
+    CLUSTER,
     ClusterRecord,
     MembershipRefused,
     OtherCluster,
@@ -151,7 +152,7 @@ async def open_cluster_store(
     said = ""
     while True:
         try:
-            return await open_etcd(etcd_options(settings), clock=clock, randomness=randomness)
+            return await _open_in_cluster_format(settings, clock, randomness)
         except MetastoreDenied:
             raise
         except MetastoreUnavailable as error:
@@ -159,3 +160,17 @@ async def open_cluster_store(
                 said = str(error)
                 log.warning("etcd does not answer (trying on): %s", error)
         await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _open_in_cluster_format(
+    settings: ClusterSettings, clock: Clock, randomness: Randomness
+) -> EtcdMetastore:
+    """Open etcd. Records get checksums in a new cluster, and where the cluster's own record has one."""
+    metastore = await open_etcd(etcd_options(settings), clock=clock, randomness=randomness)
+    try:
+        if await metastore.get_many([CLUSTER]) == (None,):
+            metastore.writes_checksums = True
+    except BaseException:
+        await metastore.close()
+        raise
+    return metastore

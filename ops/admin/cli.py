@@ -19,6 +19,7 @@ from ops.admin import (
     limits_cli,
     locate_cli,
     lost_cli,
+    metadata_cli,
     migrate_cli,
     orphans_cli,
     rebuild_cli,
@@ -48,6 +49,7 @@ admin.add_typer(bucket, name="bucket")
 cluster_cli.register(admin)
 rebuild_cli.register(admin)
 orphans_cli.register(admin)
+metadata_cli.register(admin)
 migrate_cli.register(admin)
 
 

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
-from gateway.metadata.objects.blob_groups import claim
+from gateway.metadata.objects.blob_groups import claim, confirm_claims
 from gateway.metadata.objects.uploads import forget_parts, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
 from gateway.objects.errors import ObjectsError
@@ -150,6 +150,14 @@ class Garbage:
         blobs: list[BlobRef] = []
         claimed: list[Entry] = []
         failed: BaseException | None = None
+        await confirm_claims(
+            self._metastore,
+            [
+                kv.key
+                for (kv, _), record in zip(due, claims, strict=True)
+                if isinstance(record, GarbageRecord)
+            ],
+        )
         for (_, entry), record in zip(due, claims, strict=True):
             if isinstance(record, BaseException):
                 failed = record

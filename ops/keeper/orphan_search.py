@@ -11,7 +11,7 @@ from enum import Enum
 
 from gateway.metadata import keys
 from gateway.metadata.objects import uploads
-from gateway.metadata.objects.blob_groups import blobs_of, claim
+from gateway.metadata.objects.blob_groups import blobs_of, claim, confirm_claims
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.port import Objects
@@ -125,7 +125,7 @@ class OrphanSearch:
         if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
             return await claim_part(self._metastore, envelope)
         if envelope.owner_key.startswith(keys.UPLOADS):
-            return await uploads.claim_blob(
+            claimed = await uploads.claim_blob(
                 self._metastore,
                 envelope.owner_key,
                 envelope.blob,
@@ -133,12 +133,16 @@ class OrphanSearch:
                 record=envelope.record,
                 table_names=self._table_names,
             )
+            if claimed:
+                await confirm_claims(self._metastore, [keys.garbage(envelope.blob)])
+            return claimed
         if envelope.group not in self._claimed:
             txn = await claim(
                 self._metastore, envelope.group, envelope.owner_key, now_ms=self._now_ms()
             )
             if txn is None or not (await self._metastore.txn(txn)).succeeded:
                 return False
+            await confirm_claims(self._metastore, [keys.garbage(envelope.group)])
             self._claimed.add(envelope.group)
         return True
 

@@ -18,7 +18,7 @@ Source: etcd v3 API reference (KV, Watch, Lease), https://etcd.io/docs/v3.6/lear
 
 from collections.abc import AsyncIterator, Sequence
 from enum import Enum
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 
@@ -234,6 +234,15 @@ class Metastore(Protocol):
 
     async def close(self) -> None:
         """Release connections; outstanding calls fail."""
+        ...
+
+
+@runtime_checkable
+class Replicated(Protocol):
+    """A metadata store with several copies, any one of which may have been damaged."""
+
+    async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
+        """Return the values of at most 128 keys as most copies have them."""
         ...
 
 

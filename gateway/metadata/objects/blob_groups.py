@@ -32,6 +32,7 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
+from placement.errors import MetastoreUnavailable
 from placement.metastore.port import (
     OPERATIONS_MAX,
     Compare,
@@ -41,6 +42,7 @@ from placement.metastore.port import (
     Operation,
     Put,
     Range,
+    Replicated,
     Txn,
     absent,
     none_under,
@@ -185,6 +187,28 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
     )
     claimed = msgspec.structs.replace(entry, claimed=True)
     return Txn(compares, (Put(garbage_key, encode(claimed)),))
+
+
+async def confirm_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) -> None:
+    """Check that most copies of the metadata hold these garbage entries as claimed, before deleting.
+
+    Each etcd member evaluates a transaction against its own data, and the client hears only one of
+    them. A member that has lost a reference would report success for a claim that the others rejected.
+    Raises MetastoreUnavailable.
+    """
+    if not garbage_keys or not isinstance(metastore, Replicated):
+        return
+    for key, value in zip(garbage_keys, await metastore.get_by_majority(garbage_keys), strict=True):
+        if value is None or not _permits_deletion(value):
+            raise MetastoreUnavailable(f"most etcd members do not confirm the claim {key.hex()}")
+
+
+def _permits_deletion(garbage_value: bytes) -> bool:
+    try:
+        entry = decode(GarbageRecord, garbage_value)
+    except RecordError:
+        return False
+    return entry.claimed or not entry.group
 
 
 def _uses(owner: KeyValue, group: bytes) -> bool:

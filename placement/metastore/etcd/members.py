@@ -6,7 +6,7 @@ from the others says so at once.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from enum import Enum
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -167,6 +167,16 @@ class Members:
         """The member that is asked first."""
         return self._members[self._preferred]
 
+    @property
+    def count(self) -> int:
+        """The number of configured members."""
+        return len(self._members)
+
+    def prefer(self, member: Member) -> None:
+        """Send requests to this member from now on, if it is still configured."""
+        if member in self._members:
+            self._preferred = self._members.index(member)
+
     def avoid(self, member: Member) -> None:
         """It failed: ask another next time, also one that was listed since."""
         if member is self.preferred:
@@ -178,6 +188,38 @@ class Members:
         """A request without effect. Raises MetastoreUnavailable, NotKept, and what the request is
         refused with."""
         return await self._call(call, request, repeatable=True)
+
+    async def read_each(
+        self, call: Unary, request: bytes
+    ) -> AsyncGenerator[tuple[Member, Any], None]:
+        """Send a read to every member at once and yield the responses as they arrive.
+
+        Members that fail or time out are skipped.
+        """
+        if self._listed is not None and not self._closed:
+            self._replace(self._listed.get())
+        metadata = await self.metadata()
+        deadline = self._clock.monotonic() + self._options.timeout_seconds
+
+        async def read_from(member: Member) -> tuple[Member, Any] | None:
+            try:
+                return member, await self._guarded(
+                    _unary(call, request), member, metadata, deadline
+                )
+            except CallFailed as error:
+                if verdict_of(error) is Verdict.TOKEN:
+                    self.forget_token(metadata)
+                return None
+
+        reads = [asyncio.ensure_future(read_from(member)) for member in self._members]
+        try:
+            for next_read in asyncio.as_completed(reads):
+                if (response := await next_read) is not None:
+                    yield response
+        finally:
+            for read in reads:
+                read.cancel()
+            await asyncio.gather(*reads, return_exceptions=True)
 
     async def write(self, call: Unary, request: bytes) -> Any:
         """A request with an effect, sent once. Raises OutcomeUnknown too, and NoSpace."""
@@ -259,15 +301,7 @@ class Members:
     async def _call(
         self, call: Unary, request: bytes, *, repeatable: bool, anonymous: bool = False
     ) -> Any:
-        path, parser = call.value
-
-        async def attempt(member: Member, metadata: Metadata, timeout_seconds: float) -> Any:
-            answer = await member.calls.call(
-                path, request, timeout_seconds=timeout_seconds, metadata=metadata
-            )
-            return parser.FromString(answer)
-
-        return await self._repeat(attempt, repeatable=repeatable, anonymous=anonymous)
+        return await self._repeat(_unary(call, request), repeatable=repeatable, anonymous=anonymous)
 
     async def _repeat(self, attempt: Attempt, *, repeatable: bool, anonymous: bool = False) -> Any:
         """Try the members in turn until the deadline, as far as what failed allows."""
@@ -357,6 +391,18 @@ class Members:
 
             answer = await self._call(Unary.AUTHENTICATE, request, repeatable=True, anonymous=True)
             self._token = str(answer.token)
+
+
+def _unary(call: Unary, request: bytes) -> Attempt:
+    path, parser = call.value
+
+    async def attempt(member: Member, metadata: Metadata, timeout_seconds: float) -> Any:
+        answer = await member.calls.call(
+            path, request, timeout_seconds=timeout_seconds, metadata=metadata
+        )
+        return parser.FromString(answer)
+
+    return attempt
 
 
 async def _close(member: Member) -> None:

@@ -9,6 +9,7 @@ Answers are parsed by the generated classes; a test holds both against each othe
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from placement.metastore.etcd.checksums import MAGIC, ChecksumMismatch, add_checksum, verified_value
 from placement.metastore.port import (
     Compare,
     DeleteRange,
@@ -45,6 +46,7 @@ _OPERAND = {  # Compare: tag of the operand
     Target.LEASE: b"\x40",
 }
 _MOD_REVISION = Target.MOD_REVISION
+_VALUE = Target.VALUE
 _EQUAL = Relation.EQUAL
 
 
@@ -82,11 +84,13 @@ def encode_reads(ranges: Iterable[bytes]) -> bytes:
     return b"".join([_field(_SUCCESS, _field(_RANGE, one)) for one in ranges])
 
 
-def encode_txn(txn: Txn) -> bytes:
-    """A TxnRequest."""
+def encode_txn(txn: Txn, *, checksums: bool = False) -> bytes:
+    """Encode a TxnRequest. With `checksums`, every value that it puts gets a checksum."""
+    if checksums and any(compare.target is _VALUE for compare in txn.compares):
+        raise ValueError("values cannot be compared once they have checksums: compare revisions")
     fields = [_field(_COMPARE, _compare(compare)) for compare in txn.compares]
-    fields += [_field(_SUCCESS, _operation(operation)) for operation in txn.success]
-    fields += [_field(_FAILURE, _operation(operation)) for operation in txn.failure]
+    fields += [_field(_SUCCESS, _operation(operation, checksums)) for operation in txn.success]
+    fields += [_field(_FAILURE, _operation(operation, checksums)) for operation in txn.failure]
     return b"".join(fields)
 
 
@@ -141,9 +145,12 @@ def _compare(compare: Compare) -> bytes:
     return head + _field(_COMPARE_KEY, key) + tail
 
 
-def _operation(operation: Operation) -> bytes:
+def _operation(operation: Operation, checksums: bool) -> bytes:
     if isinstance(operation, Put):
-        message = _field(_KEY, operation.key) + _field(_RANGE_END, operation.value)
+        key, value = operation.key, operation.value
+        message = _field(_KEY, key) + _field(
+            _RANGE_END, add_checksum(key, value) if checksums else value
+        )
         if operation.lease:
             message += _LEASE + _number(operation.lease)
         return _field(_PUT, message)
@@ -154,22 +161,32 @@ def _operation(operation: Operation) -> bytes:
         if operation.range_end:
             message += _field(_RANGE_END, operation.range_end)
         return _field(_DELETE, message)
-    return _field(_TXN, encode_txn(operation))
+    return _field(_TXN, encode_txn(operation, checksums=checksums))
 
 
 # --- answers ---
 
 
-def decode_key_value(kv: Any) -> KeyValue:
-    """A KeyValue of any message."""
-    return KeyValue(kv.key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+def decode_key_value(kv: Any, strict: bool = False) -> KeyValue:
+    """Decode a KeyValue and verify its checksum.
+
+    If the checksum fails, raise ChecksumMismatch if `strict`. Otherwise return the stored bytes behind
+    `MAGIC`, so that every record decoder rejects them.
+    """
+    key, stored = kv.key, kv.value
+    try:
+        value = verified_value(key, stored)
+    except ChecksumMismatch:
+        if strict:
+            raise
+        value = MAGIC + stored
+    return KeyValue(key, value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 
-def decode_range(response: Any, revision: int) -> RangeResult:
-    """A RangeResponse, read at `revision`."""
-    return RangeResult(
-        revision, tuple(map(decode_key_value, response.kvs)), response.more, response.count
-    )
+def decode_range(response: Any, revision: int, *, strict: bool = False) -> RangeResult:
+    """Decode a RangeResponse that was read at `revision`. See `decode_key_value` for `strict`."""
+    kvs = tuple([decode_key_value(kv, strict) for kv in response.kvs])
+    return RangeResult(revision, kvs, response.more, response.count)
 
 
 def decode_txn(txn: Txn, response: Any, revision: int) -> TxnResult:

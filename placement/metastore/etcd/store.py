@@ -25,6 +25,8 @@ from placement.metastore.coalesce import (
     take_writes,
 )
 from placement.metastore.etcd import watch
+from placement.metastore.etcd.checksums import ChecksumMismatch, has_checksum
+from placement.metastore.etcd.cross_checks import read_by_majority, read_intact
 from placement.metastore.etcd.maintenance import Maintenance
 from placement.metastore.etcd.member_api import MemberApi
 from placement.metastore.etcd.members import Members, NoSpace, NotKept, Stream, Unary
@@ -101,6 +103,9 @@ class EtcdMetastore:
         self.maintenance = Maintenance(self._members, options, clock)
         self._alarm = SpaceAlarm(self._members, clock)
         self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
+        self.writes_checksums = False
+        """Whether values get a checksum, which earlier releases cannot read. It turns on by itself when
+        this client reads a value that has one."""
         self._pages = Pages()
         self._reads: Coalescer[WaitingRead] = Coalescer(
             take_reads, self._send_reads, in_flight_max=options.reads_in_flight
@@ -138,7 +143,21 @@ class EtcdMetastore:
         if not keys:
             return ()
         found, _ = await self._reads.ask(WaitingRead([encode_key(key) for key in keys]))
-        return tuple([decode_key_value(answer.kvs[0]) if answer.kvs else None for answer in found])
+        try:
+            return tuple([decode_key_value(one.kvs[0], True) if one.kvs else None for one in found])
+        except ChecksumMismatch as mismatch:
+            results = await read_intact(self._members, [Range(key) for key in keys], mismatch)
+            return tuple(result.kvs[0] if result.kvs else None for result in results)
+
+    async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
+        """Return the values of these keys as most members have them. Raises MetastoreUnavailable."""
+        return await read_by_majority(self._members, keys)
+
+    async def list_without_checksum(self, request: Range) -> tuple[list[KeyValue], bytes | None]:
+        """Return the records of one page that have no checksum, and the page's last key if more follow."""
+        page = await self._read(Unary.RANGE, encode_range(request))
+        plain = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
+        return plain, page.kvs[-1].key if page.more else None
 
     async def range(self, request: Range) -> RangeResult:
         """Range read. Raises Compacted."""
@@ -150,9 +169,15 @@ class EtcdMetastore:
             raise RequestTooLarge(f"{len(requests)} ranges where {OPERATIONS_MAX} are allowed")
         if not requests:
             return ()
+        try:
+            return await self._read_verified(requests)
+        except ChecksumMismatch as mismatch:
+            return await read_intact(self._members, requests, mismatch)
+
+    async def _read_verified(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
         if all(map(_is_small, requests)):
             found, revision = await self._reads.ask(WaitingRead(list(map(encode_range, requests))))
-            return tuple([decode_range(one, revision) for one in found])
+            return tuple([decode_range(one, revision, strict=True) for one in found])
         guesses = [self._pages.ends(request) for request in requests]
         if not any(guesses):
             return await self._read_pages(requests, requests)
@@ -167,7 +192,8 @@ class EtcdMetastore:
         self._limit.admit(txn)
         if self._alarm.active:
             await self._alarm.refuse(txn)
-        result: TxnResult = await self._writes.ask(WaitingWrite(txn, encode_txn(txn)))
+        message = encode_txn(txn, checksums=self.writes_checksums)
+        result: TxnResult = await self._writes.ask(WaitingWrite(txn, message))
         return result
 
     def watch(
@@ -256,7 +282,7 @@ class EtcdMetastore:
         """Answers to `asked`, which are the requests or the beginnings of them."""
         pinned = [request.revision > 0 for request in asked]
         found, revision = await self._read_at_once(list(map(encode_range, asked)), pinned)
-        results = [decode_range(one, revision) for one in found]
+        results = [decode_range(one, revision, strict=True) for one in found]
         for request, part, result in zip(requests, asked, results, strict=True):
             narrowed = part is not request
             self._pages.learn(request, result.kvs, result.count, narrowed=narrowed)
@@ -331,6 +357,10 @@ class EtcdMetastore:
         """The answers of each, and the revision of all."""
         messages = [request for item in batch for request in item.requests]
         found, revision = await self._read_at_once(messages, [False] * len(messages))
+        if not self.writes_checksums and any(
+            has_checksum(one.kvs[0].value) for one in found if one.kvs
+        ):
+            self.writes_checksums = True
         answers = []
         position = 0
         for item in batch:

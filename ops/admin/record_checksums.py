@@ -1,0 +1,83 @@
+"""Adds checksums to the records of a cluster that an earlier release created."""
+
+import asyncio
+from collections.abc import Callable
+
+from gateway.metadata import keys
+from gateway.metadata.snapshots import is_copied
+from ops.cluster_settings import open_cluster_store
+from ops.errors import Refused
+from ops.process_settings import ClusterSettings
+from ops.store_clients import IMPATIENT_SECONDS
+from placement.clock import SystemClock, SystemRandomness
+from placement.membership import CLUSTER, ClusterRecord, decode, has_key
+from placement.metastore.etcd import EtcdMetastore, headroom_bytes
+from placement.metastore.port import KeyValue, Put, Range, Txn, unchanged
+from placement.metastore.transactions import EVERYTHING_AFTER
+
+PAGE_RECORDS = 500
+PAGES_PER_CHECK = 20
+"""How often free space is checked and progress is reported."""
+HEADROOM_BYTES_MIN = 64 << 20
+"""Each rewritten record adds a revision to etcd's history. Clients must keep this much room."""
+_QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
+
+
+async def add_checksums(settings: ClusterSettings, report: Callable[[int], None]) -> int:
+    """Turn checksums on, rewrite the records that lack one, and return their number.
+
+    This is safe while the cluster serves, and can be interrupted and repeated. Raises Refused.
+    """
+    try:
+        async with asyncio.timeout(IMPATIENT_SECONDS):
+            etcd = await open_cluster_store(settings, SystemClock(), SystemRandomness())
+    except TimeoutError:
+        raise Refused(f"etcd does not answer at {', '.join(settings.etcd)}") from None
+    try:
+        (cluster,) = await etcd.get_many([CLUSTER])
+        if cluster is None:
+            raise Refused("etcd holds no cluster. Check --etcd")
+        if not has_key(decode(ClusterRecord, cluster.value), settings.cluster_key):
+            raise Refused("the cluster key belongs to another cluster. Check --cluster-key-file")
+        etcd.writes_checksums = True
+        # The cluster's record goes first: it is what a starting process takes the format from.
+        rewritten, _ = await _rewrite_page(etcd, Range(CLUSTER))
+        return rewritten + await _rewrite_all(etcd, report)
+    finally:
+        await etcd.close()
+
+
+async def _rewrite_all(etcd: EtcdMetastore, report: Callable[[int], None]) -> int:
+    rewritten, last_key = 0, b""
+    while True:
+        for _ in range(PAGES_PER_CHECK):
+            page = Range(last_key + b"\x00", EVERYTHING_AFTER, limit=PAGE_RECORDS)
+            count, next_key = await _rewrite_page(etcd, page)
+            rewritten += count
+            if next_key is None:
+                return rewritten
+            last_key = next_key
+        report(rewritten)
+        headroom = headroom_bytes(await etcd.maintenance.statuses())
+        if rewritten and headroom is not None and headroom < HEADROOM_BYTES_MIN:
+            raise Refused(
+                f"stopped after {rewritten} records, because etcd is nearly full. Run the command"
+                " again in ten minutes, when etcd's history has been compacted"
+            )
+
+
+async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | None]:
+    records, last_key = await etcd.list_without_checksum(page)
+    results = await asyncio.gather(
+        *(
+            etcd.txn(Txn((unchanged(kv.key, kv.mod_revision),), (Put(kv.key, kv.value),)))
+            for kv in records
+            if _is_long_lived(kv)
+        )
+    )
+    return sum(result.succeeded for result in results), last_key
+
+
+def _is_long_lived(kv: KeyValue) -> bool:
+    """Return False for leases, queues and progress records, which their owners replace soon anyway."""
+    return is_copied(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)

@@ -1,0 +1,42 @@
+"""Checksums of the records in etcd, which does not verify what it reads from its own database.
+
+A stored value is `MAGIC`, the CRC-32 of the key and the value (4 bytes, big-endian), then the value.
+Values that earlier releases wrote have no such header and are returned as they are.
+"""
+
+from zlib import crc32
+
+MAGIC = b"\xc1\x8f\xe5\x03"
+"""No record begins with 0xc1, which is neither a version byte nor valid in MessagePack or UTF-8."""
+HEADER_SIZE_BYTES = 8
+
+_MAGIC_NUMBER = int.from_bytes(MAGIC, "big")
+_HEADERS = frozenset([MAGIC, *((_MAGIC_NUMBER ^ 1 << bit).to_bytes(4, "big") for bit in range(32))])
+"""Includes every single-bit error, so that a damaged header is not taken for an old value."""
+
+
+class ChecksumMismatch(Exception):
+    """A record's key or value is not what was written."""
+
+    def __init__(self, key: bytes) -> None:
+        super().__init__(f"the record {key!r} fails its checksum")
+
+
+def add_checksum(key: bytes, value: bytes) -> bytes:
+    """Return the stored form of a value."""
+    return MAGIC + crc32(value, crc32(key)).to_bytes(4, "big") + value
+
+
+def has_checksum(stored: bytes) -> bool:
+    """Return whether a stored value has a checksum header."""
+    return stored[:4] in _HEADERS
+
+
+def verified_value(key: bytes, stored: bytes) -> bytes:
+    """Return the value without its header. Raises ChecksumMismatch."""
+    if stored[:4] not in _HEADERS:
+        return stored
+    value = stored[HEADER_SIZE_BYTES:]
+    if stored[4:HEADER_SIZE_BYTES] != crc32(value, crc32(key)).to_bytes(4, "big"):
+        raise ChecksumMismatch(key)
+    return value

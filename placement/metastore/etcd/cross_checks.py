@@ -1,0 +1,69 @@
+"""Reads that ask several etcd members, for when one member's word is not enough."""
+
+import contextlib
+import logging
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+from placement.errors import MetastoreUnavailable
+from placement.metastore.etcd.checksums import ChecksumMismatch
+from placement.metastore.etcd.members import Members, Unary
+from placement.metastore.etcd.messages import decode_range, encode_range, encode_reads
+from placement.metastore.port import Range, RangeResult
+
+log = logging.getLogger("ostraka.etcd")
+
+
+async def read_intact(
+    members: Members, requests: Sequence[Range], mismatch: ChecksumMismatch
+) -> tuple[RangeResult, ...]:
+    """Repeat a read that returned a damaged record, and switch to a member whose copy is intact.
+
+    If no member has an intact copy, the damaged record is returned in a form that no decoder accepts.
+    """
+    log.error("%s on etcd member %s: asking the others", mismatch, members.preferred.address)
+    damaged = None
+    async with contextlib.aclosing(members.read_each(Unary.TXN, _encode(requests))) as responses:
+        async for member, response in responses:
+            try:
+                results = _decode(response, strict=True)
+            except ChecksumMismatch:
+                damaged = response
+            else:
+                members.prefer(member)
+                return results
+    if damaged is None:
+        raise MetastoreUnavailable(f"{mismatch}, and no etcd member responds")
+    return _decode(damaged, strict=False)
+
+
+async def read_by_majority(members: Members, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
+    """Return the values on which most of the responding members agree.
+
+    Raises MetastoreUnavailable if there is no majority, which a concurrent write can also cause.
+    """
+    votes: Counter[tuple[bytes | None, ...]] = Counter()
+    request = _encode([Range(key) for key in keys])
+    async with contextlib.aclosing(members.read_each(Unary.TXN, request)) as responses:
+        async for _, response in responses:
+            results = _decode(response, strict=False)
+            values = tuple(result.kvs[0].value if result.kvs else None for result in results)
+            votes[values] += 1
+            if 2 * votes[values] > members.count:
+                return values
+    for values, count in votes.items():
+        if 2 * count > votes.total():
+            return values
+    raise MetastoreUnavailable("etcd's members disagree" if votes else "etcd does not answer")
+
+
+def _encode(requests: Sequence[Range]) -> bytes:
+    return encode_reads(map(encode_range, requests))
+
+
+def _decode(response: Any, *, strict: bool) -> tuple[RangeResult, ...]:
+    revision = response.header.revision
+    return tuple(
+        decode_range(one.response_range, revision, strict=strict) for one in response.responses
+    )

@@ -1,0 +1,174 @@
+"""One etcd member with a flipped bit in its database never overrules the other two."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.objects.blob_groups import garbage_of
+from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
+from ops.admin.record_checksums import add_checksums
+from ops.cluster_settings import open_cluster, open_cluster_store
+from ops.errors import Refused
+from ops.keeper.garbage import Garbage
+from ops.process_settings import ClusterSettings
+from placement.clock import SystemClock, SystemRandomness
+from placement.errors import MetastoreUnavailable
+from placement.ids import BucketId
+from placement.membership import join_cluster
+from placement.metastore.etcd import EtcdOptions, open_etcd
+from placement.metastore.etcd.checksums import ChecksumMismatch, add_checksum, verified_value
+from placement.metastore.port import DeleteRange, Put, Range, Txn, prefix_end
+from tests.contract.etcd_process import EtcdCluster, etcd_binary
+from tests.unit.test_keeper_repair import Cluster
+
+pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="there is no etcd")
+
+CLUSTER_KEY = bytes(range(32))
+RECORD = ObjectRecord(
+    owner="1", group=bytes(16), size_bytes=5, etag=b"the-etag-of-pots", modified_ms=0, commit_id=b""
+)
+OBJECTS = Range(keys.OBJECTS, prefix_end(keys.OBJECTS), limit=100)
+
+
+@pytest.fixture
+def three_members():
+    with contextlib.closing(EtcdCluster(3)) as cluster:
+        yield cluster
+
+
+def settings_of(cluster: EtcdCluster) -> ClusterSettings:
+    return ClusterSettings(etcd=list(cluster.endpoints), cluster_key=CLUSTER_KEY)
+
+
+def flip_bit(cluster: EtcdCluster, number: int, *patterns: bytes) -> None:
+    """Stop a member, flip a bit at the end of each pattern in its database, and start it again."""
+    member = cluster.members[number]
+    assert member.process is not None
+    member.process.terminate()
+    member.process.wait()
+    database = member.data / "member" / "snap" / "db"
+    content = database.read_bytes()
+    for pattern in patterns:
+        assert pattern in content
+        content = content.replace(pattern, pattern[:-1] + bytes([pattern[-1] ^ 1]))
+    database.write_bytes(content)
+    member.start()
+    for each in cluster.members:
+        each.wait_healthy()
+
+
+@contextlib.asynccontextmanager
+async def client_of_first_member(cluster: EtcdCluster):
+    store = await open_etcd(EtcdOptions(cluster.endpoints))
+    store._members._preferred = 0
+    try:
+        yield store
+    finally:
+        await store.close()
+
+
+async def write(cluster: EtcdCluster, *operations) -> None:
+    """Write as a gateway does, and wait until every member has applied the write."""
+    store, _ = await open_cluster(settings_of(cluster), SystemClock(), SystemRandomness())
+    await store.txn(Txn((), operations))
+    await store.close()
+    for endpoint in cluster.endpoints:
+        await (await open_etcd(EtcdOptions((endpoint,)))).close()
+
+
+def test_every_flipped_bit_of_a_key_or_stored_value_is_noticed_or_harmless():
+    key, value = b"o/key", b"\x01value"
+    whole = key + add_checksum(key, value)
+    for bit in range(8 * len(whole)):
+        damaged = (int.from_bytes(whole, "big") ^ 1 << bit).to_bytes(len(whole), "big")
+        with contextlib.suppress(ChecksumMismatch):
+            assert verified_value(damaged[:5], damaged[5:]) == value, bit
+            assert damaged[:5] == key, bit
+
+
+def test_a_damaged_record_is_read_from_another_member(three_members):
+    key, renamed = (keys.object_(BucketId(bytes(8)), name) for name in (b"pots", b"jars-0"))
+    other = encode(RECORD).replace(b"pots", b"jars")
+
+    async def scenario():
+        await write(three_members, Put(key, encode(RECORD)), Put(renamed, other))
+        flip_bit(three_members, 0, RECORD.etag, b"jars-0")
+        async with client_of_first_member(three_members) as store:
+            (found,) = await store.get_many([key])
+            assert decode(ObjectRecord, found.value) == RECORD
+            assert (await store.get_many([renamed]))[0].value == other
+        async with client_of_first_member(three_members) as store:
+            assert [kv.key for kv in (await store.range(OBJECTS)).kvs] == [renamed, key]
+
+        alone = await open_etcd(EtcdOptions(three_members.endpoints[:1]))
+        damaged = await alone.range(OBJECTS)
+        await alone.close()
+        assert len(damaged.kvs) == 2
+        for kv in damaged.kvs:
+            with pytest.raises(RecordError):
+                decode(ObjectRecord, kv.value)
+
+    asyncio.run(scenario())
+
+
+def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(three_members, monkeypatch):
+    monkeypatch.setattr("ops.keeper.garbage.GRACE_SECONDS", 0.0)
+
+    async def scenario():
+        drives = Cluster()
+        await drives.store(0, 4, 9000)
+        (source,) = (await drives.metastore.range(OBJECTS)).kvs
+        record, before = decode(ObjectRecord, source.value), drives.bodies()
+        copy = keys.object_(BucketId(bytes(8)), b"copy")
+        await write(
+            three_members,
+            Put(copy, source.value),
+            Put(keys.reference(record.group, copy), b""),
+            garbage_of(source.key, record, 0),
+        )
+        flip_bit(three_members, 0, keys.REFERENCES + record.group)
+        async with client_of_first_member(three_members) as store:
+            garbage = Garbage(store, drives.repair._objects, {"n": drives.node}, SystemClock())
+            for _ in range(2):
+                with pytest.raises(MetastoreUnavailable, match="do not confirm"):
+                    await garbage.work()
+        assert drives.bodies() == before
+
+    asyncio.run(scenario())
+
+
+def test_an_upgraded_cluster_gets_checksums_only_by_command(etcd_cluster, monkeypatch):
+    monkeypatch.setattr("ops.admin.record_checksums.PAGE_RECORDS", 2)
+    monkeypatch.setattr("ops.admin.record_checksums.PAGES_PER_CHECK", 2)
+    settings, everything = settings_of(etcd_cluster), Range(b"\x00", b"\x00")
+    puts = tuple(Put(b"o/%d" % number, b"\x01old %d" % number) for number in range(9))
+
+    async def scenario():
+        old = await open_etcd(EtcdOptions(etcd_cluster.endpoints))
+        await old.txn(Txn((), (DeleteRange(b"\x00", b"\x00"),)))
+        await join_cluster(old, CLUSTER_KEY, SystemRandomness())
+        await old.txn(Txn((), puts[:-1]))
+        await old.close()
+
+        running = await open_cluster_store(settings, SystemClock(), SystemRandomness())
+        try:
+            await running.txn(Txn((), puts[-1:]))
+            before, _ = await running.list_without_checksum(everything)
+            assert len(before) == 10
+            with pytest.raises(Refused, match="another cluster"):
+                await add_checksums(
+                    ClusterSettings(etcd=settings.etcd, cluster_key=bytes(32)), print
+                )
+
+            assert await add_checksums(settings, print) == 10
+            assert await add_checksums(settings, print) == 0
+            after = await running.get_many([kv.key for kv in before])
+            assert [kv and kv.value for kv in after] == [kv.value for kv in before]
+            await running.txn(Txn((), (Put(b"o/new", b"\x01new"),)))
+            assert await running.list_without_checksum(everything) == ([], None)
+        finally:
+            await running.close()
+
+    asyncio.run(scenario())
