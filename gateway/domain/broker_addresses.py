@@ -59,6 +59,13 @@ class BrokerAddress(NamedTuple):
         """The same host's."""
         return self.hosts[0][1]
 
+    @property
+    def endpoints(self) -> list[str]:
+        """Each server as HOST:PORT, with brackets around IPv6 addresses."""
+        return [
+            f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in self.hosts
+        ]
+
 
 class BrokerAddressInvalid(ValueError):
     """The text says in one sentence what the address should be."""
@@ -82,10 +89,13 @@ def parse_broker_address(url: str) -> BrokerAddress:
             f"an address is at most {_LENGTH_MAX} ASCII characters without spaces and #"
         )
     try:
-        parts = urlsplit(url)
-        system, uses_tls, default_port = _SCHEMES[parts.scheme]
-        hosts = tuple(_host(each, default_port) for each in parts.netloc.split(","))
-        options = dict(parse_qsl(parts.query, keep_blank_values=True))
+        # Not `urlsplit`: recent versions reject a list of hosts that includes an IPv6 address.
+        scheme, _, rest = url.partition("://")
+        rest, _, query = rest.partition("?")
+        servers, _, path = rest.partition("/")
+        system, uses_tls, default_port = _SCHEMES[scheme.lower()]
+        hosts = tuple(_host(each, default_port) for each in servers.split(","))
+        options = dict(parse_qsl(query, keep_blank_values=True))
     except (KeyError, ValueError) as error:
         raise BrokerAddressInvalid(f"{url!r} is not an address of a message broker") from error
     if len(hosts) > (_HOSTS_MAX if system in _OF_SEVERAL_HOSTS else 1):
@@ -94,7 +104,7 @@ def parse_broker_address(url: str) -> BrokerAddress:
     if unknown:
         known = ", ".join(sorted(_OPTIONS[system])) or "none"
         raise BrokerAddressInvalid(f"options of a {system} address are: {known}")
-    address = BrokerAddress(system, hosts, uses_tls, unquote(parts.path[1:]), options)
+    address = BrokerAddress(system, hosts, uses_tls, unquote(path), options)
     refusal = _refusal(address)
     if refusal:
         raise BrokerAddressInvalid(refusal)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import socket
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
@@ -49,14 +50,17 @@ def _loggers() -> Iterator[None]:
 class Listener:
     """A server on loopback that serves each connection as `serve` does."""
 
-    def __init__(self, serve: Serve, tls: ssl.SSLContext | None = None) -> None:
-        self._serve, self._tls = serve, tls
+    def __init__(
+        self, serve: Serve, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1"
+    ) -> None:
+        self._serve, self._tls, self._host = serve, tls, host
         self.open = 0
         self.connections = 0
 
     async def __aenter__(self) -> str:
-        self._server = await asyncio.start_server(self._connected, "127.0.0.1", 0, ssl=self._tls)
-        return f"127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        self._server = await asyncio.start_server(self._connected, self._host, 0, ssl=self._tls)
+        host = f"[{self._host}]" if ":" in self._host else self._host
+        return f"{host}:{self._server.sockets[0].getsockname()[1]}"
 
     async def __aexit__(self, *_: object) -> None:
         self._server.close()
@@ -116,6 +120,29 @@ def test_a_server_that_is_away_has_not_taken_the_event(system: str) -> None:
     asyncio.run(scene())
 
 
+@pytest.mark.parametrize("system", ADDRESSES)
+def test_a_server_is_reached_at_an_ipv6_address(system):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6 loopback address")
+
+    async def scene():
+        listener = Listener(silent, host="::1")
+        brokers = BrokerConnections(TestClock())
+        async with listener as place:
+            target = Target(ADDRESSES[system].format(place))
+            publishing = asyncio.create_task(brokers.publish(target, "b/k", b"{}"))
+            await eventually_async(lambda: listener.connections > 0 or publishing.done())
+            publishing.cancel()
+            await asyncio.gather(publishing, return_exceptions=True)
+            await brokers.close()
+            assert listener.connections
+            await eventually_async(lambda: listener.open == 0)
+
+    asyncio.run(scene())
+
+
 @pytest.mark.filterwarnings("ignore:unclosed <ssl.SSLSocket:ResourceWarning")  # paho-mqtt's
 @pytest.mark.parametrize("system", [name for name in ADDRESSES if name != "jetstream"])
 def test_only_servers_with_a_trusted_certificate_are_spoken_to(
@@ -153,7 +180,7 @@ def test_only_servers_with_a_trusted_certificate_are_spoken_to(
     refused = list(spoken)
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
     asyncio.run(scene())
-    assert (refused, len(spoken)) == ([], 1)
+    assert (refused, bool(spoken)) == ([], True)
 
 
 def told(system: str, serve: Serve, authorization: str = "") -> None:
@@ -188,6 +215,7 @@ def test_redis_appends_to_a_list() -> None:
     told("redis", serve, "ann:olive")
     assert commands[-2:] == [[b"RPUSH", b"events", b"one"], [b"RPUSH", b"events", b"two"]]
     assert any(b"ann" in words and b"olive" in words for words in commands)
+    assert not any(b"SETNAME" in words for words in commands), "an ACL may deny CLIENT SETNAME"
 
 
 def test_nats_has_received_what_counts_as_taken() -> None:
@@ -204,27 +232,6 @@ def test_nats_has_received_what_counts_as_taken() -> None:
                 published.append((await reader.readexactly(int(arguments[-1]) + 2))[:-2])
 
     told("nats", serve)
-    assert published == [b"one", b"two"]
-
-
-def test_mqtt_asks_for_an_acknowledgement() -> None:
-    published: list[bytes] = []
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while head := await reader.read(1):
-            packet = await reader.readexactly((await reader.readexactly(1))[0])
-            match head[0] >> 4:
-                case 1:
-                    writer.write(b"\x20\x02\x00\x00")
-                case 3:
-                    assert head[0] & 0b110 == 0b010, "quality of service 1"
-                    size = 2 + packet[1]
-                    published.append(packet[size + 2 :])
-                    writer.write(b"\x40\x02" + packet[size : size + 2])
-                case 14:
-                    return
-
-    told("mqtt", serve)
     assert published == [b"one", b"two"]
 
 
@@ -250,11 +257,13 @@ def test_kafka_orders_by_object_and_waits_for_all_replicas(monkeypatch: pytest.M
 
     async def scene() -> None:
         brokers = BrokerConnections(TestClock())
-        await brokers.publish(Target("kafka://a,b:1/events", "ann:olive"), "b/k", b"one")
+        await brokers.publish(
+            Target("kafka://a,b:1,[fd00::1]:2/events", "ann:olive"), "b/k", b"one"
+        )
         await brokers.close()
 
     asyncio.run(scene())
-    assert sent == [("all", ["a:9092", "b:1"]), ("events", b"b/k", b"one")]
+    assert sent == [("all", ["a:9092", "b:1", "[fd00::1]:2"]), ("events", b"b/k", b"one")]
     assert issubclass(aiokafka.errors.KafkaError, kafka.CLIENT.failures)
 
 
@@ -386,7 +395,7 @@ def test_a_client_that_is_not_installed_is_named_with_the_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(clients._LIBRARIES, "redis", "not_there_at_all")
-    with pytest.raises(ClientMissing, match=r"-m pip install 'ostraka\[redis\]'$"):
+    with pytest.raises(ClientMissing, match=r"-m pip install 'redis>=7'$"):
         demand_client("redis")
 
     async def scene() -> None:

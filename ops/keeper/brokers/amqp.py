@@ -47,9 +47,8 @@ async def connect(address: BrokerAddress, login: Login) -> AmqpPublisher:
     """See `Client`."""
     scheme = "amqp" if login.tls is None else "amqps"
     user = f"{quote(login.user, safe='')}:{quote(login.password, safe='')}@" if login.user else ""
-    host = f"[{address.host}]" if ":" in address.host else address.host
     virtual_host = quote(address.target.removeprefix("/"), safe="")
-    url = f"{scheme}://{user}{host}:{address.port}/{virtual_host}?name=ostraka"
+    url = f"{scheme}://{user}{address.endpoints[0]}/{virtual_host}?name=ostraka"
     connection = await aiormq.connect(url, context=login.tls)
     try:
         channel = await connection.channel(publisher_confirms=True)

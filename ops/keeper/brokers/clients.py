@@ -14,6 +14,14 @@ _LIBRARIES: Final = {
     "redis": "redis",
     "mqtt": "paho",
 }
+REQUIREMENTS: Final = {
+    "kafka": "aiokafka>=0.14",
+    "nats": "nats-py>=2.17,<3",
+    "amqp": "aiormq>=7.2,<8",
+    "redis": "redis>=7",
+    "mqtt": "paho-mqtt>=2.2,<3",
+}
+"""What to install for each system. A test compares this with the extras in pyproject.toml."""
 
 
 class ClientMissing(Exception):
@@ -25,7 +33,7 @@ def demand_client(system: str) -> None:
     if importlib.util.find_spec(_LIBRARIES[system]) is None:
         raise ClientMissing(
             f"the client for {system} is not installed:"
-            f" {sys.executable} -m pip install 'ostraka[{system}]'"
+            f" {sys.executable} -m pip install '{REQUIREMENTS[system]}'"
         )
 
 

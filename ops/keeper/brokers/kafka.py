@@ -28,7 +28,7 @@ async def connect(address: BrokerAddress, login: Login) -> KafkaPublisher:
     """See `Client`."""
     transport = "PLAINTEXT" if login.tls is None else "SSL"
     producer = AIOKafkaProducer(
-        bootstrap_servers=[f"{host}:{port}" for host, port in address.hosts],
+        bootstrap_servers=address.endpoints,
         client_id="ostraka",
         acks="all",
         request_timeout_ms=int(CONNECT_SECONDS * 1000),

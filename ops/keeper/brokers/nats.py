@@ -1,6 +1,11 @@
 """Publishes events to NATS through nats-py."""
 
 import hashlib
+import re
+import sys
+from collections import deque
+from importlib.metadata import version
+from typing import Final
 
 from nats.aio.client import Client as Connection
 from nats.errors import Error, NoServersError
@@ -10,75 +15,103 @@ from nats.js.errors import Error as StreamError
 from gateway.domain.broker_addresses import BrokerAddress
 from ops.keeper.brokers.port import CONNECT_SECONDS, Client, Login
 
+_ENFORCES_TLS_SINCE: Final = (2, 17)
+"""Older versions of nats-py send the password in clear text unless the server requires TLS."""
+
 
 class NatsPublisher:
-    """Taken is what the server has received: it hands it to whoever listens at that moment."""
+    """Counts an event as delivered once the server has processed it without reporting an error.
 
-    def __init__(self, connection: Connection, subject: str) -> None:
+    The server passes the event to the clients that are subscribed at that moment.
+    """
+
+    def __init__(self, connection: Connection, subject: str, errors: deque[Exception]) -> None:
         self._connection = connection
         self._subject = subject
+        self._errors = errors
 
     async def publish(self, key: str, message: bytes) -> None:
-        """See `Publisher`."""
+        """Publish the message, and raise the server's error if it rejects the message."""
         await self._connection.publish(self._subject, message)
-        await self._connection.flush(int(CONNECT_SECONDS))
+        # NATS has no acknowledgement, but it processes commands in order: any error arrives before
+        # the PONG of a later PING. nats-py buffers PUB and writes PING at once, so only the second
+        # PING is certain to follow the message. Unlike `flush`, `rtt` always waits for the PONG.
+        for _ in range(2):
+            await self._connection.rtt(int(CONNECT_SECONDS))
+        if self._errors:
+            raise ConnectionError(str(self._errors[-1]))
 
     async def close(self) -> None:
-        """See `Publisher`."""
+        """Close the connection."""
         await self._connection.close()
 
 
 class JetStreamPublisher:
-    """Taken is what a stream has stored. A message that comes again soon is not stored again."""
+    """Counts an event as delivered once a stream has stored it. The stream drops recent duplicates."""
 
-    def __init__(self, connection: Connection, subject: str) -> None:
+    def __init__(self, connection: Connection, subject: str, errors: deque[Exception]) -> None:
         self._connection = connection
         self._stream: JetStreamContext = connection.jetstream(timeout=CONNECT_SECONDS)
         self._subject = subject
+        self._errors = errors
 
     async def publish(self, key: str, message: bytes) -> None:
-        """See `Publisher`."""
+        """Publish the message and wait for the stream's acknowledgement."""
         headers = {"Nats-Msg-Id": hashlib.sha256(message).hexdigest()}
-        await self._stream.publish(self._subject, message, headers=headers)
+        try:
+            await self._stream.publish(self._subject, message, headers=headers)
+        except TimeoutError:
+            if self._errors:  # a denied request gets no response, only this error
+                raise ConnectionError(str(self._errors[-1])) from None
+            raise
 
     async def close(self) -> None:
-        """See `Publisher`."""
+        """Close the connection."""
         await self._connection.close()
 
 
 async def connect(address: BrokerAddress, login: Login) -> NatsPublisher | JetStreamPublisher:
-    """See `Client`."""
+    """Connect to one of the servers in the address."""
+    if login.tls is not None:
+        _require_enforced_tls()
     connection = Connection()
-    reasons: list[Exception] = []
+    errors: deque[Exception] = deque(maxlen=1)
 
-    async def keep_reason(error: Exception) -> None:
-        reasons.append(error)
+    async def record_error(error: Exception) -> None:
+        errors.append(error)
 
     try:
         await connection.connect(
-            [f"nats://{_in_url(host)}:{port}" for host, port in address.hosts],
+            [f"nats://{endpoint}" for endpoint in address.endpoints],
             name="ostraka",
             allow_reconnect=False,
             max_reconnect_attempts=1,
             reconnect_time_wait=0,
             connect_timeout=int(CONNECT_SECONDS),
-            error_cb=keep_reason,
+            error_cb=record_error,
             tls=login.tls,
             user=login.user or None,
             password=login.password if login.user else None,
             token=None if login.user else login.password or None,
         )
     except NoServersError as error:
-        raise ConnectionError(str(reasons[-1]) if reasons else str(error)) from error
+        raise ConnectionError(str(errors[-1]) if errors else str(error)) from error
     except BaseException:
         await connection.close()
         raise
+    errors.clear()  # these came from servers that could not be reached
     kind = JetStreamPublisher if "jetstream" in address.options else NatsPublisher
-    return kind(connection, address.target)
+    return kind(connection, address.target, errors)
 
 
-def _in_url(host: str) -> str:
-    return f"[{host}]" if ":" in host else host
+def _require_enforced_tls() -> None:
+    """Reject an old nats-py. An upgrade of Ostraka without the extra leaves the old one installed."""
+    installed = version("nats-py")
+    if tuple(map(int, re.findall(r"\d+", installed)[:2])) < _ENFORCES_TLS_SINCE:
+        raise ConnectionError(
+            f"nats-py {installed} cannot enforce TLS. Upgrade it:"
+            f" {sys.executable} -m pip install --upgrade 'nats-py<3'"
+        )
 
 
 CLIENT = Client(connect, (Error, StreamError))

@@ -47,7 +47,6 @@ async def connect(address: BrokerAddress, login: Login) -> RedisPublisher:
         retry=Retry(NoBackoff(), 0),
         protocol=2,  # all versions speak it, and nothing here needs a newer one
         single_connection_client=True,
-        client_name="ostraka",
     )
     [(kind, place)] = address.options.items()
     return RedisPublisher(redis, kind, place)
