@@ -11,7 +11,7 @@ import contextlib
 import errno
 import sqlite3
 import struct
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -141,11 +141,12 @@ def _connect(path: str) -> sqlite3.Connection:
     return connection
 
 
-def open_reader(path: str) -> sqlite3.Connection:
-    """A connection of its own for long reads; what is written back is not held up by it. Raises
-    sqlite3.Error."""
+def open_reader(path: str, timeout_seconds: float = 5.0) -> sqlite3.Connection:
+    """Open a read-only connection, which does not block write-backs. Raises sqlite3.Error."""
     name = f"{Path(path).absolute().as_uri()}?mode=ro"
-    return sqlite3.connect(name, uri=True, isolation_level=None, check_same_thread=False)
+    return sqlite3.connect(
+        name, timeout=timeout_seconds, uri=True, isolation_level=None, check_same_thread=False
+    )
 
 
 class Index:
@@ -154,6 +155,7 @@ class Index:
     def __init__(self, path: str) -> None:
         """Open or create; raises IndexDamaged and IndexFull."""
         self.path = path
+        self._after_close = contextlib.ExitStack()
         opened: list[sqlite3.Connection] = []
         try:
             opened.append(_connect(path))
@@ -463,3 +465,13 @@ class Index:
                 connection.close()
             except sqlite3.Error:  # the drive is gone: there is nothing to save
                 continue
+        with contextlib.suppress(OSError):  # the descriptors are read-only
+            self._after_close.close()
+
+    def call_after_close(self, close_descriptor: Callable[[], None]) -> None:
+        """Keep a descriptor of the index file open until SQLite has closed the file.
+
+        Closing any descriptor of a file releases all POSIX locks of the process on that file,
+        including SQLite's. Another process could then delete the write-ahead log that is in use.
+        """
+        self._after_close.callback(close_descriptor)

@@ -85,6 +85,7 @@ class IndexFlushes:
         self._drive = drive
         self._clock = clock
         self._flushed_at = clock.monotonic()
+        self._index_fd: int | None = None
 
     def after_write_back(self, boot: str | None, *, at_once: bool) -> None:
         """`boot`: from now on the index is to be believed, in this boot at least. `at_once`: what was
@@ -129,7 +130,10 @@ class IndexFlushes:
     def _flush(self, path: str) -> None:
         files = self._files
         try:
-            fd = files.open(path, 0)
+            if path == self._path:
+                files.fdatasync(self._open_index())
+                return
+            fd = files.open(path, 0)  # SQLite holds no lock on the write-ahead log
             try:
                 files.fdatasync(fd)
             finally:
@@ -137,3 +141,15 @@ class IndexFlushes:
         except OSError as error:
             # What it was to store may be lost, and no later flush would tell.
             raise IndexDamaged(f"it could not be flushed: {error}") from error
+
+    def _open_index(self) -> int:
+        """Return a descriptor of the index file that stays open as long as the index."""
+        if self._index_fd is None:
+            self._index_fd = self._files.open(self._path, 0)
+            self._index.call_after_close(self._close_index)
+        return self._index_fd
+
+    def _close_index(self) -> None:
+        fd, self._index_fd = self._index_fd, None
+        assert fd is not None
+        self._files.close(fd)

@@ -25,7 +25,7 @@ from storage_node.client import NodeClient
 from storage_node.fd_cache import FdCache
 from storage_node.files import RealFiles
 from storage_node.identity import DriveRefused, read_identity
-from storage_node.index import UNREADABLE, Entry, IndexDamaged, decode_entry
+from storage_node.index import UNREADABLE, Entry, IndexDamaged, decode_entry, open_reader
 from storage_node.known_names import open_now
 from storage_node.layout import INDEX_NAME, SEGMENTS, TMP, file_path
 from storage_node.offload import ThreadOffload
@@ -99,12 +99,8 @@ class _LocalDrive:
         self._fds = FdCache(files, DRIVE_FILES_MAX)
         self._places: dict[bytes, _Place] = {}
         self._paths: dict[int, str] = {}
-        self._index: sqlite3.Connection | None = sqlite3.connect(
-            f"file:{root}/{INDEX_NAME}?mode=ro",
-            uri=True,
-            isolation_level=None,
-            check_same_thread=False,
-            timeout=0.05,
+        self._index: sqlite3.Connection | None = open_reader(
+            f"{root}/{INDEX_NAME}", timeout_seconds=0.05
         )
 
     def read(self, shard: ShardId, offset: int, length: int) -> Buffer | None:

@@ -5,7 +5,9 @@ SQLite has to read every row for that. So it is done beside the drive's work, an
 is left alone.
 """
 
+import os
 import sqlite3
+from functools import partial
 
 from placement.clock import Clock
 from storage_node.index import Index, IndexDamaged, open_reader
@@ -21,7 +23,8 @@ class ShardCount:
     def __init__(self, index: Index) -> None:
         """Raises IndexDamaged. No write-back may be under way."""
         self._expected = index.written
-        self._path = index.path
+        self._index = index
+        self._fd: int | None = None
         self._read_bytes = 0
         self._connection = open_reader(index.path)
         self._after = b""
@@ -56,9 +59,10 @@ class ShardCount:
     def _read_on(self) -> bool:
         """Whether all of the file was read. Its rows come in another order, in which a hard disk would seek for
         each page that is not in memory."""
-        with open(self._path, "rb", buffering=0) as file:
-            file.seek(self._read_bytes)
-            size = len(file.read(READ_SIZE_BYTES))
+        if self._fd is None:
+            self._fd = os.open(self._index.path, os.O_RDONLY)
+            self._index.call_after_close(partial(os.close, self._fd))
+        size = len(os.pread(self._fd, READ_SIZE_BYTES, self._read_bytes))
         self._read_bytes += size
         return not size
 
