@@ -633,8 +633,7 @@ def test_the_arguments_of_every_container_are_understood(
     """Parsed by the program's own parser: an option that it does not have is an error here."""
     path = {"store": ("serve",), "init": ("admin", "init")}.get(component, (component,))
     command = command_of(*path)
-    if command is None:
-        pytest.skip(f"`ostraka {' '.join(path)}` is not offered yet")
+    assert command is not None, f"the chart runs `ostraka {' '.join(path)}`, which does not exist"
     seen = 0
     for name in ACCEPTED:
         for thing in things(rendered, name):
