@@ -2,19 +2,26 @@
 
 {"issuer": "https://login.example.com/realms/main", "client_id": "ostraka-console",
  "client_secret_file": "client-secret", "console_url": "https://console.example.com",
- "roles": ["arn:aws:iam::000000000000:role/staff"], "name": "Example"}: the secret and the name may be left out.
-Paths may be relative to the file.
+ "roles": ["arn:aws:iam::000000000000:role/staff"], "name": "Example",
+ "scopes": ["openid", "profile", "email", "groups"]}
+
+The secret, the name and the scopes are optional. Paths may be relative to the file.
 """
 
+import re
 from pathlib import Path
+from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
 
 from gateway.domain.iam import PROVIDER_URL, role_in_arn
 from gateway.http.client import is_own_host
-from ops.console.sign_in_settings import SignInSettings
+from ops.console.sign_in_settings import DEFAULT_SCOPES, SignInSettings
 from ops.serve_config import ConfigError, check_address
+
+_SCOPE: Final = re.compile(r"[!#-\[\]-~]+")
+"""RFC 6749, 3.3: printable ASCII without spaces, quotation marks and backslashes."""
 
 
 class _SignInFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -24,6 +31,7 @@ class _SignInFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     roles: tuple[str, ...]
     client_secret_file: str = ""
     name: str = ""
+    scopes: tuple[str, ...] = DEFAULT_SCOPES
 
 
 def read_sign_in_file(path: Path | None) -> SignInSettings | None:
@@ -49,6 +57,11 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
             raise ConfigError(f"{option}: {role!r} is not the ARN of a role")
     if not found.roles:
         raise ConfigError(f"{option}: roles must name one that trusts the provider")
+    if "openid" not in found.scopes or not all(map(_SCOPE.fullmatch, found.scopes)):
+        raise ConfigError(
+            f'{option}: scopes must include "openid" and have one scope in each string.'
+            ' Example: ["openid", "profile", "email", "groups"]'
+        )
     secret = path.absolute().parent / found.client_secret_file if found.client_secret_file else None
     if secret is not None and not secret.is_file():
         raise ConfigError(f"{option}: {secret} is not a file")
@@ -59,4 +72,5 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
         found.console_url.rstrip("/"),
         found.roles,
         str(secret or ""),
+        found.scopes,
     )

@@ -191,6 +191,11 @@ def has_key(token: WebToken, keys: Sequence[ProviderKey]) -> bool:
 
 def verify(token: WebToken, keys: Sequence[ProviderKey]) -> None:
     """Raises TokenInvalid unless one of the provider's keys signed it."""
+    if token.algorithm not in _RSA and token.algorithm not in _EC:
+        raise TokenInvalid(
+            f"The token's signing algorithm {token.algorithm[:20]!a} is not supported."
+            f" Configure the provider to use one of {', '.join((*_RSA, *_EC))}."
+        )
     for key in keys:
         if token.key_id and key.key_id != token.key_id:
             continue

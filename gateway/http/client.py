@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import ipaddress
 import os
+import ssl
 import sys
 from collections import deque
 from collections.abc import Callable
@@ -20,6 +21,8 @@ import httptools
 from gateway.s3.message import Buffer
 from placement.tls import TlsFiles, client_context
 
+USER_AGENT: Final = "Ostraka"
+"""For every request to another server. Web application firewalls block requests without one."""
 _READ_SIZE_BYTES: Final = 64 << 10
 _HEAD_SIZE_BYTES_MAX: Final = 64 << 10
 _IDLE_MAX: Final = 64
@@ -28,6 +31,8 @@ _IDLE_SECONDS: Final = 30.0
 
 FAILURES: Final = (OSError, ValueError, httptools.HttpParserError)
 """What is raised where there is no answer: by the network, of names and heads that cannot be."""
+CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
+"""What a request on an idle connection raises, with or without TLS, if the server has closed it."""
 
 
 class Place(NamedTuple):

@@ -9,7 +9,16 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from gateway.http.client import FAILURES, Answer, Connection, Connections, Place, connect
+from gateway.http.client import (
+    CONNECTION_CLOSED,
+    FAILURES,
+    USER_AGENT,
+    Answer,
+    Connection,
+    Connections,
+    Place,
+    connect,
+)
 from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.message import Buffer
 from gateway.s3.signature import UNSIGNED_PAYLOAD
@@ -142,7 +151,7 @@ class S3Client:
         sent = {
             **signed,
             "authorization": authorization(self._signatory, method, target, signed),
-            "user-agent": "Ostraka",
+            "user-agent": USER_AGENT,
         }
         for name, value in sent.items():
             if not is_header_name(name) or not is_header_value(value):
@@ -171,7 +180,9 @@ class S3Client:
                 is_over = await self._over(connection, request, answer)
                 return RemoteAnswer(answer.status, answer.headers, bytes(answer.body))
             except RemoteFailed as error:
-                was_closed = isinstance(error.__cause__, ConnectionError) and not answer.size_bytes
+                was_closed = (
+                    isinstance(error.__cause__, CONNECTION_CLOSED) and not answer.size_bytes
+                )
                 if kept is None or not was_closed or request.is_begun:
                     raise
                 # Kept for longer than the store keeps it: another one.

@@ -5,7 +5,16 @@ import contextlib
 from typing import Final, NamedTuple
 from urllib.parse import SplitResult, urlsplit
 
-from gateway.http.client import FAILURES, Answer, Connection, Connections, Place, connect
+from gateway.http.client import (
+    CONNECTION_CLOSED,
+    FAILURES,
+    USER_AGENT,
+    Answer,
+    Connection,
+    Connections,
+    Place,
+    connect,
+)
 
 TIMEOUT_SECONDS: Final = 10.0
 """Until the answer's head is there."""
@@ -55,7 +64,7 @@ class Webhooks:
         request = _head(urlsplit(webhook.url), webhook.authorization, len(message)) + message
         kept = self._connections.kept(place)
         if kept is not None:
-            with contextlib.suppress(ConnectionError):  # closed meanwhile; a message may come twice
+            with contextlib.suppress(*CONNECTION_CLOSED):  # the message may arrive twice
                 return await self._over(kept, place, request)
         return await self._over(await connect(place), place, request)
 
@@ -82,7 +91,7 @@ def _head(parts: SplitResult, authorization: str, size_bytes: int) -> bytes:
     lines = [
         f"POST {path} HTTP/1.1",
         f"Host: {parts.netloc}",
-        "User-Agent: Ostraka",
+        f"User-Agent: {USER_AGENT}",
         "Content-Type: application/json",
         f"Content-Length: {size_bytes}",
     ]

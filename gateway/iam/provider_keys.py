@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from gateway.domain.web_tokens import ProviderKey, TokenInvalid, WebToken, has_key, read_keys
+from gateway.http.client import USER_AGENT
 from placement.clock import Clock
 from placement.tls import client_context
 
@@ -117,7 +118,8 @@ def _fetch(url: str) -> bytes:
     )
     try:
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        connection.request("GET", target, headers={"Accept": "application/json"})
+        headers = {"Accept": "application/json", "User-Agent": USER_AGENT}
+        connection.request("GET", target, headers=headers)
         answer = connection.getresponse()
         body = answer.read(DOCUMENT_SIZE_BYTES_MAX + 1)
     finally:

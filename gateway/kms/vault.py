@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from gateway.domain.encryption import DEFAULT_KMS_KEY
-from gateway.http.client import is_own_host
+from gateway.http.client import CONNECTION_CLOSED, USER_AGENT, is_own_host
 from gateway.kms.port import (
     DATA_KEY_SIZE_BYTES,
     DataKey,
@@ -175,6 +175,7 @@ class VaultTransit:
         """One request, over a kept connection while there is one that still works."""
         headers = {
             "Content-Type": "application/json",
+            "User-Agent": USER_AGENT,
             "X-Vault-Request": "true",
             "X-Vault-Token": Path(self._settings.token_file).read_text().strip(),
         }
@@ -188,7 +189,7 @@ class VaultTransit:
                 answer = self._over(self._connect(self._netloc), path, body, headers)
             else:
                 # Vault may have closed it meanwhile: encrypting or decrypting again does no harm.
-                with contextlib.suppress(ConnectionError, http.client.BadStatusLine):
+                with contextlib.suppress(*CONNECTION_CLOSED, http.client.BadStatusLine):
                     answer = self._over(kept, path, body, headers)
         for _ in range(REDIRECTS_MAX):
             if answer.status != HTTPStatus.TEMPORARY_REDIRECT:

@@ -14,6 +14,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as SigningCredentials
 
+from gateway.http.client import USER_AGENT
 from ops.admin.cluster_gateway import cluster_meant, root_of
 from ops.admin.options import TIMEOUT_SECONDS, URL_DEFAULT
 from ops.running_store import PORTS_NAME, read_ports, running_stores
@@ -110,10 +111,9 @@ def call(
     S3SigV4Auth(
         SigningCredentials(credentials.access_key, str(credentials.secret_key)), "s3", REGION
     ).add_auth(request)
+    headers = {**dict(request.headers.items()), "User-Agent": USER_AGENT}
     try:
-        status, content = _answer(
-            admin, timeout_seconds, method, path, body, dict(request.headers.items())
-        )
+        status, content = _answer(admin, timeout_seconds, method, path, body, headers)
     except ConnectionRefusedError as error:
         raise Refusal(_why_refused(admin)) from error
     except (OSError, http.client.HTTPException) as error:

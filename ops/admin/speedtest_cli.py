@@ -17,6 +17,7 @@ from botocore.credentials import Credentials as SigningCredentials
 from rich.console import Console
 from rich.table import Table
 
+from gateway.http.client import USER_AGENT
 from ops.admin.client import AdminAddress, connect, find_admin_port
 from ops.admin.options import URL_DEFAULT, Dir, Json, Url
 from ops.admin.output import size_text
@@ -63,7 +64,8 @@ class S3Client:
         request = AWSRequest(method, f"{self._endpoint}{path}")
         self._signer.add_auth(request)
         try:
-            self._connection.request(method, request.url.removeprefix(self._endpoint), body)
+            target = request.url.removeprefix(self._endpoint)
+            self._connection.request(method, target, body, {"User-Agent": USER_AGENT})
             answer = self._connection.getresponse()
             content = answer.read()
         except (OSError, HTTPException) as error:

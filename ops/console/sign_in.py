@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode, urlsplit
 
 from gateway.domain.web_tokens import TokenInvalid, WebToken, read_token
-from gateway.http.client import FAILURES, Answer, connect, is_own_host
+from gateway.http.client import FAILURES, USER_AGENT, Answer, connect, is_own_host
 from gateway.http.client import Place as Server
 from ops.console import answers
 from ops.console.language import say
@@ -63,7 +63,7 @@ class SignIn:
             "response_type": "code",
             "client_id": self.settings.client_id,
             "redirect_uri": self.settings.redirect,
-            "scope": "openid profile email",
+            "scope": " ".join(self.settings.scopes),
             "state": state,
             "nonce": nonce,
             "code_challenge": challenge,
@@ -112,7 +112,6 @@ class SignIn:
             "code": code,
             "redirect_uri": settings.redirect,
             "code_verifier": verifier,
-            "client_id": settings.client_id,
         }
         headers = {}
         if settings.client_secret_file:
@@ -122,6 +121,9 @@ class SignIn:
                 headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
             else:
                 form["client_secret"] = secret
+        if "Authorization" not in headers:
+            # RFC 6749, 4.1.3. Okta rejects a request that names the client in both places.
+            form["client_id"] = settings.client_id
         token = (await self._json(provider.token, form, headers)).get("id_token")
         if not isinstance(token, str):
             raise self._odd("it sent no identity token")
@@ -244,6 +246,7 @@ async def _ask(
     body = b"" if form is None else urlencode(form).encode()
     sent = {
         "Host": parts.netloc,
+        "User-Agent": USER_AGENT,
         "Accept": "application/json",
         "Connection": "close",
         **headers,

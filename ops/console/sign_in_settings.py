@@ -4,6 +4,7 @@ from typing import Final, NamedTuple
 
 RETURN_PATH: Final = "/login/return"
 """Of the console's own address: providers lead people back to nothing else."""
+DEFAULT_SCOPES: Final = ("openid", "profile", "email")
 
 
 class SignInSettings(NamedTuple):
@@ -16,6 +17,7 @@ class SignInSettings(NamedTuple):
     console_url: str
     roles: tuple[str, ...]
     client_secret_file: str = ""
+    scopes: tuple[str, ...] = DEFAULT_SCOPES
 
     @property
     def redirect(self) -> str:

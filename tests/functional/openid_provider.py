@@ -26,14 +26,16 @@ class OpenIdProvider:
         self.claims: dict[str, Any] = {"sub": "4711", "preferred_username": "ann"}
         self.expected_redirect = ""
         self.codes: dict[str, dict[str, str]] = {}
+        self.authentication = "client_secret_basic"
 
-    def discovery(self) -> dict[str, str]:
+    def discovery(self) -> dict[str, Any]:
         root = self.url.removesuffix("/idp")
         return {
             "issuer": self.url,
             "jwks_uri": f"{root}/keys",
             "authorization_endpoint": f"{root}/authorize",
             "token_endpoint": f"{root}/token",
+            "token_endpoint_auth_methods_supported": [self.authentication],
         }
 
     def page(self, asked: dict[str, str]) -> str:
@@ -52,18 +54,40 @@ class OpenIdProvider:
     def token(self, form: dict[str, str], authorization: str) -> dict[str, str]:
         """A code is good once, for who has the secret and the verifier."""
         asked = self.codes.pop(form["code"], None)
-        pair = b64decode(authorization.removeprefix("Basic ")).decode()
-        if pair != urlencode({"console": SECRET}).replace("=", ":", 1):
+        header = b64decode(authorization.removeprefix("Basic ")).decode()
+        expected = {  # like Okta, accept the client's credentials in one place only
+            "client_secret_basic": (
+                urlencode({"console": SECRET}).replace("=", ":", 1),
+                None,
+                None,
+            ),
+            "client_secret_post": ("", "console", SECRET),
+        }
+        if (header, form.get("client_id"), form.get("client_secret")) != expected[
+            self.authentication
+        ]:
             return {"error": "invalid_client"}
         digest = urlsafe_b64encode(sha256(form["code_verifier"].encode()).digest())
         if asked is None or digest.rstrip(b"=").decode() != asked["code_challenge"]:
             return {"error": "invalid_grant"}
         told = {"iss": self.url, "aud": "console", "nonce": asked["nonce"], "exp": time.time() + 60}
-        return {"id_token": self.maker.token({**told, **self.claims})}
+        claims = {**told, **self.claims}
+        if "groups" not in asked["scope"].split():  # like Dex
+            claims.pop("groups", None)
+        return {"id_token": self.maker.token(claims)}
 
 
 class _Handler(BaseHTTPRequestHandler):
     provider: OpenIdProvider
+
+    def parse_request(self) -> bool:
+        """Block requests without a User-Agent, as web application firewalls do."""
+        if not super().parse_request():
+            return False
+        if not self.headers["User-Agent"]:
+            self.send_error(403)
+            return False
+        return True
 
     def do_GET(self) -> None:
         parts = urlsplit(self.path)

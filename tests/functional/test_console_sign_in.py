@@ -1,5 +1,6 @@
 """Signing in to the web console with an OpenID Connect provider, in a real Chromium."""
 
+import json
 import logging
 from collections.abc import Iterator
 from typing import Any
@@ -9,6 +10,7 @@ import pytest
 
 from ops.console.sign_in_settings import SignInSettings
 from ops.console.trust import Trust, trust_policy
+from ops.sign_in_file import read_sign_in_file
 from tests.functional.chromium import Browser
 from tests.functional.console_server import console_of
 from tests.functional.openid_provider import SECRET, OpenIdProvider, openid_provider
@@ -48,9 +50,20 @@ def doorway(
 
     def settings(console: str) -> SignInSettings:
         provider.expected_redirect = f"{console}/login/return"
-        return SignInSettings(
-            f"Example {TAG}", provider.url, "console", console, tuple(roles), str(secret)
-        )
+        file = secret.with_name("sign-in.json")
+        content = {
+            "name": f"Example {TAG}",
+            "issuer": provider.url,
+            "client_id": "console",
+            "client_secret_file": secret.name,
+            "console_url": console,
+            "roles": roles,
+            "scopes": ["openid", "profile", "groups"],
+        }
+        file.write_text(json.dumps(content))
+        found = read_sign_in_file(file)
+        assert found is not None
+        return found
 
     with console_of(store, settings) as address:
         yield address
@@ -104,6 +117,9 @@ def test_what_is_wrong_is_said_in_a_sentence(
             return page.text
 
     assert "You are signed in." in sign_in()
+    with monkeypatch.context() as changed:
+        changed.setattr(provider, "authentication", "client_secret_post")
+        assert "You are signed in." in sign_in()
     assert "the store gives you no role" in sign_in(groups=["other"])
     for odd in ({"nonce": "x"}, {"aud": "other"}, {"iss": "http://other"}, {"azp": "other"}):
         assert "is not set up correctly" in sign_in(**odd)

@@ -53,6 +53,7 @@ def test_plain_http_stays_on_this_machine(tmp_path: Path) -> None:
         *({"console_url": "http://c.example.com"}, {"console_url": "https://c/console"}),
         *({"console_url": ""}, {"client_id": ""}, {"roles": []}, {"roles": ["staff"]}),
         *({"client_secret_file": "none"}, {"client_secret": "s"}),
+        *({"scopes": ["groups"]}, {"scopes": ["openid", "a b"]}, {"scopes": "openid"}),
     ],
 )
 def test_what_is_wrong_is_refused_at_the_start(tmp_path: Path, change: dict[str, Any]) -> None:

@@ -43,6 +43,12 @@ def test_a_token_with_another_algorithm_or_key_is_not(algorithm: str, kid: str) 
         verify(read_token(MAKER.token(CLAIMS, algorithm=algorithm, kid=kid)), KEYS)
 
 
+@pytest.mark.parametrize("algorithm", ["PS256", "ES512", "EdDSA", "HS256", "none"])
+def test_an_unsupported_algorithm_is_named_with_the_supported_ones(algorithm):
+    with pytest.raises(TokenInvalid, match=f"'{algorithm}' is not supported.* RS256, .* ES384"):
+        verify(read_token(MAKER.token(CLAIMS, algorithm=algorithm)), KEYS)
+
+
 def test_a_changed_token_is_not_believed() -> None:
     header, _, signature = MAKER.token(CLAIMS).split(".")
     forged = f"{header}.{encoded(b'{}')}.{signature}"
