@@ -32,7 +32,7 @@ _IDLE_SECONDS: Final = 30.0
 FAILURES: Final = (OSError, ValueError, httptools.HttpParserError)
 """What is raised where there is no answer: by the network, of names and heads that cannot be."""
 CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
-"""What a request on an idle connection raises, with or without TLS, if the server has closed it."""
+"""A request on an idle connection raises one of these if the server has closed the connection."""
 
 
 class Place(NamedTuple):

@@ -21,7 +21,7 @@ REQUIREMENTS: Final = {
     "redis": "redis>=7",
     "mqtt": "paho-mqtt>=2.2,<3",
 }
-"""What to install for each system. A test compares this with the extras in pyproject.toml."""
+"""The requirement to install for each system. A test compares these with the extras in pyproject.toml."""
 
 
 class ClientMissing(Exception):
