@@ -5,7 +5,7 @@ done. One planned move runs at a time; only putting out what is lost does not wa
 """
 
 import dataclasses
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from placement.balance import balanced, balanced_again
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
@@ -15,6 +15,8 @@ from placement.schemes import Scheme, default_scheme
 
 WEIGHT_UNIT_BYTES = 1 << 40
 """A drive of a TiB has weight 1."""
+REWEIGHT_RATIO_MIN = 1.01
+"""Weights that are this close to the drives' sizes are not worth moving shards for."""
 OPEN_EPOCHS_MAX = 8
 DOMAIN_OF_DRIVE = 3
 """So many names has the failure domain that is a single drive."""
@@ -26,9 +28,9 @@ class MapRefused(Exception):
     """The change is not possible; the message is one sentence for the operator."""
 
 
-def weight_of(record: DriveRecord) -> float:
-    """A drive's share by its size."""
-    return max(round(record.capacity_bytes / WEIGHT_UNIT_BYTES, 6), 1e-6)
+def weight_of(capacity_bytes: int) -> float:
+    """Return the weight of a drive of this size."""
+    return max(round(capacity_bytes / WEIGHT_UNIT_BYTES, 6), 1e-6)
 
 
 def weighed_by_size(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
@@ -168,6 +170,27 @@ def balance(now: ClusterMap) -> ClusterMap:
     return _opened(now, after)
 
 
+def reweight(now: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
+    """Weight the drives by their sizes in bytes. Every drive in use must have one."""
+    _demand_quiet(now)
+    used = [drive for drive in now.drives if drive.state is DriveState.UP]
+    for drive in used:
+        if not capacities.get(drive.drive_id):
+            raise MapRefused(
+                f"the size of drive {drive.drive_id.hex()} is unknown because it is offline: bring it back,"
+                " or declare it lost with `ostraka admin drive out`"
+            )
+    factors = {d.slot: weight_of(capacities[d.drive_id]) / d.weight for d in used if d.weight}
+    if not factors or max(factors.values()) <= min(factors.values()) * REWEIGHT_RATIO_MIN:
+        raise MapRefused("the drives are already weighted by size")
+    # Drives that are not in use keep their proportion, in case they are taken back.
+    mean = sum(factors.values()) / len(factors)
+    drives = [
+        dataclasses.replace(d, weight=d.weight * factors.get(d.slot, mean)) for d in now.drives
+    ]
+    return _moved(now, drives)
+
+
 def close_epochs(now: ClusterMap) -> ClusterMap:
     """Every move is verified: readers need not look elsewhere any more."""
     return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), open_epochs=())
@@ -281,7 +304,12 @@ def _free_slots(now: ClusterMap) -> Iterable[Slot]:
 
 def _place(slot: Slot, record: DriveRecord) -> MapDrive:
     return MapDrive(
-        slot, DriveId(record.drive), record.node, record.host, record.zone, weight_of(record)
+        slot,
+        DriveId(record.drive),
+        record.node,
+        record.host,
+        record.zone,
+        weight_of(record.capacity_bytes),
     )
 
 

@@ -13,9 +13,10 @@ import msgspec
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
+from ops.admin.free_space import DriveSpace, Shortfall, describe_shortfalls, find_shortfalls
 from ops.admin.verdict import NODE_AWAY
 from ops.cluster_settings import open_cluster
-from ops.drive_reports import REPORT_TIMEOUT_SECONDS, reports_of_nodes
+from ops.drive_reports import REPORT_TIMEOUT_SECONDS, SERVED, reports_of_nodes
 from ops.errors import Refused
 from ops.keeper.drive_sightings import NAME as SIGHTINGS
 from ops.map_store import MapStore
@@ -59,6 +60,8 @@ class DriveView:
     shards: int
     reason: str = ""
     mended: str = ""
+    device: int = 0
+    """Identifies its filesystem on its host; 0 if unknown."""
 
     def shown(self) -> dict[str, Any]:
         """For JSON."""
@@ -292,6 +295,7 @@ def _shown(
         shards=report.shards if report else 0,
         reason=report.reason if report else "",
         mended=report.mended if report else "",
+        device=report.device if report else 0,
     )
 
 
@@ -377,6 +381,8 @@ class Plan:
     """The part of all shards that each drive holds then."""
     taken: Mapping[DriveId, float] = field(default_factory=dict)
     """And what of it comes from other drives."""
+    shortfalls: Sequence[Shortfall] = ()
+    """The filesystems that have no room for what they would receive."""
 
 
 def plan_of(
@@ -390,29 +396,44 @@ def plan_of(
     drives does not move. `before` is the placement of the present map, if it is known."""
     before, after = before or Placement(now), Placement(new)
     width = now.scheme.width
-    held, taken = Counter[DriveId](), Counter[DriveId]()
+    held, taken, gained = Counter[DriveId](), Counter[DriveId](), Counter[DriveId]()
     for partition in map(Partition, range(now.partition_count)):
         old = before.write_order_of(partition)[:width]
         fresh = after.write_order_of(partition)[:width]
         before_there = {drive.drive_id for drive in old}
         held.update([drive.drive_id for drive in fresh])
         taken.update([d.drive_id for d in fresh if d.drive_id not in before_there])
+        gained.subtract(before_there)
+    gained.update(held)
     total = now.partition_count * width
     share = taken.total() / total
     placed = [drive for drive in drives if drive.slot is not None]
     used = sum(drive.capacity_bytes - drive.free_bytes for drive in placed)
     if stored_bytes is not None:
-        used = min(used, stored_bytes) if used else stored_bytes
+        used = stored_bytes
     elif placed and not any(drive.shards for drive in placed):
         used = 0
+    shortfalls = find_shortfalls(
+        [
+            DriveSpace(
+                f"{drive.node}:{drive.path}" if drive.node else drive.path,
+                (drive.host, drive.device) if drive.device else drive.drive,
+                drive.free_bytes,
+                gained[drive.drive] * used // total,
+            )
+            for drive in drives
+            if drive.capacity_bytes and drive.condition in SERVED
+        ]
+    )
     return Plan(
         share,
         int(share * used),
         new,
-        warnings_of(new, after),
+        warnings_of(new, after) + ([describe_shortfalls(shortfalls)] if shortfalls else []),
         stored_bytes is None and used > 0,
         {drive: count / total for drive, count in held.items()},
         {drive: count / total for drive, count in taken.items()},
+        shortfalls,
     )
 
 

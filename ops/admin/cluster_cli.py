@@ -19,6 +19,7 @@ from ops.admin.drives_gone import declare_gone
 from ops.admin.map_edits import Edit
 from ops.admin.options import URL_DEFAULT, Dir, Json, Url
 from ops.admin.output import print_table, size_text
+from ops.admin.stored_size import estimate_stored_bytes
 from ops.cluster_cli import refuse
 from ops.cluster_options import ClusterOptions
 from ops.errors import Refused
@@ -285,12 +286,29 @@ def drain_drive(
     directory: Dir = None,
     as_json: Json = False,
 ) -> None:
-    """Drain drives: they take no writes, and the keeper moves their shards away."""
+    """Drain drives: they take no writes, and the keeper moves their shards away. Refused if the other drives
+    have no room for the shards."""
     if is_by_port(cluster, url, directory):
         change_by_port(url, directory, "drain", drives, dry_run=dry_run, as_json=as_json)
         return
     edit = map_edits.drained(drives)
     _change(settings_of(cluster), edit, dry_run=dry_run, as_json=as_json)
+
+
+@drive_app.command("reweight")
+@with_option_groups
+def reweight_drives(
+    cluster: ClusterOptions,
+    dry_run: DryRun = False,
+    url: Url = URL_DEFAULT,
+    directory: Dir = None,
+    as_json: Json = False,
+) -> None:
+    """Weight all drives by their present size, and move shards to match."""
+    if is_by_port(cluster, url, directory):
+        change_by_port(url, directory, "reweight", [], dry_run=dry_run, as_json=as_json)
+        return
+    _change(settings_of(cluster), map_edits.reweighted, dry_run=dry_run, as_json=as_json)
 
 
 @drive_app.command("out")
@@ -327,7 +345,7 @@ def put_drive_out(
             if dry_run:
                 now = clients.topology.map
                 told = await cluster_admin.progress_of(clients)
-                stored = cluster_admin.stored_bytes_of(now.scheme, told)
+                stored = await estimate_stored_bytes(clients, seen, told)
                 return plan_out(now, seen, drives, stored)
             return await give_up(clients, seen, drives)
 

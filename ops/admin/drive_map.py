@@ -15,7 +15,6 @@ from ops.admin.cluster import (
     drives_of,
     plan_of,
     progress_of,
-    stored_bytes_of,
     warnings_of,
 )
 from ops.admin.drive_out import give_up, plan_out
@@ -29,6 +28,7 @@ from ops.admin.drive_shares import (
 from ops.admin.drive_successor import AdoptionRefused
 from ops.admin.errors import AdminError
 from ops.admin.map_edits import Edit
+from ops.admin.stored_size import estimate_stored_bytes
 from ops.admin.tolerance import tolerance_of
 from ops.drive_reports import SERVED
 from ops.errors import Refused
@@ -50,7 +50,7 @@ class DriveChange:
     grow and lose only say what would be: with one more machine, and without these drives. `no_mount` is about
     adopt: the folder never was a mount point."""
 
-    change: Literal["add", "drain", "remove", "out", "replace", "adopt", "grow", "lose"]
+    change: Literal["add", "drain", "remove", "out", "replace", "adopt", "reweight", "grow", "lose"]
     drives: tuple[str, ...] = ()
     new: str = ""
     no_mount: bool = False
@@ -97,7 +97,7 @@ class DriveMap:
         return told
 
     async def _answered(self, asked: DriveChange, *, dry_run: bool) -> dict[str, Any]:
-        if not asked.drives and asked.change not in ("add", "grow"):
+        if not asked.drives and asked.change not in ("add", "reweight", "grow"):
             raise AdminError(400, "InvalidArgument", "Name the drives.")
         try:
             seen = await self._seen()
@@ -122,7 +122,7 @@ class DriveMap:
         match asked.change:
             case "out" if dry_run:
                 return plan_out(
-                    clients.topology.map, seen, asked.drives, await self._stored_bytes()
+                    clients.topology.map, seen, asked.drives, await self._stored_bytes(seen)
                 )
             case "out":
                 return await give_up(clients, seen, asked.drives)
@@ -132,6 +132,8 @@ class DriveMap:
                 edit = map_edits.drained(asked.drives)
             case "remove":
                 edit = map_edits.removed(asked.drives)
+            case "reweight":
+                edit = map_edits.reweighted
             case _:
                 edit = map_edits.replaced(asked.drives[0], asked.new)
         return await self._edited(edit, seen, dry_run=dry_run)
@@ -147,7 +149,7 @@ class DriveMap:
     async def _foreseen(
         self, edit: Callable[[ClusterMap], ClusterMap], seen: Sequence[DriveView]
     ) -> dict[str, Any]:
-        now, stored = self._clients.topology.map, await self._stored_bytes()
+        now, stored = self._clients.topology.map, await self._stored_bytes(seen)
         before = self._clients.topology.placement
         plan = await asyncio.to_thread(lambda: plan_of(now, edit(now), seen, stored, before))
         known = {drive.drive_id for drive in now.drives}
@@ -166,8 +168,8 @@ class DriveMap:
     async def _seen(self) -> list[DriveView]:
         return await drives_of(self._clients)
 
-    async def _stored_bytes(self) -> int | None:
-        return stored_bytes_of(self._clients.topology.map.scheme, await self._told_progress())
+    async def _stored_bytes(self, seen: Sequence[DriveView]) -> int | None:
+        return await estimate_stored_bytes(self._clients, seen, await self._told_progress())
 
     async def _told_progress(self) -> Mapping[str, Mapping[str, Any]]:
         return await progress_of(self._clients)
@@ -187,7 +189,7 @@ class DriveMap:
                 raise AdoptionRefused(str(error)) from error
             if reason:
                 raise AdoptionRefused(reason)
-        return await self._refilled(dead, seen, await self._stored_bytes())
+        return await self._refilled(dead, seen, await self._stored_bytes(seen))
 
     async def _refilled(
         self, dead: DriveView, seen: Sequence[DriveView], stored_bytes: int | None

@@ -10,9 +10,8 @@ from ops.admin.cluster import (
     name_of,
     plan_of,
     progress_of,
-    stored_bytes_of,
-    warnings_of,
 )
+from ops.admin.stored_size import estimate_stored_bytes
 from ops.drive_reports import SERVED
 from ops.map_store import MapStore
 from ops.store_clients import Clients
@@ -80,7 +79,7 @@ async def give_up(clients: Clients, drives: Sequence[DriveView], wanted: Sequenc
     """Put these drives out of the map, and free their folders for new ones. Raises MapRefused."""
     gone = choose_gone(drives, wanted)
     ids = [drive.drive for drive in gone]
-    stored = stored_bytes_of(clients.topology.map.scheme, await progress_of(clients))
+    stored = await estimate_stored_bytes(clients, drives, await progress_of(clients))
     plan = plan_out(clients.topology.map, drives, wanted, stored)
     maps = MapStore(clients.metastore)
     current, _ = await maps.current()
@@ -100,5 +99,5 @@ def plan_out(
     gone = choose_gone(drives, wanted)
     new = declare_out(now, [drive.drive for drive in gone])
     plan = plan_of(now, new, drives, stored_bytes)
-    warnings = [*warnings_of_out(now, drives, gone), *warnings_of(new)]
+    warnings = [*warnings_of_out(now, drives, gone), *plan.warnings]
     return replace(plan, warnings=list(dict.fromkeys(warnings)))

@@ -12,20 +12,21 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.records import decode
 from gateway.metadata.snapshots import SnapshotState
-from ops.admin.cluster import DriveView, Plan, choose, plan_of, stored_bytes_of
+from ops.admin.cluster import DriveView, Plan, choose, plan_of
 from ops.admin.drive_map import DriveChange, DriveMap
 from ops.admin.drive_shares import with_another_drive
 from ops.admin.drive_successor import AdoptionRefused, DeadDrive, owner_of_store, prepare, slot_of
 from ops.admin.map_edits import Edit, change_seen
 from ops.errors import Refused
-from ops.processes.store_drives import DRIVES_VERB
+from ops.processes.store_drives import DRIVES_VERB, DriveSize, next_map
 from ops.store_clients import Clients
 from ops.store_directory import Directory, DirectoryRefused, load_directory, write_marker
 from ops.store_drive_list import with_drive, without_drives
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
-from placement.ids import Slot
+from placement.ids import DriveId, Slot
 from placement.map_changes import MapRefused, take_back
+from storage_node.files import RealFiles
 from storage_node.port import DriveReport
 
 FOLLOW_SECONDS: Final = 60.0
@@ -70,6 +71,7 @@ class DriveMapOfMachine(DriveMap):
                 shards=report.shards,
                 reason=report.reason,
                 mended=report.mended,
+                device=report.device,
             )
             for report in reports
         ]
@@ -108,7 +110,7 @@ class DriveMapOfMachine(DriveMap):
             )
         if not wanted.startswith("/"):
             raise MapRefused("name the folder where the new drive is mounted, like /mnt/d7")
-        now, progress = self._clients.topology.map, self._progress()
+        now = self._clients.topology.map
         before = self._clients.topology.placement
         async with self._lock:
             store = await asyncio.to_thread(self._store)
@@ -117,9 +119,9 @@ class DriveMapOfMachine(DriveMap):
                 grown = await asyncio.to_thread(_with_drive, store, wanted, newest)
             except DirectoryRefused as error:
                 raise AdoptionRefused(str(error)) from error
-            stored = stored_bytes_of(now.scheme, progress)
+            stored = await self._stored_bytes(seen)
             plan = await asyncio.to_thread(
-                lambda: plan_of(now, with_another_drive(now), seen, stored, before)
+                lambda: plan_of(now, _map_with(now, seen, wanted), seen, stored, before)
             )
             if not dry_run:
                 await self._list(grown, before=None if grown is store else store)
@@ -175,7 +177,7 @@ class DriveMapOfMachine(DriveMap):
         if not dry_run:
             async with self._lock:
                 await asyncio.to_thread(self._prepare, dead, no_mount=asked.no_mount)
-        return await self._refilled(dead, seen, await self._stored_bytes())
+        return await self._refilled(dead, seen, await self._stored_bytes(seen))
 
     def _prepare(self, dead: DriveView, *, no_mount: bool) -> None:
         """Raises AdoptionRefused."""
@@ -208,6 +210,20 @@ def _with_drive(store: Directory, wanted: str, newest: int) -> Directory:
         if drive.slot < newest and os.path.realpath(drive.path) == folder
     ]
     return with_drive(without_drives(store, forgotten) if forgotten else store, wanted)
+
+
+def _map_with(now: ClusterMap, seen: Sequence[DriveView], folder: str) -> ClusterMap:
+    """Return the map that the storage process will make for a new drive in this folder."""
+    new = DriveId(bytes(16))
+    sizes = {drive.drive: DriveSize(drive.capacity_bytes, drive.device) for drive in seen}
+    try:
+        sizes[new] = DriveSize(RealFiles().space(folder).capacity_bytes, os.stat(folder).st_dev)
+    except OSError as error:
+        raise AdoptionRefused(f"drive {folder} cannot be read: {error.strerror}") from error
+    slot = Slot(1 + max(drive.slot for drive in now.drives))
+    grown = next_map(now, {slot: new}, sizes=sizes)
+    assert grown is not None
+    return grown
 
 
 def _known(seen: Sequence[DriveView], wanted: str) -> DriveView | None:

@@ -12,14 +12,16 @@ from ops.admin.cluster import (
     drives_of,
     plan_of,
     progress_of,
-    stored_bytes_of,
     why_moves_wait,
 )
+from ops.admin.free_space import describe_shortfalls
+from ops.admin.stored_size import estimate_stored_bytes
+from ops.drive_reports import SERVED
 from ops.map_store import MapStore
 from ops.store_clients import Clients
-from placement.cluster_map import ClusterMap
+from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, add_drives, drain, remove, replace
+from placement.map_changes import MapRefused, add_drives, drain, remove, replace, reweight
 from placement.membership import DriveRecord
 
 Records = Mapping[DriveId, DriveRecord]
@@ -70,6 +72,27 @@ def replaced(old: str, new: str) -> Edit:
     return edit
 
 
+def reweighted(now: ClusterMap, seen: Sequence[DriveView], _: Records) -> ClusterMap:
+    """Weight all drives by their present size."""
+    return reweight(now, {d.drive: d.capacity_bytes for d in seen if d.condition in SERVED})
+
+
+def require_room(now: ClusterMap, plan: Plan, seen: Sequence[DriveView]) -> None:
+    """Raise MapRefused if a change would fill drives.
+
+    A change that brings a drive into use, without retiring a working one, is only warned about: it is the remedy for
+    full or dead drives.
+    """
+    before, after = (
+        {drive.drive_id for drive in cluster.drives if drive.state is DriveState.UP}
+        for cluster in (now, plan.new)
+    )
+    working = {drive.drive for drive in seen if drive.condition in SERVED}
+    is_remedy = after - before and not (before - after) & working
+    if plan.shortfalls and not is_remedy:
+        raise MapRefused(describe_shortfalls(plan.shortfalls))
+
+
 def _records_of(
     seen: Sequence[DriveView], records: Records, wanted: Sequence[str]
 ) -> list[DriveRecord]:
@@ -100,12 +123,13 @@ async def change_seen(
 ) -> Plan:
     """The same where the drives, and what the keeper tells, were read before. Raises MapRefused."""
     now, before = clients.topology.map, clients.topology.placement
-    stored = stored_bytes_of(now.scheme, progress)
+    stored = await estimate_stored_bytes(clients, seen, progress)
     try:
         # To place all partitions anew takes a moment, and others are to be answered meanwhile.
         plan = await asyncio.to_thread(
             lambda: plan_of(now, edit(now, seen, records), seen, stored, before)
         )
+        require_room(now, plan, seen)
         if not dry_run:
             await MapStore(clients.metastore).change(lambda current: edit(current, seen, records))
     except MapRefused as refused:

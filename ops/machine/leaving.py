@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from ops.admin import cluster as cluster_admin
+from ops.admin import map_edits
 from ops.admin.cluster import DriveView
 from ops.errors import Refused
 from ops.machine.agent import forget_machine, machine_key, machines_of, voters
@@ -100,7 +101,7 @@ async def _empty_drives(
     own = [drive.drive for drive in drives]
     used = [drive.drive for drive in drives if drive.state == DriveState.UP.value]
     if used:
-        await _drain(clients, maps, used, say)
+        await _drain(clients, used, say)
     progress = DrainProgress(clients.clock)
     while drives:
         await clients.topology.refresh()
@@ -117,24 +118,20 @@ async def _empty_drives(
         await maps.change(lambda now: remove(now, own))
 
 
-async def _drain(
-    clients: Clients, maps: MapStore, drives: Sequence[DriveId], say: Callable[[str], None]
-) -> None:
-    """As soon as no earlier move is under way. Raises MapRefused."""
+async def _drain(clients: Clients, drives: Sequence[DriveId], say: Callable[[str], None]) -> None:
+    """Start draining as soon as no earlier move is under way. Raises MapRefused."""
     said = ""
     while True:
+        await clients.topology.refresh()
+        was_moving = bool(clients.topology.map.open_epochs)
         try:
-            await maps.change(lambda now: drain(now, drives))
+            await map_edits.change(clients, lambda now, *_: drain(now, drives), dry_run=False)
             return
         except MapRefused as refused:
             await clients.topology.refresh()
-            if not clients.topology.map.open_epochs:
+            if not (was_moving or clients.topology.map.open_epochs):
                 raise
-            why = str(refused) + cluster_admin.why_moves_wait(
-                clients.topology.map,
-                await cluster_admin.drives_of(clients),
-                await cluster_admin.progress_of(clients),
-            )
+            why = str(refused)
         if why != said:
             said = why
             say(why)

@@ -32,6 +32,7 @@ from ops.processes.store_drives import (
     log_copies,
     next_map,
     not_forgotten,
+    sizes_of,
     unneeded_slots,
 )
 from ops.store_directory import DirectoryRefused, raise_format
@@ -80,7 +81,7 @@ async def run_storage(
             _refuse_lost_metadata(now, reports)
             asked = Scheme(*settings.scheme) if settings.scheme else None
             now, revision = await maps.current()  # opening the drives may have changed it
-            new = next_map(now, node.slots, asked, removed)
+            new = next_map(now, node.slots, asked, removed, sizes_of(node))
             # Before anything is changed: the last changes may be on the drives that are missing.
             _refuse_missing(new or now, reports, settings)
             if new is not None:

@@ -7,8 +7,10 @@ What is removed there holds nothing any more, as whoever removes it has made sur
 import asyncio
 import dataclasses
 import logging
-from collections.abc import Awaitable, Callable, Collection, Mapping
+import statistics
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -22,7 +24,7 @@ from placement.clock import Clock
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.errors import Compacted, MetastoreUnavailable
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import LINEAGE_MAX, succeeded
+from placement.map_changes import LINEAGE_MAX, succeeded, weight_of
 from placement.metastore.port import Metastore
 from placement.rpc.server import Request
 from placement.schemes import Scheme, default_scheme
@@ -83,22 +85,36 @@ def not_forgotten(settings: ProcessSettings, now: ClusterMap | None) -> list[Dri
     return had
 
 
+class DriveSize(NamedTuple):
+    """The size of a drive's filesystem, and its device number. Both are 0 if unknown."""
+
+    capacity_bytes: int = 0
+    device: int = 0
+
+
+def sizes_of(node: Node) -> dict[DriveId, DriveSize]:
+    """Return the sizes that the node last measured."""
+    return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
+
+
 def next_map(
     now: ClusterMap | None,
     drives: Mapping[Slot, DriveId | None],
     asked: Scheme | None = None,
     removed: Collection[Slot] = (),
+    sizes: Mapping[DriveId, DriveSize] | None = None,
 ) -> ClusterMap | None:
     """The map that fits these drives by slot (None where one is away), without `removed` ones that were emptied;
     None for no change.
 
     Data written under an earlier map stays where it is until it is moved, so that map stays open.
     """
-    there = tuple(_place(slot, drive) for slot, drive in drives.items() if drive is not None)
+    known = now.drives if now else ()
+    slots = {drive.slot for drive in known} | set(removed)
+    new = {slot: drive for slot, drive in drives.items() if drive is not None and slot not in slots}
+    added = _weighted(new, known, sizes or {})
     if now is None:
-        return balanced(ClusterMap(Epoch(1), there, asked or default_scheme(len(drives))))
-    slots = {drive.slot for drive in now.drives}
-    added = tuple(drive for drive in there if drive.slot not in slots | set(removed))
+        return balanced(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
     kept = tuple(d for d in now.drives if d.slot not in removed or d.state is DriveState.UP)
     # Every process here is of this version: a map of version 0.1.0 gets the newest form at once.
     updated = dataclasses.replace(
@@ -115,8 +131,30 @@ def next_map(
     )
 
 
-def _place(slot: Slot, drive: DriveId) -> MapDrive:
-    return MapDrive(slot, drive, NODE, HOST, ZONE)
+def _weighted(
+    new: Mapping[Slot, DriveId], known: Sequence[MapDrive], sizes: Mapping[DriveId, DriveSize]
+) -> tuple[MapDrive, ...]:
+    """Weight new drives by size, in proportion to the known drives, whose weights stay as they are.
+
+    Earlier versions gave every drive the weight 1. Directories on one filesystem get equal weights.
+    """
+    measured = [(d.weight, sizes.get(d.drive_id, DriveSize())) for d in known]
+    measured = [(weight, size) for weight, size in measured if size.capacity_bytes]
+    by_size = sum(weight_of(size.capacity_bytes) for _, size in measured)
+    scale = sum(weight for weight, _ in measured) / by_size if measured else 1.0
+    by_device = {size.device: weight for weight, size in measured if size.device}
+    weights: dict[Slot, float] = {}
+    for slot, drive in new.items():
+        size = sizes.get(drive, DriveSize())
+        if size.capacity_bytes:
+            weights[slot] = by_device.get(size.device, scale * weight_of(size.capacity_bytes))
+            if size.device:
+                by_device[size.device] = weights[slot]
+    usual = statistics.median([*(drive.weight for drive in known), *weights.values()] or [1.0])
+    return tuple(
+        MapDrive(slot, drive, NODE, HOST, ZONE, weights.get(slot, usual))
+        for slot, drive in new.items()
+    )
 
 
 def unneeded_slots(now: ClusterMap) -> frozenset[Slot]:
@@ -201,7 +239,9 @@ class StoreDrives:
         for _ in range(RACES_MAX):
             now, revision = await self._maps.current()
             # To balance it takes a moment, and clients are to be answered meanwhile.
-            new = await asyncio.to_thread(next_map, now, self._node.slots, None, removed)
+            new = await asyncio.to_thread(
+                next_map, now, self._node.slots, None, removed, sizes_of(self._node)
+            )
             if new is None:
                 return True
             if self.metadata_log is not None:

@@ -72,9 +72,9 @@ def test_the_first_map_gives_slots_in_a_stable_order() -> None:
 
 
 def test_weights_follow_sizes() -> None:
-    assert weight_of(record(1)) == 1.0
-    assert weight_of(record(1, capacity=4 * TIB)) == 4.0
-    assert weight_of(record(1, capacity=1000)) > 0
+    assert weight_of(TIB) == 1.0
+    assert weight_of(4 * TIB) == 4.0
+    assert weight_of(1000) > 0
 
 
 def test_a_map_of_relative_weights_is_weighed_by_size_and_nothing_moves() -> None:

@@ -1,0 +1,67 @@
+"""Decides whether the shards that a map change moves fit on the drives that receive them. Pure.
+
+Placement, not free space, decides where a shard goes. Weights and failure domains can send most of a drained drive's
+shards to a few neighbours, so each filesystem is checked by itself.
+"""
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass
+
+from ops.admin.output import size_text
+
+RESERVED_BYTES = 80 << 20
+"""A full drive accepts shards again only when this much is free."""
+
+
+@dataclass(frozen=True, slots=True)
+class DriveSpace:
+    """A drive's free space and the net bytes that a change adds to it, negative if it loses shards.
+
+    Drives with the same `filesystem` share their free space.
+    """
+
+    name: str
+    filesystem: Hashable
+    free_bytes: int
+    added_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Shortfall:
+    """A filesystem that would receive more than it has room for."""
+
+    name: str
+    added_bytes: int
+    usable_bytes: int
+
+    @property
+    def missing_bytes(self) -> int:
+        """How much more free space it needs."""
+        return self.added_bytes - self.usable_bytes
+
+
+def find_shortfalls(drives: Sequence[DriveSpace]) -> list[Shortfall]:
+    """Return the filesystems that would run full, the worst first."""
+    filesystems: dict[Hashable, list[DriveSpace]] = {}
+    for drive in drives:
+        filesystems.setdefault(drive.filesystem, []).append(drive)
+    shortfalls = []
+    for group in filesystems.values():
+        added = sum(drive.added_bytes for drive in group)
+        usable = max(0, min(drive.free_bytes for drive in group) - RESERVED_BYTES)
+        if added > usable:
+            name = max(group, key=lambda drive: drive.added_bytes).name
+            shortfalls.append(Shortfall(name, added, usable))
+    return sorted(shortfalls, key=lambda shortfall: -shortfall.missing_bytes)
+
+
+def describe_shortfalls(shortfalls: Sequence[Shortfall]) -> str:
+    """Explain in one sentence what does not fit, and what to do about it."""
+    worst, count = shortfalls[0], len(shortfalls)
+    missing = size_text(sum(shortfall.missing_bytes for shortfall in shortfalls))
+    return (
+        f"there is not enough free space for the shards that move: drive {worst.name} would receive about"
+        f" {size_text(worst.added_bytes)} and has room for {size_text(worst.usable_bytes)}"
+        f" ({missing} missing on {count} drive{'' if count == 1 else 's'}); add a drive with"
+        " `ostraka admin drive add`, or delete objects"
+    )

@@ -1,0 +1,74 @@
+"""Estimates how many bytes all shards take now, at a cost that does not grow with their number.
+
+The keeper's count can be hours old, and a filesystem's used space includes other programs' files. Shard counts are
+always current, so they are multiplied by the mean size of a sample. Blob ids are random, which makes any run of a
+drive's index a random sample.
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from ops.admin.cluster import DriveView, stored_bytes_of
+from ops.drive_reports import SERVED
+from ops.process_settings import NODE
+from ops.store_clients import Clients
+from placement.cluster_map import DriveState
+from placement.errors import PlacementError
+from placement.ids import BlobId
+from storage_node.port import ShardId, ShardInfo
+
+SAMPLED_DRIVES = 16
+SAMPLED_SHARDS = 256
+"""Per drive. Listing a shard reads its envelope, which is one seek."""
+TIMEOUT_SECONDS = 10.0
+
+log = logging.getLogger("ostraka.admin")
+
+
+async def estimate_stored_bytes(
+    clients: Clients, drives: Sequence[DriveView], progress: Mapping[str, Mapping[str, Any]]
+) -> int | None:
+    """Return the bytes that all shards take, or None if no drive could be sampled."""
+    served = [drive for drive in drives if drive.slot is not None and drive.condition in SERVED]
+    holding = [drive for drive in served if drive.shards]
+    if not holding:
+        return 0 if served else None
+    chosen = holding[:: -(-len(holding) // SAMPLED_DRIVES)]
+    samples = await asyncio.gather(
+        *(_sample(clients, drive, number / len(chosen)) for number, drive in enumerate(chosen))
+    )
+    sizes = [shard.length + len(shard.envelope) for sample in samples for shard in sample]
+    if not sizes:
+        return None
+    count = sum(drive.shards for drive in holding)
+    absent = sum(
+        drive.condition not in SERVED and drive.state != DriveState.OUT.value
+        for drive in drives
+        if drive.slot is not None
+    )
+    estimate = sum(sizes) * count // len(sizes)
+    used = sum(drive.capacity_bytes - drive.free_bytes for drive in served)
+    with_absent = (len(served) + absent) / len(served)
+    if len(sizes) >= count:
+        return int(estimate * with_absent)
+    # A sample can miss a few large objects among many small ones, which the keeper's count includes. It can also
+    # contain too many of them, but shards cannot take more than the filesystems have in use.
+    counted = stored_bytes_of(clients.topology.map.scheme, progress) or 0
+    return int(min(max(estimate * with_absent, counted), used * with_absent))
+
+
+async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequence[ShardInfo]:
+    """List shards from `position` (0 to 1) of the index on, so that drives do not all list the same blobs."""
+    node = clients.live_nodes.get(drive.node or NODE)
+    if node is None:
+        return ()
+    start = int(position * max(0.0, 1 - SAMPLED_SHARDS / drive.shards) * (1 << 128))
+    after = ShardId(BlobId(start.to_bytes(16, "big")), 0) if start else None
+    try:
+        async with asyncio.timeout(TIMEOUT_SECONDS):
+            return await node.list(drive.drive, after, SAMPLED_SHARDS)
+    except (PlacementError, TimeoutError) as error:
+        log.warning("cannot sample the shards of drive %s: %r", drive.path, error)
+        return ()
