@@ -1,6 +1,7 @@
 """`ostraka admin rebuild`: restores lost metadata from the drives."""
 
 import json
+import os
 import time
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -18,6 +19,7 @@ from ops.folder_owner import act_as_owner
 from ops.option_groups import with_option_groups
 from ops.process_settings import ClusterSettings
 from ops.running_store import running_stores
+from ops.serve_config import DIRECTORY
 
 rebuild_app = typer.Typer(help="Metadata from the drives, when it is lost.", no_args_is_help=True)
 Running = Annotated[
@@ -40,10 +42,12 @@ def find_store(
 ) -> tuple[Path | None, ClusterSettings | None]:
     """Return the directory of the `serve` that a command refers to, or else the cluster's settings.
 
-    If the options name neither, and exactly one `serve` runs on this machine, that one is chosen.
+    If the options name neither, and exactly one `serve` runs on this machine, that one is chosen,
+    unless the environment names another directory.
     """
     if directory is None and not cluster.etcd and cluster.cluster_key_file is None:
-        stores = running_stores()
+        named = os.environ.get(DIRECTORY)
+        stores = [s for s in running_stores() if not named or s.resolve() == Path(named).resolve()]
         directory = stores[0] if len(stores) == 1 else None
     return directory, settings_of(cluster) if directory is None else None
 

@@ -66,7 +66,7 @@ def canary_interval(environ: Mapping[str, str]) -> float:
     )
 
 
-class _WrongAnswer(Exception):
+class _WrongResponse(Exception):
     """A request succeeded, but its response is not what was written."""
 
 
@@ -218,14 +218,14 @@ class Canary:
 
     async def _read(self, written: bytes) -> None:
         if await self._request("GetObject", self._key) != written:
-            raise _WrongAnswer("the bytes that were read differ from the bytes that were written")
+            raise _WrongResponse("the bytes that were read differ from the bytes that were written")
 
     async def _read_absent(self) -> None:
         try:
             await self._request("GetObject", f"{self._key}-absent")
         except NoSuchKey:
             return
-        raise _WrongAnswer("an object was read that was never written")
+        raise _WrongResponse("an object was read that was never written")
 
     async def _delete_leftovers(self) -> None:
         """Delete the objects of canaries that were killed during a round."""
@@ -246,7 +246,7 @@ def _describe(error: Exception) -> str:
     """Return the S3 error code that a client would get, and the cause. Return "" for a bug."""
     if isinstance(error, TimeoutError):
         return _TIMED_OUT
-    if isinstance(error, _WrongAnswer):
+    if isinstance(error, _WrongResponse):
         return str(error)
     known = to_s3_error(error)
     return "" if known is None else f"{known.code.code}: {str(error) or known.message}"

@@ -1,4 +1,4 @@
-"""What the canary reports: the last outcome of its write, read and delete."""
+"""The result of a canary holds the last outcome of its write, its read and its delete."""
 
 from dataclasses import dataclass
 from typing import Literal

@@ -51,8 +51,8 @@ def test_the_audit_log_names_the_client_of_a_proxy_header_before_tls(tmp_path):
     secure = ("--tls-cert", str(certificate), "--tls-key", str(key), "--workers", "1")
     with served(tmp_path / "data", options + secure) as store:
         tls = ssl.create_default_context(cafile=certificate)
-        answer = status_line(store.admin_url, PROXY, PROXY_V1, b"DELETE /api/v1/accounts/a", tls)
-        assert answer == b"HTTP/1.1 403"
+        status = status_line(store.admin_url, PROXY, PROXY_V1, b"DELETE /api/v1/accounts/a", tls)
+        assert status == b"HTTP/1.1 403"
     assert [line["remote"] for line in audited(log)] == ["203.0.113.9"]
 
 

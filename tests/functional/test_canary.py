@@ -133,7 +133,7 @@ async def test_wrong_bytes_fail_the_read(quiet_store, monkeypatch):
 
 
 @in_event_loop
-async def test_a_hung_store_fails_the_canary_until_it_answers_again(quiet_store, monkeypatch):
+async def test_a_hung_store_fails_the_canary_until_it_responds_again(quiet_store, monkeypatch):
     monkeypatch.setattr(canary_module, "TIMEOUT_SECONDS", 0.3)
     monkeypatch.setattr(canary_module, "RETRY_SECONDS", 0.05)
     monkeypatch.setattr(canary_module, "CLEANUP_TIMEOUT_SECONDS", 0.3)
