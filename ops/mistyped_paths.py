@@ -7,12 +7,13 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from ops.mounts import is_mount_point, unescape
+
 ENTRIES_MAX = 10_000
 """So many neighbours of a folder are looked at."""
 FILESYSTEMS = Path("/etc/fstab")
 _RANGE = re.compile(r"\{(\d{1,6})\.{2,3}(\d{1,6})\}")
 _NO_RANGE = re.compile(r"\{[^{}]*\.\.[^{}]*\}")
-_ESCAPED = re.compile(r"\\([0-7]{3})")
 
 
 def expand_ranges(path: str, count_max: int) -> list[str]:
@@ -82,7 +83,7 @@ def missing_mount(path: Path, filesystems: Path = FILESYSTEMS) -> str | None:
     is mounted."""
     wanted = Path(os.path.realpath(path))
     for point in _mount_points(filesystems):
-        if Path(point) in (wanted, *wanted.parents) and not os.path.ismount(point):
+        if Path(point) in (wanted, *wanted.parents) and not is_mount_point(point):
             return point
     return None
 
@@ -95,4 +96,4 @@ def _mount_points(filesystems: Path) -> Iterator[str]:
     for line in lines:
         fields = line.partition("#")[0].split()
         if len(fields) > 1 and fields[1].startswith("/"):
-            yield _ESCAPED.sub(lambda found: chr(int(found[1], 8)), fields[1])
+            yield unescape(fields[1])

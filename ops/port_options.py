@@ -15,7 +15,9 @@ WebsitePort = Annotated[
 ]
 Bind = Annotated[str, typer.Option(help="Address of all ports.")]
 Region = Annotated[str, typer.Option(help="Region that clients sign for.")]
-Workers = Annotated[int | None, typer.Option(help="Gateway processes (default: one a core).")]
+Workers = Annotated[
+    int | None, typer.Option(help="Gateway processes (default: one per usable CPU, at most 16).")
+]
 TlsCert = Annotated[Path | None, typer.Option(help="Certificate chain, PEM.")]
 TlsKey = Annotated[Path | None, typer.Option(help="Private key, PEM.")]
 Domain = Annotated[

@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.kms.settings import VaultSettings
 from ops.console.sign_in_settings import SignInSettings
+from ops.cpu_limit import usable_cpus
 from ops.mistyped_paths import expand_ranges
 from placement.rpc.handshake import format_address
 from placement.schemes import Scheme, default_scheme
@@ -130,7 +131,7 @@ class ServeConfig:
     public_endpoint: str = ""
     sign_in: SignInSettings | None = None
     region: str = "us-east-1"
-    workers: int = field(default_factory=lambda: max(1, min(os.cpu_count() or 1, 16)))
+    workers: int = field(default_factory=lambda: min(usable_cpus(), 16))
     tls_cert: Path | None = None
     tls_key: Path | None = None
     domains: tuple[str, ...] = ()

@@ -2,13 +2,14 @@
 
 import compileall
 import multiprocessing
-import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from _pytest.assertion import rewrite
+
+from ops.cpu_limit import usable_cpus
 
 ROOT = Path(__file__).parents[1]
 PACKAGES = ("placement", "storage_node", "gateway", "ops")
@@ -20,9 +21,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if is_worker or not config.getoption("numprocesses", None) or sys.dont_write_bytecode:
         return
     for package in PACKAGES:
-        compileall.compile_dir(ROOT / package, quiet=2, workers=os.cpu_count() or 1)
+        compileall.compile_dir(ROOT / package, quiet=2, workers=usable_cpus())
     files = list(_test_files(config.args))
-    count = os.cpu_count() or 1
+    count = usable_cpus()
     shares = [files[number::count] for number in range(count)]
     context = multiprocessing.get_context("fork")
     processes = [context.Process(target=_rewrite, args=(config, share)) for share in shares]

@@ -14,6 +14,7 @@ from cryptography import x509
 
 from ops.admin.doctor import Disk, Facts
 from ops.metrics import CommitCounts, DriveCounts
+from ops.mounts import read_mounts
 from ops.process_settings import ProcessSettings
 from ops.processes.counts import MetadataFacts
 from placement.clock import SystemClock
@@ -126,25 +127,13 @@ def _disks(settings: ProcessSettings) -> Iterable[Disk]:
     """The folders of `serve`; a gateway has none."""
     if not settings.directory:
         return
-    filesystems = _filesystems()
+    filesystems = {mount.device: mount.filesystem for mount in read_mounts()}
     for path in (settings.directory, *(drive.path for drive in settings.drives)):
         try:
             device, room = os.stat(path).st_dev, os.statvfs(path)
         except OSError:
             continue
-        name = f"{os.major(device)}:{os.minor(device)}"
         free = room.f_bavail / room.f_blocks if room.f_blocks else 1.0
-        yield Disk(path=path, device=device, filesystem=filesystems.get(name, ""), free_share=free)
-
-
-def _filesystems() -> dict[str, str]:
-    """The kind of each mounted device, by its numbers."""
-    try:
-        lines = Path("/proc/self/mountinfo").read_text(errors="replace").splitlines()
-    except OSError:
-        return {}
-    found = {}
-    for line in lines:
-        before, _, after = line.partition(" - ")
-        found[before.split()[2]] = after.split()[0]
-    return found
+        yield Disk(
+            path=path, device=device, filesystem=filesystems.get(device, ""), free_share=free
+        )

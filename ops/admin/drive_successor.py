@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ops.drive_reports import SERVED
 from ops.errors import Refused
+from ops.mounts import is_mount_point
 from ops.store_directory import Directory, Stage
 from placement.clock import SystemRandomness
 from placement.ids import DriveId, Slot
@@ -106,7 +107,7 @@ def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
     names = {entry.name for entry in folder.iterdir()}
     if names - EMPTY_NAMES:
         raise AdoptionRefused(f"{folder} is not empty: a new drive is needed")
-    if not no_mount and not folder.resolve().is_mount():  # a link itself is none, wherever it leads
+    if not no_mount and not is_mount_point(folder):
         raise AdoptionRefused(
             f"nothing is mounted at {folder}: mount the new drive first (or say --no-mount, if this"
             " drive never was a mount)"

@@ -12,6 +12,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from ops.cpu_limit import usable_cpus
+
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 TIMEOUT_SECONDS = 1800
@@ -76,7 +78,7 @@ def main() -> int:
             continue
         print(f"{name}\n{table(results[name])}\n", flush=True)
     if options.json:
-        machine = {"python": platform.python_version(), "cores": os.cpu_count()}
+        machine = {"python": platform.python_version(), "cores": usable_cpus()}
         options.json.write_text(json.dumps({"machine": machine, "results": results}, indent=1))
     return 1 if failed else 0
 

@@ -6,6 +6,7 @@ import os
 import sys
 import time
 
+from ops.cpu_limit import usable_cpus
 from tests.sim.broken import RULES
 from tests.sim.caught import run_broken, tell_all
 from tests.sim.run import OPERATIONS, Verdict, run_seed
@@ -21,7 +22,7 @@ def main() -> int:
     )
     parser.add_argument("--times", type=int, default=1, help="run each seed so often")
     parser.add_argument("--operations", type=int, default=OPERATIONS)
-    parser.add_argument("--workers", type=int, default=os.cpu_count() or 1)
+    parser.add_argument("--workers", type=int, default=usable_cpus())
     parser.add_argument(
         "--broken",
         default="",

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from ops import mounts
 from ops.admin import drive_successor
 from ops.admin.drive_adopt_cluster import nodes_here
 from ops.admin.drive_successor import AdoptionRefused, DeadDrive, Owner, owner_of, refuse_unfit
@@ -20,21 +21,18 @@ def gone(path: Path) -> DeadDrive:
     return DeadDrive(DriveId(bytes(16)), Slot(0), "missing", b"c" * 16, owner_of(path))
 
 
-def test_a_link_is_a_mount_where_it_leads_to_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_link_is_a_mount_where_it_leads_to_one(tmp_path, monkeypatch):
     mount, below, link = tmp_path / "mount", tmp_path / "below", tmp_path / "link"
     mount.mkdir()
     below.mkdir()
-    # As a link between filesystems looks to Python 3.11: what it leads to is not on that of its parent.
-    monkeypatch.setattr(Path, "is_mount", lambda path: path in (mount, link))
+    monkeypatch.setattr(
+        mounts, "read_mounts", lambda: [mounts.Mount(str(mount), "/", 1, "xfs", ())]
+    )
     link.symlink_to(below)
     with pytest.raises(AdoptionRefused, match="nothing is mounted"):
         refuse_unfit(link, gone(tmp_path), no_mount=False)
     link.unlink()
     link.symlink_to(mount)
-    # And to later ones: a link is never a mount.
-    monkeypatch.setattr(Path, "is_mount", lambda path: path == mount)
     refuse_unfit(link, gone(tmp_path), no_mount=False)
 
 
