@@ -142,6 +142,16 @@ class BackupFile:
         except (RecordError, ValueError) as error:
             raise Refused(f"the metadata in the backup cannot be read: {error}") from error
 
+    def read_cluster_key(self) -> bytes:
+        """Return the cluster key, verified against the backup's metadata: the archive has no checksum for it."""
+        key = self.read(KEY_NAME)
+        for changes in self.changes():
+            for name, value in changes:
+                if name == CLUSTER and value is not None:
+                    demand_key(value, key)
+                    return key
+        raise Refused("the metadata in the backup has no record of its cluster: use another backup")
+
     def restore(self, metadata: str, cluster_key: bytes, *, keep: bool) -> int:
         """Write the metadata to that new file, which is removed again unless it is to be kept; how many keys
         were written."""

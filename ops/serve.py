@@ -16,16 +16,15 @@ from ops.processes.supervisor import (
     StartFailed,
     Supervisor,
 )
+from ops.root_credentials import credentials_shown, root_credentials
 from ops.running_store import RunningStore, write_ports
 from ops.serve_config import ConfigError, Credentials, ServeConfig, scheme_for
 from ops.store_directory import (
     Directory,
     DirectoryRefused,
-    credentials_shown,
     keep_secrets_on_drives,
     load_directory,
     open_directory,
-    root_credentials,
     write_marker,
 )
 from ops.systemd import READY, STOPPING, notify

@@ -33,13 +33,7 @@ from ops.mistyped_paths import missing_mount, neighbour_meant
 from ops.serve_config import (
     DRIVES_DEFAULT,
     DRIVES_MAX,
-    ROOT_ACCESS_KEY,
-    ROOT_SECRET_KEY,
-    ConfigError,
-    Credentials,
     DriveSetting,
-    Secret,
-    checked_credentials,
     numbered,
     own_folders,
 )
@@ -57,10 +51,6 @@ MACHINE_NAME = "machine.json"
 """In the folder of a machine of a cluster, which `ostraka up` runs."""
 MACHINE_MOVING_NAME = "machine.moving.json"
 """In that of a store which `ostraka up` makes one."""
-_UNSHOWN_NAME = "root-key-unshown"
-"""In DIR/run from the moment root's key pair is made until a start has succeeded and shown it."""
-_ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
-_SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
 LastCheck = Callable[[int], None]
 """Called with the number of drives once they are accepted, before anything is written. It may raise."""
@@ -295,8 +285,8 @@ def _restored(
     if kept is None:
         if not (path / "cluster.key").exists():
             raise DirectoryRefused(
-                f"the drives belong to a store whose folder is lost, and {path / 'cluster.key'} with it: put"
-                " your copy of that file there; without it no secret and no encrypted object can be opened"
+                f"the drives belong to a store whose folder is lost, and {path / 'cluster.key'} with it:"
+                f" {key_remedy(path)}; without it no secret and no encrypted object can be opened"
             )
         _cluster_key(path)
     last_check(len(match.drives))
@@ -432,6 +422,25 @@ def open_moving(path: Path) -> Directory:
     raise DirectoryRefused(f"{path} is no store: there is no ostraka.json")
 
 
+def lock_store(path: Path) -> tuple[int, bytes | None]:
+    """Lock DIR without reading its key. Return the lock, and the store's id if the marker is intact.
+
+    Raises DirectoryRefused and OSError.
+    """
+    _refuse_moved(path)
+    marker, cluster_id = path / "ostraka.json", None
+    if marker.exists():
+        with contextlib.suppress(MarkerDamaged):
+            cluster_id = _read_marker(path, marker).cluster_id
+    (path / "run").mkdir(mode=0o700, exist_ok=True)
+    return _lock(path), cluster_id
+
+
+def key_remedy(path: Path | str) -> str:
+    """Tell the operator how to get back the cluster key of this directory."""
+    return f"put your copy of it back, or run `ostraka admin backup restore FILE {path}`"
+
+
 def load_directory(path: Path) -> Directory:
     """A store's folder as its running processes know it, without its lock (`lock` is -1). Raises
     DirectoryRefused."""
@@ -471,7 +480,7 @@ def raise_format(path: Path) -> None:
     marker = path / "ostraka.json"
     if not marker.exists():
         return  # it is written when a folder that was lost is served again, and then of this format
-    content = _read_fields(marker)
+    content = read_fields(marker)
     try:
         if int(content["min_reader_version"]) >= MIN_READER_VERSION:
             return
@@ -481,7 +490,7 @@ def raise_format(path: Path) -> None:
     write_durably(marker, json.dumps(with_checksum(content), indent=2).encode(), mode=0o644)
 
 
-def _read_fields(file: Path) -> dict[str, Any]:
+def read_fields(file: Path) -> dict[str, Any]:
     """Raises MarkerDamaged, and DirectoryRefused for what cannot be read."""
     try:
         content = json.loads(file.read_bytes())
@@ -514,7 +523,7 @@ def _lock(path: Path) -> int:
 
 def _read_marker(path: Path, marker: Path) -> DriveList:
     """Raises MarkerDamaged and DirectoryRefused."""
-    content = _read_fields(marker)
+    content = read_fields(marker)
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION
         cluster_id = bytes.fromhex(content["cluster_id"])
@@ -577,7 +586,7 @@ def _mend_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: bytes)
         write_durably(key, kept.cluster_key)
     if kept.credentials is not None and credentials.exists():
         try:
-            _read_fields(credentials)
+            read_fields(credentials)
         except MarkerDamaged:
             log.warning("%s was damaged: it is written anew from the drives' copy", credentials)
             write_durably(credentials, kept.credentials)
@@ -596,92 +605,9 @@ def _cluster_key(path: Path) -> bytes:
     try:
         cluster_key = key.read_bytes()
     except FileNotFoundError as error:
-        raise DirectoryRefused(f"{key} is gone: put your copy of it back") from error
+        raise DirectoryRefused(f"{key} is gone: {key_remedy(path)}") from error
     except OSError as error:
         raise DirectoryRefused(f"{key} cannot be read: {error.strerror}") from error
     if len(cluster_key) != 32:
-        raise DirectoryRefused(f"{key} is damaged, it must hold 32 bytes: put your copy of it back")
+        raise DirectoryRefused(f"{key} is damaged, it must hold 32 bytes: {key_remedy(path)}")
     return cluster_key
-
-
-def root_credentials(
-    directory: Directory, given: Credentials | None, randomness: Randomness
-) -> tuple[Credentials, bool]:
-    """The root key pair: the environment's, else the stored one, else a new random one. True for one that
-    was made here and that no start has shown yet: see `credentials_shown`.
-
-    A new pair is stored with mode 0600. Given ones are not written to disk.
-    """
-    if given is not None:
-        return given, False
-    path, unshown = directory.path / "credentials.json", directory.run / _UNSHOWN_NAME
-    if path.exists():
-        try:
-            content = _read_fields(path)
-            stored = checked_credentials(content["access_key"], content["secret_key"])
-            if not has_checksum(content):  # an earlier version wrote it, or the name is damaged
-                with contextlib.suppress(OSError):
-                    _write_credentials(path, stored)
-            return stored, unshown.exists()
-        except MarkerDamaged as error:
-            raise DirectoryRefused(
-                f"{error}: put your copy of it back, or remove it, and root gets a new key pair"
-            ) from error
-        except KeyError as error:
-            raise DirectoryRefused(f"{path} has no {error}") from error
-        except (ValueError, TypeError, ConfigError) as error:
-            raise DirectoryRefused(f"{path} is not readable: {error}") from error
-    credentials = new_credentials(randomness)
-    unshown.touch(mode=0o600)
-    _write_credentials(path, credentials)
-    return credentials, True
-
-
-def _write_credentials(path: Path, credentials: Credentials) -> None:
-    fields = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
-    write_durably(path, json.dumps(with_checksum(fields)).encode())
-
-
-def credentials_shown(directory: Directory) -> None:
-    """The operator has seen root's new key pair: no later start shows it again."""
-    (directory.run / _UNSHOWN_NAME).unlink(missing_ok=True)
-
-
-def new_credentials(randomness: Randomness) -> Credentials:
-    """A random key pair."""
-    return Credentials(
-        _random_text(randomness, 20, _ACCESS_KEY_ALPHABET),
-        Secret(_random_text(randomness, 40, _SECRET_ALPHABET)),
-    )
-
-
-def _random_text(randomness: Randomness, length: int, alphabet: bytes) -> str:
-    # Both alphabets have a power of two of letters, so the remainder is unbiased.
-    return bytes(alphabet[byte % len(alphabet)] for byte in randomness.token(length)).decode()
-
-
-def load_credentials(path: Path) -> Credentials:
-    """Credentials of a store's folder, for `ostraka admin --dir`. Raises ConfigError."""
-    file = path / "credentials.json"
-    try:
-        content = json.loads(file.read_bytes())
-        if has_checksum(content) and not is_intact(content):
-            raise ValueError("it is damaged")
-        return Credentials(content["access_key"], Secret(content["secret_key"]))
-    except PermissionError:
-        raise ConfigError(
-            f"{file} is for the store's user: run this as that user, or with sudo"
-        ) from None
-    except FileNotFoundError:
-        if any((path / stage.value).exists() for stage in Stage):
-            raise ConfigError(
-                f"{path} keeps no root credentials, as the store was given them: set"
-                f" {ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY}"
-            ) from None
-        raise ConfigError(
-            f"{path} is no store: --dir names the folder that `ostraka serve` or `up` was given"
-        ) from None
-    except OSError as error:
-        raise ConfigError(f"{file}: {error.strerror}") from error
-    except (ValueError, KeyError, TypeError) as error:
-        raise ConfigError(f"{file} holds no credentials") from error

@@ -2,9 +2,9 @@
 
 import base64
 import json
-import os
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Annotated, Any
@@ -24,8 +24,7 @@ from ops.errors import Refused
 from ops.folder_owner import act_as_owner
 from ops.option_groups import with_option_groups
 from ops.serve_config import CLUSTER_KEY_FILE, ConfigError
-from ops.store_directory import DirectoryRefused, open_directory, write_durably
-from placement.clock import SystemRandomness
+from ops.store_directory import DirectoryRefused
 from placement.errors import MetastoreUnavailable
 
 backup_app = typer.Typer(
@@ -101,27 +100,52 @@ def restore(
     directory: Annotated[
         Path | None,
         typer.Argument(
-            metavar="DIR", help="The folder of `serve`. Without it, a cluster is meant."
+            metavar="DIR", help="The directory of `serve` or `up`. Without it, etcd is restored."
         ),
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Put metadata and keys back into the folder of a stopped store, or metadata into a new, empty etcd. On one
-    machine, what the drives know better comes back from them when `serve` starts."""
+    """Restore metadata and keys into the directory of a stopped store, or metadata into a new, empty etcd. If a
+    directory of `serve` or `up` has lost only its cluster key, restore just the key."""
     try:
-        written = (
-            _restore_cluster(file, cluster)
-            if directory is None
-            else restore_to(file, directory.absolute())
-        )
-    except (Refused, DirectoryRefused, MetastoreUnavailable, OSError) as error:
+        if directory is None:
+            written = _restore_cluster(file, cluster)
+            document: dict[str, Any] = {"keys": written}
+            lines = [f"{written} keys are back: start the nodes, then gateways and keepers"]
+        else:
+            document, lines = _restore_directory(file, directory.absolute())
+    except (Refused, DirectoryRefused, ConfigError, MetastoreUnavailable, OSError) as error:
         raise refuse(error, status=1) from None
-    if as_json:
-        typer.echo(json.dumps({"keys": written}))
-    elif directory is None:
-        typer.echo(f"{written} keys are back: start the nodes, then gateways and keepers")
+    typer.echo(json.dumps(document) if as_json else "\n".join(lines))
+
+
+def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, Any], list[str]]:
+    """Restore, and describe the result as JSON and as lines of text."""
+    from ops.backup_restore import restore_directory
+
+    with closing(BackupFile(file)) as backup:
+        act_as_owner(directory)
+        result = restore_directory(backup, directory)
+    lines = []
+    if result.former_key is not None:
+        lines.append(f"{KEY_NAME} was not this store's key: it is kept as {result.former_key}")
+    start = (
+        f"`ostraka up --dir {directory}`"
+        if result.is_machine
+        else "`ostraka serve` with its drives"
+    )
+    if result.metadata_keys is None:
+        lines.append(
+            f"the cluster key is back in {directory}, and the metadata is unchanged: start {start}"
+        )
     else:
-        typer.echo(f"{written} keys are back in {directory}: start `ostraka serve` with its drives")
+        lines.append(f"{result.metadata_keys} keys are back in {directory}: start {start}")
+    document = {
+        "keys": result.metadata_keys or 0,
+        "cluster_key_restored": result.is_key_restored,
+        "former_cluster_key": result.former_key and str(result.former_key),
+    }
+    return document, lines
 
 
 def _restore_cluster(file: Path, cluster: ClusterOptions) -> int:
@@ -173,29 +197,6 @@ def _try(file: Path) -> int:
             return backup.restore(f"{folder}/metadata.sqlite", backup.read(KEY_NAME), keep=False)
     finally:
         backup.close()
-
-
-def restore_to(file: Path, directory: Path) -> int:
-    """Keys that are there stay. Raises Refused, DirectoryRefused and OSError."""
-    backup = BackupFile(file)
-    act_as_owner(directory)
-    lock = -1
-    try:
-        if (directory / "ostraka.json").exists():
-            opened = open_directory(directory, (), SystemRandomness())
-            lock = opened.lock
-            if opened.cluster_id.hex() != backup.about.cluster_id:
-                raise Refused(f"{directory} is another store than that of the backup")
-        (directory / "metadata").mkdir(mode=0o700, parents=True, exist_ok=True)
-        for name in (KEY_NAME, CREDENTIALS_NAME):
-            if name in backup.names() and not (directory / name).exists():
-                write_durably(directory / name, backup.read(name))
-        key = (directory / KEY_NAME).read_bytes()
-        return backup.restore(str(directory / "metadata" / "metadata.sqlite"), key, keep=True)
-    finally:
-        backup.close()
-        if lock >= 0:
-            os.close(lock)
 
 
 def _show(file: Path, about: About, written: int, *, as_json: bool) -> None:

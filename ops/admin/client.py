@@ -17,9 +17,9 @@ from botocore.credentials import Credentials as SigningCredentials
 from gateway.http.client import USER_AGENT
 from ops.admin.cluster_gateway import cluster_meant, root_of
 from ops.admin.options import TIMEOUT_SECONDS, URL_DEFAULT
+from ops.root_credentials import load_credentials
 from ops.running_store import PORTS_NAME, read_ports, running_stores
 from ops.serve_config import ConfigError, Credentials, check_address, credentials_from
-from ops.store_directory import load_credentials
 
 REGION = "us-east-1"
 _BACKUP_PATH = "/api/v1/metadata-copy"

@@ -25,9 +25,10 @@ from ops.cluster_options import ClusterOptions
 from ops.errors import Refused
 from ops.option_groups import with_option_groups
 from ops.process_settings import ClusterSettings
+from ops.root_credentials import new_credentials
 from ops.running_store import running_stores
 from ops.serve_config import ConfigError, credentials_from
-from ops.store_directory import new_credentials, write_durably
+from ops.store_directory import write_durably
 from placement.balance import spread_of
 from placement.clock import SystemRandomness
 from placement.cluster_map import PARTITION_COUNTS, PARTITIONS_DEFAULT, ClusterMap

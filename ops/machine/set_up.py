@@ -19,8 +19,9 @@ from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings, Machin
 from ops.machine.joining import Ask, NotYet, ask_to_join, own_address_towards
 from ops.machine.tokens import Token, TokenRefused, invite
 from ops.processes.node_drives import cluster_of
+from ops.root_credentials import new_credentials
 from ops.serve_config import ConfigError, Credentials
-from ops.store_directory import new_credentials, write_durably
+from ops.store_directory import write_durably
 from placement.clock import SystemClock, SystemRandomness
 
 _SIOCGIFADDR: Final = 0x8915

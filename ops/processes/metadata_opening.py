@@ -28,6 +28,7 @@ from ops.processes.metadata_recovery import (
     tell_supervisor,
 )
 from ops.processes.store_drives import unneeded_slots
+from ops.store_directory import key_remedy
 from placement.clock import Clock, Randomness
 from placement.errors import MetastoreUnavailable
 from placement.membership import (
@@ -183,7 +184,7 @@ async def _open(
         await owner.close()
         key = Path(settings.directory, "cluster.key")
         raise Refused(
-            f"{key} is damaged, or that of another store: put your copy of it back"
+            f"{key} is damaged, or that of another store: {key_remedy(settings.directory)}"
         ) from error
     except MembershipRefused as error:
         await owner.close()

@@ -3,6 +3,7 @@
 import os
 import re
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -14,7 +15,7 @@ from tests.waiting import eventually
 
 @pytest.fixture
 def mount(tmp_path):
-    mounted = []
+    mounted: list[Path] = []
 
     def mount_one(size_mib):
         path = tmp_path / f"d{len(mounted)}"

@@ -1,24 +1,31 @@
 """Backups of the metadata: written whole, restored, and refused when they are damaged."""
 
 import asyncio
+import dataclasses
+import os
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, MapCurrent, encode
 from gateway.metadata.snapshots import PAGES, SnapshotPart, digest_of, encode_changes
 from ops.admin.backup_cli import write_tried
+from ops.admin.cli import admin
 from ops.backup_file import KEY_NAME, About, BackupFile, Part, write_backup
 from ops.errors import Refused
+from ops.machine.folder import MachineFolder, MachineSettings
 from ops.rebuild.from_backup import put_backup
-from placement.clock import SystemClock
+from ops.store_directory import open_directory, write_marker
+from placement.clock import SystemClock, SystemRandomness
 from placement.ids import Epoch
 from placement.map_changes import first_map
 from placement.membership import CLUSTER, cluster_record
 from placement.membership import encode as encode_membership
 from placement.metastore.memory import MemoryMetastore
 from placement.schemes import Scheme
+from tests.unit.test_drive_matching import format_drive
 from tests.unit.test_map_changes import record
 
 KEY, CLUSTER_ID = b"k" * 32, b"c" * 16
@@ -98,3 +105,60 @@ def test_a_backup_that_cannot_be_restored_does_not_stay(tmp_path: Path) -> None:
     assert not file.exists()
     assert write_tried(file, about, parts, {KEY_NAME: KEY}) == 5
     assert file.exists()
+
+
+def restore(file, directory):
+    return CliRunner().invoke(admin, ["backup", "restore", str(file), str(directory)])
+
+
+def store_without_key(path, cluster_id=CLUSTER_ID):
+    made = open_directory(path, (), SystemRandomness())
+    os.close(made.lock)
+    write_marker(dataclasses.replace(made, cluster_id=cluster_id))
+    (path / "cluster.key").unlink()
+    (path / "metadata" / "metadata.sqlite").write_bytes(b"newer")
+    return path
+
+
+def test_a_lost_or_damaged_key_is_restored_and_the_metadata_stays(tmp_path):
+    file, store = written(tmp_path), store_without_key(tmp_path / "store")
+    for number, damaged in enumerate((None, b"short", b"j" + KEY[1:])):
+        if damaged:
+            (store / "cluster.key").write_bytes(damaged)
+        done = restore(file, store)
+        assert done.exit_code == 0, done.output
+        assert (store / "cluster.key").read_bytes() == KEY
+        assert (store / "cluster.key").stat().st_mode & 0o777 == 0o600
+        assert (store / "metadata" / "metadata.sqlite").read_bytes() == b"newer"
+        if damaged:
+            assert f"cluster.key.replaced-{number}" in done.output
+            assert (store / f"cluster.key.replaced-{number}").read_bytes() == damaged
+
+
+def test_a_key_that_may_be_another_stores_is_not_overwritten(tmp_path):
+    file, store = written(tmp_path), store_without_key(tmp_path / "store", b"o" * 16)
+    (store / "cluster.key").write_bytes(b"o" * 32)
+    assert "another store than that of the backup" in restore(file, store).stderr
+    (store / "ostraka.json").unlink()
+    assert "move it away" in restore(file, store).stderr
+    assert (store / "cluster.key").read_bytes() == b"o" * 32
+
+
+def test_a_key_that_was_damaged_in_the_backup_is_not_restored(tmp_path):
+    file, store = written(tmp_path), store_without_key(tmp_path / "store")
+    file.write_bytes(file.read_bytes().replace(KEY, b"j" + KEY[1:]))
+    assert "cluster key is not the one" in restore(file, store).stderr
+    assert not (store / "cluster.key").exists()
+
+
+def test_a_machine_of_a_cluster_gets_only_its_key_back(tmp_path):
+    file, folder, drive = written(tmp_path), MachineFolder(tmp_path / "machine"), tmp_path / "drive"
+    folder.make()
+    folder.write_settings(MachineSettings(name="m", address="127.0.0.1", drives=[str(drive)]))
+    format_drive(drive, b"o" * 16, 0)
+    assert "another store" in restore(file, folder.path).stderr
+    format_drive(drive, CLUSTER_ID, 0)
+    assert "start `ostraka up" in restore(file, folder.path).stdout
+    assert folder.cluster_key.read_bytes() == KEY
+    assert "up --restore" in restore(file, folder.path).stderr
+    assert not (folder.path / "metadata").exists()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from ops.root_credentials import root_credentials
 from ops.serve_config import (
     ConfigError,
     Secret,
@@ -16,12 +17,7 @@ from ops.serve_config import (
     own_url,
     scheme_for,
 )
-from ops.store_directory import (
-    DirectoryRefused,
-    open_directory,
-    root_credentials,
-    write_marker,
-)
+from ops.store_directory import DirectoryRefused, open_directory, write_marker
 from placement.clock import SystemRandomness
 from placement.schemes import Scheme
 from storage_node.checked_fields import with_checksum

@@ -106,6 +106,7 @@ def test_a_new_store_weights_its_drives_by_size():
 
 def test_equal_weights_of_an_older_store_change_only_on_request():
     old, measured = next_map(None, slots(3)), sizes(100, 100, 400, 400)
+    assert old is not None
     assert next_map(old, slots(3), sizes=measured) is None
     assert weights(next_map(old, slots(4), sizes=measured)) == [1, 1, 1, 2]
     capacities = {drive: size.capacity_bytes for drive, size in measured.items()}

@@ -7,15 +7,13 @@ from pathlib import Path
 import pytest
 
 from ops.lost_directory import SECRETS_NAME, drop_secrets
+from ops.root_credentials import credentials_shown, load_credentials, root_credentials
 from ops.serve_config import ConfigError, DriveSetting
 from ops.store_directory import (
     DirectoryRefused,
-    credentials_shown,
     keep_secrets_on_drives,
-    load_credentials,
     load_directory,
     open_directory,
-    root_credentials,
     write_marker,
 )
 from placement.clock import SystemRandomness

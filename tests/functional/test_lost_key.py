@@ -1,0 +1,40 @@
+"""The command that `serve` recommends for a lost cluster key brings back the store, with its latest objects."""
+
+import re
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from tests.functional.test_drain import contents
+from tests.functional.test_moved_drives import fill, new_store
+from tests.waiting import eventually
+
+HARMS: dict[str, Callable[[Path], object]] = {
+    "key gone": lambda directory: (directory / "cluster.key").unlink(),
+    "key wrong": lambda directory: (directory / "cluster.key").write_bytes(bytes(32)),
+    "directory gone": shutil.rmtree,
+}
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("harm", HARMS)
+def test_the_recommended_restore_loses_nothing(tmp_path, harm):
+    store, _ = new_store(tmp_path, 3)
+    backup = str(tmp_path / "backup.tar")
+    try:
+        store.start()
+        create = ("backup", "create", backup, "--dir", str(store.directory))
+        eventually(lambda: store.run_admin(*create).exit_code == 0, 30)
+        stored = fill(store)
+        store.kill()
+        HARMS[harm](store.directory)
+        refusal = store.run_to_end()[1]
+        advice = re.search(r"`ostraka admin (backup restore FILE [^`]+)`", refusal)
+        assert advice is not None, refusal
+        done = store.run_admin_apart(*advice[1].replace("FILE", backup).split())
+        assert done.exit_code == 0, done.output
+        assert contents(store.start().client()) == stored
+    finally:
+        store.kill()
