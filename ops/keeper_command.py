@@ -13,6 +13,7 @@ from typing import Any
 from ops.admin.cluster_backend import ClusterBackend, WaitingBackend
 from ops.canary.canary import Canary
 from ops.keeper.absent_drives import AbsentDrives
+from ops.keeper.drive_sightings import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.history_compaction import History
 from ops.keeper.keeper import Duty, Keeper
 from ops.keeper.metadata_snapshots import FINISH_SECONDS
@@ -90,7 +91,9 @@ class LedDuties:
         # Each keeper counts absences for itself, so that a new leader need not begin at nothing.
         departures = Duty("departures", self._departures, every_seconds=1.0)
         publishing = Duty("progress", self._publish, every_seconds=PUBLISH_SECONDS)
-        return Keeper([*led, history, departures, publishing], self._clients.clock)
+        # Each keeper watches the drives, so that it knows when they were last seen if the leader stops with them.
+        watching = Duty("drive watch", self.duties.sightings.look, every_seconds=SIGHTING_SECONDS)
+        return Keeper([*led, history, departures, publishing, watching], self._clients.clock)
 
     def _led(self, duty: Duty) -> Duty:
         work, name = duty.work, LED_WITH.get(duty.name, duty.name)
@@ -172,11 +175,7 @@ class LedDuties:
         told = asdict(repair)
         topology = self._clients.topology
         del told["covered"]
-        told["covered_slots"] = sorted(
-            drive.slot for drive in topology.map.drives if drive.drive_id in repair.covered
-        )
         told["unseen"] = len(repair.unseen)
-        told["pending"] = repair.pending_with(self.duties.view().live)
         told["away"] = len(topology.map.drives) - len(topology.writable)
         duties: dict[str, dict[str, Any]] = {
             "repair": told,
@@ -225,7 +224,8 @@ async def run_cluster_keeper(
         duties = LedDuties(
             clients, leadership, options.grace_seconds, settings.encryption, RunQueueDelay()
         )
-        waiting.backend = ClusterBackend(settings, clients, watch)
+        waiting.backend = backend = ClusterBackend(settings, clients, watch)
+        backend.canary_result = canary.result
         working = asyncio.create_task(duties.keeper().run())
         ready(f"keeper {name}")
         await port.serve_until(stop, working)

@@ -15,9 +15,11 @@ from prometheus_client.registry import Collector
 
 from gateway.domain.garbage_backlog import ENTRIES_SLOWED
 from gateway.metrics import LATENCY_BOUNDS_SECONDS, Histogram, RequestCounts
+from ops.health.metrics import health_families
+from ops.health.result import Health
 from ops.metadata_headroom import OBJECT_SIZE_BYTES, objects_left
 from ops.processes.counts import MetadataFacts, ProcessCounts
-from storage_node.port import WRITABLE, DriveCondition, DriveReport
+from storage_node.port import DriveCondition, DriveReport
 
 LIFECYCLE_OUTCOMES = (
     *("expired", "noncurrent", "markers", "uploads", "transitioned", "transitioned_noncurrent"),
@@ -80,8 +82,7 @@ class StoreCounts:
     """How each of the keeper's duties gets on (`ops.keeper.progress`), and what else it tells."""
     buckets: tuple[BucketHeld, ...] = ()
     """The largest ones, as many as the store's settings say."""
-    tolerance: int | None = None
-    """None where it is not known: 0 would say that data is at risk."""
+    health: Health | None = None
     map_epoch: int = 0
     map_open_epochs: int = 0
     data_shards: int = 0
@@ -179,19 +180,8 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _map_families(counts)
     yield from _bucket_families(counts.buckets)
     yield from _snapshot_families(counts.snapshot)
-    tolerance = GaugeMetricFamily(
-        "ostraka_remaining_tolerance",
-        "Drives that may fail now without loss. Not told by who cannot reach the metadata.",
-    )
-    if counts.tolerance is not None:
-        tolerance.add_metric([], counts.tolerance)
-    yield tolerance
-    serving = sum(drive.condition in WRITABLE for drive in counts.drives)
-    yield _gauge(
-        "ostraka_write_quorum",
-        "1 while m + 1 drives take writes, else 0: writes are refused.",
-        float(counts.data_shards > 0 and serving > counts.parity_shards),
-    )
+    if counts.health is not None:
+        yield from health_families(counts.health)
     scheme = GaugeMetricFamily(
         "ostraka_scheme_shards", "k and m of the scheme of new objects.", labels=["kind"]
     )

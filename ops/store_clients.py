@@ -17,6 +17,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
+from ops.build import client_name
 from ops.errors import Refused
 from ops.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
 from ops.processes.counts import CommitFacts
@@ -243,7 +244,7 @@ def dialler(
     background: bool = False,
 ) -> Callable[[NodeRecord], NodePort]:
     """What makes the client of a node that is registered; those on this host are read by file."""
-    key, boot_id = ClusterKey(cluster_key), read_boot_id()
+    key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), client_name(name)
 
     def dial(node: NodeRecord) -> NodePort:
         endpoint = TcpEndpoint(*parse_address(node.address), key, tls if node.tls else None)

@@ -136,6 +136,11 @@ class Topology:
         return self._current.map
 
     @property
+    def earlier_maps(self) -> tuple[ClusterMap, ...]:
+        """The maps of the open epochs, whose shards may not all have been moved yet."""
+        return tuple(placement.map for placement in self._earlier)
+
+    @property
     def map_revision(self) -> int:
         """mod_revision of `m/current`: what a commit compares."""
         return self._map_revision

@@ -1,9 +1,10 @@
 """The admin port: health and metrics for everyone, status and accounts for root."""
 
-from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import asdict, dataclass, field
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict, dataclass
 from typing import Annotated, Any, Protocol
 
+import msgspec
 from fastapi import Depends, FastAPI, HTTPException, Request, Response
 from pydantic import BaseModel, Field
 
@@ -29,80 +30,12 @@ from ops.admin.remotes_api import remote_routes
 from ops.admin.request_sights import RequestSights
 from ops.admin.request_sights_api import sight_routes
 from ops.admin.scheme_api import Schemes, scheme_routes
-from ops.admin.shared_disks import disk_of
+from ops.admin.status import Status, status_document
 from ops.admin.unchecked_route import json_app
-from ops.keeper.drive_sightings import Sightings
 from ops.metrics import StoreCounts, render
-from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable, PlacementError
-from placement.ids import DriveId
-from storage_node.port import LOST, DriveReport
 
 DOCUMENT_SIZE_BYTES_MAX = 1 << 16
-
-
-@dataclass(frozen=True, slots=True)
-class Status:
-    """What `/api/v1/status` tells. `state`: ok, degraded (loss tolerated, but less than the scheme
-    promises), read-only (fewer than m + 1 drives) or unavailable. Of a cluster also: the map's epoch,
-    whether shards move, and what the leaders of the duties published."""
-
-    state: str
-    drives: tuple[DriveReport, ...]
-    repairs_pending: int
-    orphan_shards: int
-    tolerance: int
-    epoch: int = 0
-    moving: bool = False
-    duties: dict[str, dict[str, Any]] = field(default_factory=dict)
-    scheme: str = ""
-    """Of new objects."""
-    sightings: Sightings = field(default_factory=dict)
-    made_here: frozenset[str] = frozenset()
-    """Paths of the folders that `--drives N` made: an empty one is taken into use by itself."""
-    leaving: Mapping[DriveId, DriveState] = field(default_factory=dict)
-    """Drives that are being emptied, or were given up."""
-
-
-def leaving_of(cluster: ClusterMap) -> dict[DriveId, DriveState]:
-    """See Status."""
-    return {d.drive_id: d.state for d in cluster.drives if d.state is not DriveState.UP}
-
-
-def shown_status(status: Status) -> dict[str, Any]:
-    """For JSON. Of drives that are away it tells what is remembered."""
-    return {
-        "state": status.state,
-        "drives": [_shown_drive(drive, status) for drive in status.drives],
-        "repairs_pending": status.repairs_pending,
-        "orphan_shards": status.orphan_shards,
-        "tolerance": status.tolerance,
-        "epoch": status.epoch,
-        "moving": status.moving,
-        "duties": status.duties,
-        "scheme": status.scheme,
-    }
-
-
-def _shown_drive(drive: DriveReport, status: Status) -> dict[str, Any]:
-    seen = status.sightings.get(drive.drive.hex()) if drive.condition in LOST else None
-    made_here = drive.path in status.made_here
-    return {
-        # Such a folder may have been moved with the store's since it was seen.
-        "path": seen.path if seen and not made_here else drive.path,
-        "id": drive.drive.hex(),
-        "state": drive.condition.value,
-        "map_state": status.leaving.get(drive.drive, DriveState.UP).value,
-        "capacity_bytes": drive.capacity_bytes,
-        "free_bytes": drive.free_bytes,
-        "reason": drive.reason,
-        "mended": drive.mended,
-        "shards": seen.shards if seen else drive.shards,
-        "last_seen_seconds": seen.seen_ms / 1000 if seen else None,
-        "made_here": made_here,
-        "disk": disk_of(drive),
-        "busy": round(drive.busy, 2),
-    }
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,6 +242,7 @@ def admin_app(
         return render(await backend.counts())
 
     _health_routes(app, backend.why_unready, metrics)
+    _cluster_health_route(app, backend)
     _api_routes(app, backend, signed)
     _kms_routes(app, backend, signed)
     scheme_routes(app, lambda: backend.schemes, [Depends(signed)])
@@ -352,6 +286,21 @@ def _health_routes(
         return Response(await exposition(), media_type="text/plain; version=0.0.4; charset=utf-8")
 
 
+def _cluster_health_route(app: FastAPI, backend: Backend) -> None:
+    @app.get("/health/cluster")
+    async def cluster(response: Response) -> dict[str, Any]:
+        """Report the health of the whole store. The route needs no signature, so it names no drive or machine."""
+        health = (await backend.status()).health
+        response.status_code = 200 if health.reads_work and health.writes_work else 503
+        return {
+            "state": health.state.value,
+            "reads_work": health.reads_work,
+            "writes_work": health.writes_work,
+            "tolerance": msgspec.structs.asdict(health.tolerance),
+            "problems": list(dict.fromkeys(problem.code for problem in health.problems)),
+        }
+
+
 def _api_routes(
     app: FastAPI, backend: Backend, signed: Callable[[Request], Awaitable[None]]
 ) -> None:
@@ -359,7 +308,7 @@ def _api_routes(
 
     @app.get("/api/v1/status", dependencies=guard)
     async def status() -> dict[str, Any]:
-        return shown_status(await backend.status())
+        return status_document(await backend.status())
 
     @app.get("/api/v1/lost-objects", dependencies=guard)
     async def lost_objects(after: str = "", bucket: str = "", prefix: str = "") -> dict[str, Any]:

@@ -14,10 +14,10 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.admin.free_space import DriveSpace, Shortfall, describe_shortfalls, find_shortfalls
-from ops.admin.verdict import NODE_AWAY
 from ops.cluster_settings import open_cluster
 from ops.drive_reports import REPORT_TIMEOUT_SECONDS, SERVED, reports_of_nodes
 from ops.errors import Refused
+from ops.health.inputs import NODE_AWAY
 from ops.keeper.drive_sightings import NAME as SIGHTINGS
 from ops.map_store import MapStore
 from ops.process_settings import ClusterSettings

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from ops.admin.api import Account, Backend, MasterKey, Status, leaving_of
+from ops.admin.api import Account, Backend, MasterKey
 from ops.admin.cluster import named_reports
 from ops.admin.destinations import DestinationsOfStore
 from ops.admin.doctor import Facts
@@ -17,25 +17,33 @@ from ops.admin.limits import Limits, largest_buckets
 from ops.admin.lost_objects import LostObjects
 from ops.admin.metadata_copy import MetadataCopy
 from ops.admin.object_locate import ObjectShards
+from ops.admin.observations import (
+    NodeSurveyor,
+    empty_directories_of,
+    etcd_of,
+    etcd_space,
+    last_seen_of,
+)
 from ops.admin.remotes import RemotesOfStore
 from ops.admin.request_sights import RequestSights
 from ops.admin.scheme_api import Schemes
-from ops.admin.serve_backend import READY_TIMEOUT_SECONDS, AdminBackend, too_few_drives
-from ops.admin.tolerance import tolerance_of
+from ops.admin.serve_backend import READY_TIMEOUT_SECONDS, AdminBackend, Observed
+from ops.admin.status import Status
 from ops.drive_counts import CommitTotals, drive_counts
-from ops.drive_reports import gone_of
+from ops.health.inputs import HealthInputs
+from ops.health.keeper_facts import keeper_facts_of
+from ops.health.readiness import why_clock_is_unready, why_drives_are_unready
 from ops.keeper.drive_sightings import KEY as SIGHTINGS
-from ops.keeper.drive_sightings import read_sightings
+from ops.keeper.drive_sightings import Sightings, read_sightings
 from ops.metrics import DriveCounts, StoreCounts
 from ops.process_settings import ProcessSettings
-from ops.processes.counts import MetadataFacts, ProcessWatch
+from ops.processes.counts import ProcessWatch
 from ops.store_clients import Clients
-from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership import MACHINES, PROGRESS, MachineRecord, decode
 from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.port import Range, prefix_end
-from storage_node.port import LOST, WRITABLE, DriveCondition, DriveReport
+from storage_node.port import DriveReport
 
 
 class ClusterBackend(AdminBackend):
@@ -45,6 +53,12 @@ class ClusterBackend(AdminBackend):
         super().__init__(settings, clients, None, watch)
         self.drive_map = DriveMap(clients)
         self._sent = CommitTotals()
+        self._surveyor = NodeSurveyor(clients)
+
+    async def close(self) -> None:
+        """Stop all background work."""
+        await self._surveyor.close()
+        await super().close()
 
     async def why_unready(self) -> str:
         """The reason, or "" when the metadata answers, and m + 1 drives take writes or are full: from
@@ -57,51 +71,41 @@ class ClusterBackend(AdminBackend):
             return "etcd does not answer: is it running, with most of its members?"
         drives = topology.map.drives
         reached = {drive.slot for drive in drives if drive.drive_id not in topology.away}
-        return too_few_drives(
-            len(reached | topology.writable), len(drives), topology.map.scheme.m + 1
-        )
+        return why_drives_are_unready(
+            len(reached | topology.writable), len(drives), topology.map.scheme.m
+        ) or why_clock_is_unready(self._surveyor.recent_clock_offsets())
 
-    async def status(self) -> Status:
-        """See Status."""
-        reports = await self._reports()
-        progress = await self.progress()
-        cluster = self._clients.topology.map
-        wanted = {d.drive_id for d in cluster.drives if d.state is DriveState.UP}
-        up = [report for report in reports if report.drive in wanted]
-        there = sum(report.condition not in LOST for report in up)
-        writable = sum(report.condition in WRITABLE for report in up)
-        repair = progress.get("repair", {})
-        # Without a keeper nobody knows what is missing: that is no reason to call it nothing.
-        pending = int(repair.get("pending", 1)) + int(
-            progress.get("re-encoding", {}).get("pending", 0)
+    async def _observe(self) -> Observed:
+        store, member = self._clients.metastore, self._clients.member
+        assert isinstance(store, EtcdMetastore)
+        assert member is not None
+        records, statuses, reports, survey = await asyncio.gather(
+            self._keeper_records(),
+            store.maintenance.statuses(),
+            self._reports(),
+            self._surveyor.survey(),
         )
-        # What it said last may be older than the return of a drive, which may have come back empty.
-        slots = {drive.drive_id: drive.slot for drive in cluster.drives}
-        well = {slots[report.drive] for report in up if report.condition is DriveCondition.UP}
-        if well - set(repair.get("covered_slots", ())):
-            pending = max(pending, 1)
-        if there < cluster.scheme.k:
-            state = "unavailable"
-        elif writable < cluster.scheme.m + 1:
-            state = "read-only"
-        elif pending or any(report.condition is not DriveCondition.UP for report in up):
-            state = "degraded"
-        else:
-            state = "ok"
-        orphans = int(progress.get("sweep", {}).get("orphans", 0))
-        return Status(
-            state,
-            reports,
-            pending,
-            orphans,
-            tolerance_of(cluster, gone_of(reports), repair),
-            epoch=cluster.epoch,
-            moving=bool(cluster.open_epochs),
-            leaving=leaving_of(cluster),
-            duties=progress,
-            scheme=str(cluster.scheme),
-            sightings=await read_sightings(self._clients.metastore),
+        duties, sightings = records or ({}, {})
+        placed = {drive.drive_id for drive in self._clients.topology.map.drives}
+        inputs = HealthInputs(
+            metadata=etcd_of(statuses, responds=records is not None),
+            reports=reports if records else (),
+            keeper=keeper_facts_of(duties),
+            last_seen=last_seen_of(sightings, is_current=False),
+            empty_directories=empty_directories_of(survey.empty_directories, sightings),
+            registered_nodes=frozenset(member.view.nodes),
+            unused_drives=len(member.view.drives.keys() - placed),
+            clock_offsets=survey.clock_offsets,
+            versions=survey.versions,
         )
+        return inputs, duties, etcd_space(statuses)
+
+    async def _keeper_records(self) -> tuple[dict[str, dict[str, Any]], Sightings] | None:
+        """Read what the keepers published. Return None if etcd does not answer."""
+        try:
+            return await self.progress(), await read_sightings(self._clients.metastore)
+        except MetastoreUnavailable:
+            return None
 
     async def progress(self) -> dict[str, dict[str, Any]]:
         """What the leaders of the duties last said, by duty."""
@@ -116,11 +120,13 @@ class ClusterBackend(AdminBackend):
         """This gateway's requests and processes, and the gauges of the whole cluster."""
         requests, processes = await self._process_counts()
         processes.append(self._watch.counts(self._clients.commits()))
+        status = await self.status()
         counts = StoreCounts(
             requests=requests,
             processes=tuple(sorted(processes, key=lambda process: process.name)),
-            repairs_pending=1,
-            metadata=await self._room(),
+            health=status.health,
+            repairs_pending=status.health.repairs_pending,
+            metadata=status.metadata_space,
             map_epoch=self._clients.topology.map.epoch,
             map_open_epochs=len(self._clients.topology.map.open_epochs),
         )
@@ -128,15 +134,13 @@ class ClusterBackend(AdminBackend):
             self._sent.take(process.name, process.commits)
         counts.commits = (self._sent.total("metadata"),)
         counts.metadata_reads = self._sent.total("reads")
-        try:
-            status = await self.status()
-        except (PeerUnavailable, MetastoreUnavailable):
+        if not status.inputs.metadata.responds:
             return counts
         counts.buckets = largest_buckets(self._clients.metadata.quotas)
         scheme = self._clients.topology.map.scheme
         counts.data_shards, counts.parity_shards = scheme.k, scheme.m
-        counts.drives, counts.tolerance = status.drives, status.tolerance
-        counts.repairs_pending, counts.orphan_shards = status.repairs_pending, status.orphan_shards
+        counts.drives = tuple(status.inputs.reports)
+        counts.orphan_shards = int(status.duties.get("sweep", {}).get("orphans", 0))
         counts.repairs_done = int(status.duties.get("repair", {}).get("rebuilt", 0))
         counts.duties = status.duties
         counts.lifecycle = status.duties.get("lifecycle", {})
@@ -175,24 +179,6 @@ class ClusterBackend(AdminBackend):
         found = await self._clients.metastore.range(Range(MACHINES, prefix_end(MACHINES)))
         machines = [decode(MachineRecord, kv.value) for kv in found.kvs]
         return {machine.name: machine.region for machine in machines if machine.region}
-
-    async def _etcd_silent(self) -> list[str]:
-        """Of those that this process knows."""
-        store = self._clients.metastore
-        assert isinstance(store, EtcdMetastore)
-        return await store.silent_members(READY_TIMEOUT_SECONDS)
-
-    async def _room(self) -> MetadataFacts | None:
-        store = self._clients.metastore
-        assert isinstance(store, EtcdMetastore)
-        try:
-            async with asyncio.timeout(READY_TIMEOUT_SECONDS):
-                etcd = await store.status()
-        except (MetastoreUnavailable, TimeoutError):
-            return None
-        return MetadataFacts(
-            etcd.size_bytes, etcd.in_use_bytes, etcd.quota_bytes, etcd.full or store.full
-        )
 
     async def _reports(self) -> tuple[DriveReport, ...]:
         """One of every drive in the map; those that nobody reports are missing."""

@@ -1,11 +1,15 @@
 """The checks of `ostraka admin doctor`: what they find in facts about a store, and the runbook for each."""
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
 
-from ops.admin.verdict import GIVEN_UP, NODE_AWAY
+from ops.health.document import health_in
+from ops.health.problems import KINDS, Code
+from ops.health.result import Health, Severity
+from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
 from placement.metastore.etcd.versions import NEEDED, fault_of
 
 CLOCK_SECONDS_MAX: Final = 1.0
@@ -47,10 +51,6 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """By NTP or the like, on the machine that was asked."""
     clocks: Mapping[str, float] = {}
     etcd_version: str = ""
-    etcd_silent: tuple[str, ...] = ()
-    """Addresses of members that do not answer."""
-    etcd_used_share: float = 0.0
-    etcd_is_full: bool = False
     drive_flush_seconds: Mapping[str, tuple[float, float]] = {}
     """Of each drive how many flushes there were, and how long they took in all."""
     commits: int = 0
@@ -59,8 +59,6 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     """To each node; None: it does not answer."""
     certificates: Mapping[str, float] = {}
     """Days that are left, by what the certificate is for."""
-    versions: Mapping[str, str] = {}
-    """Of each process or node that tells."""
     regions: Mapping[str, str] = {}
     """That each machine's gateway answers for."""
     disks: tuple[Disk, ...] = ()
@@ -70,53 +68,50 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 CHECKS: Final = (
-    "drives", "clocks", "etcd", "space", "flush times", "network", "certificates", "versions", "settings",
+    "requests", "drives", "clocks", "etcd", "space", "flush times", "network", "certificates", "versions", "settings",
 )  # fmt: skip
 
 
 def findings_of(facts: Facts) -> list[Finding]:
-    """In the order of `CHECKS`."""
-    return [
+    """Return the store's health problems, then the results of the checks that only doctor makes."""
+    checks = {
+        "clocks": _clocks,
+        "etcd": _etcd,
+        "space": _space,
+        "flush times": _flushes,
+        "network": _network,
+        "certificates": _certificates,
+        "settings": _settings,
+    }
+    return health_findings(health_in(facts.status)) + [
         Finding(name, sentence, runbook)
-        for name, check in zip(
-            CHECKS,
-            (
-                _drives, _clocks, _etcd, _space, _flushes, _network, _certificates, _versions, _settings,
-            ),
-            strict=True,
-        )
+        for name, check in checks.items()
         for sentence, runbook in check(facts)
-    ]  # fmt: skip
+    ]
+
+
+def health_findings(health: Health) -> list[Finding]:
+    """Return a finding for each problem, except routine background work."""
+    return [
+        Finding(
+            KINDS[problem.code].check,
+            f"{problem.message} {shlex.join(problem.command)}".rstrip(),
+            problem.runbook,
+        )
+        for problem in health.problems
+        if problem.severity is not Severity.INFO
+        or problem.code in (Code.NO_PARITY, Code.SHARDS_DAMAGED)
+    ]
 
 
 Found = Iterator[tuple[str, str]]
-
-
-def _drives(facts: Facts) -> Found:
-    status = facts.status
-    for drive in status["drives"]:
-        if drive["state"] in ("missing", "failed") and drive.get("map_state") != GIVEN_UP:
-            yield (
-                f"drive {drive['path']} is {drive['state']}: {drive['reason']}",
-                "OstrakaNodeDead" if drive["reason"] == NODE_AWAY else "OstrakaDriveDead",
-            )
-    if status["tolerance"] == 0 and not _is_without_parity(status):
-        yield "one more lost drive would make objects unreadable", "OstrakaToleranceGone"
-    duties = status["duties"]
-    if duties.get("repair", {}).get("damaged_records", {}).get("count"):
-        yield "the metadata of some objects is damaged", "OstrakaRecordsDamaged"
-    snapshot = duties.get("snapshot", {})
-    if snapshot.get("behind") or snapshot.get("unconfirmed"):
-        yield "nothing is deleted until the metadata is confirmed", "OstrakaMetadataHeld"
-    if duties.get("scrub", {}).get("damaged"):
-        yield "the scrub found damaged shards; they are repaired", "OstrakaShardsDamaged"
 
 
 def _clocks(facts: Facts) -> Found:
     if not facts.clock_is_kept:
         yield "nothing keeps this machine's clock: start chrony or systemd-timesyncd", "sizing.md"
     for name, ahead in facts.clocks.items():
-        if abs(ahead) > CLOCK_SECONDS_MAX:
+        if CLOCK_SECONDS_MAX < abs(ahead) <= CLOCK_SKEW_SECONDS_MAX:  # more is a health problem
             way = "ahead" if ahead > 0 else "behind"
             yield (
                 f"the clock of {name} is {abs(ahead):.1f} s {way}: start chrony there",
@@ -127,19 +122,11 @@ def _clocks(facts: Facts) -> Found:
 def _etcd(facts: Facts) -> Found:
     if words := fault_of(facts.etcd_version):
         yield f"etcd {facts.etcd_version} {words}: {NEEDED} is needed", "upgrade.md"
-    for address in facts.etcd_silent:
-        yield f"the member of etcd at {address} does not answer", "OstrakaEtcdNoLeader"
-    if facts.etcd_is_full:
-        yield "etcd is full and takes no writes", "OstrakaMetadataFull"
-    elif facts.etcd_used_share > 0.8:
-        yield f"{facts.etcd_used_share:.0%} of etcd's quota is used", "OstrakaEtcdHeadroom"
 
 
 def _space(facts: Facts) -> Found:
     for drive in facts.status["drives"]:
-        if drive["state"] == "full":
-            yield f"drive {drive['path']} is full", "OstrakaDriveFull"
-        elif _share(drive) < FREE_SHARE_MIN and drive["state"] == "up":
+        if _share(drive) < FREE_SHARE_MIN and drive["state"] == "up":
             yield f"drive {drive['path']} has {_share(drive):.0%} free", "OstrakaCapacityLow"
     for disk in facts.disks:
         if disk.free_share < FREE_SHARE_MIN and not _is_drive(disk, facts):
@@ -175,15 +162,7 @@ def _certificates(facts: Facts) -> Found:
             yield f"the certificate {name} runs out in {days:.0f} days", "one-machine.md"
 
 
-def _versions(facts: Facts) -> Found:
-    if len(set(facts.versions.values())) > 1:
-        told = ", ".join(f"{name} {version}" for name, version in sorted(facts.versions.items()))
-        yield f"processes of several versions run: {told}", "upgrade.md"
-
-
 def _settings(facts: Facts) -> Found:
-    if _is_without_parity(facts.status):
-        yield "the scheme has no parity: one lost drive loses data", "sizing.md"
     drives = [disk for disk in facts.disks if _is_drive(disk, facts)]
     if len(drives) > 1 and len({disk.device for disk in drives}) < len(drives):
         yield (
@@ -216,10 +195,6 @@ def _share(drive: Mapping[str, Any]) -> float:
 
 def _is_drive(disk: Disk, facts: Facts) -> bool:
     return disk.path in {drive["path"] for drive in facts.status["drives"]}
-
-
-def _is_without_parity(status: Mapping[str, Any]) -> bool:
-    return str(status.get("scheme", "")).endswith("+0")
 
 
 def books_of(findings: Iterable[Finding]) -> set[str]:

@@ -5,8 +5,7 @@ import ctypes
 import os
 import resource
 import time
-from collections.abc import Collection, Iterable, Mapping
-from importlib.metadata import version
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +15,6 @@ from ops.admin.doctor import Disk, Facts
 from ops.metrics import CommitCounts, DriveCounts
 from ops.mounts import read_mounts
 from ops.process_settings import ProcessSettings
-from ops.processes.counts import MetadataFacts
 from placement.clock import SystemClock
 from placement.errors import PeerUnavailable
 from storage_node.port import NodePort
@@ -35,27 +33,20 @@ async def gather_facts(
     *,
     nodes: Mapping[str, NodePort],
     etcd_version: str,
-    etcd_silent: Collection[str],
     drives: Iterable[DriveCounts],
     commits: Iterable[CommitCounts],
-    metadata: MetadataFacts | None,
     regions: Mapping[str, str],
 ) -> Facts:
     """Nobody is waited for longer than `ANSWER_SECONDS`."""
     told = await asyncio.gather(*(_ask_node(node) for node in nodes.values()))
     answers = dict(zip(nodes, told, strict=True))
     own = [one for one in commits if one.kind == "metadata"]
-    quota = metadata.quota_bytes if metadata else 0
     clocks = {name: one["ahead"] for name, one in answers.items() if one and "ahead" in one}
-    versions = {name: one["version"] for name, one in answers.items() if one and one.get("version")}
     return Facts(
         status=status,
         clock_is_kept=clock_is_kept(),
         clocks=clocks,
         etcd_version=etcd_version,
-        etcd_silent=tuple(etcd_silent),
-        etcd_used_share=metadata.size_bytes / quota if metadata and quota else 0.0,
-        etcd_is_full=bool(metadata and metadata.full),
         drive_flush_seconds={
             drive.drive: (drive.operations.get("flush", 0.0), drive.seconds.get("flush", 0.0))
             for drive in drives
@@ -64,7 +55,6 @@ async def gather_facts(
         commit_seconds=sum(one.seconds for one in own),
         round_trips={name: one["seconds"] if one else None for name, one in answers.items()},
         certificates=certificate_days(settings, _now_seconds()),
-        versions=versions | ({"this process": version("ostraka")} if versions else {}),
         regions=regions,
         disks=tuple(_disks(settings)),
         descriptors_max=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
@@ -87,7 +77,7 @@ async def _ask_node(node: NodePort) -> dict[str, Any] | None:
             seconds = time.monotonic() - began
     except (PeerUnavailable, TimeoutError):
         return None
-    told: dict[str, Any] = {"seconds": seconds, "version": stats.get("version", "")}
+    told: dict[str, Any] = {"seconds": seconds}
     if now_ms := stats.get("now_ms"):
         told["ahead"] = now_ms / 1000 - (wall + seconds / 2)
     return told

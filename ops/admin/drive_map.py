@@ -29,15 +29,18 @@ from ops.admin.drive_successor import AdoptionRefused
 from ops.admin.errors import AdminError
 from ops.admin.map_edits import Edit
 from ops.admin.stored_size import estimate_stored_bytes
-from ops.admin.tolerance import tolerance_of
 from ops.drive_reports import SERVED
 from ops.errors import Refused
+from ops.health.assess import assess
+from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
+from ops.health.keeper_facts import keeper_facts_of
 from ops.store_clients import Clients
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.hashing import Placement
 from placement.map_changes import MapRefused, put_out
 from storage_node.client import NodeClient
+from storage_node.port import DriveCondition, DriveReport
 
 SHARDS_A_SECOND: Final = 100
 BYTES_A_SECOND: Final = 50 * 10**6
@@ -207,7 +210,18 @@ class DriveMap:
         told: Mapping[str, Mapping[str, Any]] = {}
         with contextlib.suppress(MetastoreUnavailable):  # what was asked for may be done
             told = await self._told_progress()
-        gone = [drive.drive for drive in seen if drive.condition not in SERVED]
+        inputs = HealthInputs(
+            metadata=LocalMetadata() if self._clients.member is None else Etcd(),
+            map=self._clients.topology.map,
+            earlier_maps=self._clients.topology.earlier_maps,
+            reports=[
+                DriveReport(one.drive, one.path, DriveCondition(one.condition), 0, 0, 0, 0, 0)
+                for one in seen
+                if one.condition in SERVED
+            ],
+            keeper=keeper_facts_of(told),
+        )
+        health = await asyncio.to_thread(assess, inputs)
         shards = int(plan.moved_share * sum(drive.shards for drive in seen))
         return {
             "moved_share": plan.moved_share,
@@ -216,7 +230,7 @@ class DriveMap:
             "seconds": shards / SHARDS_A_SECOND + plan.moved_bytes / BYTES_A_SECOND,
             "is_upper_bound": plan.is_upper_bound,
             "warnings": plan.warnings,
-            "tolerance": tolerance_of(self._clients.topology.map, gone, told.get("repair", {})),
+            "tolerance": max(health.tolerance.drives or 0, 0),
             "shares": {drive.hex(): share for drive, share in plan.shares.items()},
             "epoch": plan.new.epoch,
         }

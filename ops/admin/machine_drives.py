@@ -142,14 +142,18 @@ class DriveMapOfMachine(DriveMap):
                 await self._list(without_drives(store, slots))
         return plan
 
-    async def _demand_copied(self) -> None:
-        """A drive that is being emptied takes no part in the metadata's log. What it held of that before is not
-        needed once the drives hold a copy of the metadata that is as new as its last move. Raises MapRefused."""
+    async def is_metadata_copied(self) -> bool:
+        """Return whether the drives hold a copy of the metadata that is as new as the last move.
+
+        A draining drive takes no part in the metadata log. Its earlier log records are needed until then.
+        """
         (found,) = await self._clients.metastore.get_many([keys.SNAPSHOT])
         state = None if found is None else decode(SnapshotState, found.value)
-        if state is None or not (
-            state.is_restorable and state.logged >= self._clients.topology.map_revision
-        ):
+        revision = self._clients.topology.map_revision
+        return state is not None and state.is_restorable and state.logged >= revision
+
+    async def _demand_copied(self) -> None:
+        if not await self.is_metadata_copied():
             raise MapRefused(
                 "the last changes of the metadata are still being copied to the other drives: try again in"
                 " half a minute"

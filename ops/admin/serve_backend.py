@@ -3,7 +3,8 @@
 import asyncio
 import contextlib
 import os
-from dataclasses import asdict
+from collections.abc import Callable
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -21,7 +22,7 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.records import AccountRecord
 from gateway.metrics import DriveReads, RequestCounts
-from ops.admin.api import Account, MasterKey, Status, leaving_of, shown_status
+from ops.admin.api import Account, MasterKey
 from ops.admin.destinations import DestinationsOfStore
 from ops.admin.doctor import Facts
 from ops.admin.doctor_facts import gather_facts
@@ -33,12 +34,18 @@ from ops.admin.lost_objects import LostObjects
 from ops.admin.machine_drives import DriveMapOfMachine
 from ops.admin.metadata_copy import MetadataCopy
 from ops.admin.object_locate import ObjectShards
+from ops.admin.observations import empty_directories_of, last_seen_of
 from ops.admin.remotes import RemotesOfStore
 from ops.admin.request_sights import RequestSights
+from ops.admin.status import Status, status_document
 from ops.admin.storage_schemes import StorageSchemes
-from ops.admin.tolerance import tolerance_of
+from ops.canary.result import CanaryResult
 from ops.drive_counts import commit_counts, drive_counts, shard_commits
-from ops.drive_reports import gone_of
+from ops.empty_directories import EmptyDirectories
+from ops.health.assess import assess
+from ops.health.inputs import HealthInputs, LocalMetadata
+from ops.health.keeper_facts import keeper_facts_of
+from ops.health.readiness import why_drives_are_unready
 from ops.history.traffic_log import TrafficLog
 from ops.metrics import CommitCounts, DriveCounts, StoreCounts
 from ops.process_counters import Growing, RequestTotals
@@ -51,10 +58,11 @@ from ops.processes.counts import (
     ProcessWatch,
 )
 from ops.store_clients import Clients
+from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.metastore.sqlite_damage import FORMER
 from placement.rpc.client import RpcClient
-from storage_node.port import LOST, WRITABLE, DriveCondition, DriveReport
+from storage_node.port import LOST, DriveReport
 
 if TYPE_CHECKING:
     from ops.processes.duties import Duties
@@ -62,6 +70,9 @@ if TYPE_CHECKING:
 COUNTS_VERB = 96
 PROCESS_TIMEOUT_SECONDS = 2.0
 READY_TIMEOUT_SECONDS = 2.0
+STORAGE_TIMEOUT_SECONDS = 5.0
+Observed = tuple[HealthInputs, dict[str, dict[str, Any]], MetadataFacts | None]
+"""The inputs of the health function, the keeper's progress by duty, and the metadata store's space."""
 _Told = TypeVar("_Told")
 
 
@@ -90,9 +101,14 @@ class AdminBackend:
         self.object_shards = ObjectShards(clients, self._reports)
         self.metadata_copy = MetadataCopy(clients)
         self.request_sights = RequestSights(self._ask_workers, self._drive_counts)
-        self.drive_map: DriveMap = DriveMapOfMachine(
+        self._machine_drives = DriveMapOfMachine(
             clients, settings.directory, self._reports, self._duties_told
         )
+        self.drive_map: DriveMap = self._machine_drives
+        self._empty_directories = EmptyDirectories()
+        self.canary_result: Callable[[], CanaryResult] = CanaryResult
+        """Set by a process that runs a canary."""
+        self._assessing = asyncio.Lock()
         self.history = History(clients.metastore, clients.clock)
         self.traffic_log = TrafficLog(
             clients.metastore, clients.clock, clients.randomness, self._request_counts
@@ -120,46 +136,63 @@ class AdminBackend:
         except (PeerUnavailable, MetastoreUnavailable, TimeoutError):
             return "the storage process does not answer: it is being replaced, its log says why"
         reached = sum(report.condition not in LOST for report in reports)
-        return too_few_drives(reached, len(reports), self._clients.topology.map.scheme.m + 1)
+        return why_drives_are_unready(reached, len(reports), self._clients.topology.map.scheme.m)
 
     async def status(self) -> Status:
-        """See Status."""
-        reports = await self._reports()
-        repair, sweep = self._duties.repair.progress, self._duties.sweep.progress
-        live = frozenset(report.drive for report in reports if report.condition in WRITABLE)
-        pending = repair.pending_with(live) + self._duties.reencode.progress.pending
-        if not pending and await self._duties.repair.marks():
-            pending = 1
-        cluster = self._clients.topology.map
-        stored = self._duties.repair.census.told(self._duties.readable())
-        scheme = cluster.scheme
-        leaving = leaving_of(cluster)
-        used = [report for report in reports if report.drive not in leaving]
-        away = sum(report.condition in LOST for report in used)
-        up = sum(report.condition in WRITABLE for report in used)
-        if away > scheme.m:
-            state = "unavailable"
-        elif up < scheme.m + 1:
-            state = "read-only"
-        elif pending or any(report.condition is not DriveCondition.UP for report in reports):
-            state = "degraded"
-        else:
-            state = "ok"
-        return Status(
-            state,
-            reports,
-            pending,
-            sweep.orphans,
-            tolerance_of(
-                cluster, gone_of(reports), {"tolerance": repair.tolerance, "stored": stored}
-            ),
-            moving=bool(cluster.open_epochs),
-            leaving=leaving,
-            duties=self._duties_told(),
-            scheme=str(scheme),
-            sightings=await self._duties.sightings.known(),
-            made_here=frozenset(d.path for d in self._settings.drives if d.may_adopt),
+        """Observe the store and assess its health."""
+        inputs, duties, space = await self._observe()
+        topology = self._clients.topology
+        inputs = replace(
+            inputs,
+            now_seconds=self._clients.clock.now_ns() / 1e9,
+            canary=self.canary_result(),
+            map=topology.map,
+            earlier_maps=topology.earlier_maps,
         )
+        # A new map costs CPU time once: neither block the event loop with that, nor do it twice.
+        async with self._assessing:
+            return Status(inputs, await asyncio.to_thread(assess, inputs), duties, space)
+
+    async def _observe(self) -> Observed:
+        """Collect the health inputs that differ between `serve` and a cluster."""
+        directory = self._settings.directory
+        try:
+            reports = await self._reports()
+            space = (await self._storage_counts()).metadata
+            has_marks = await self._duties.repair.marks()
+            sightings = await self._duties.sightings.known()
+            is_draining = any(
+                drive.state is DriveState.DRAINING for drive in self._clients.topology.map.drives
+            )
+            is_copied = not is_draining or await self._machine_drives.is_metadata_copied()
+        except (PeerUnavailable, MetastoreUnavailable):
+            metadata = LocalMetadata(directory=directory, responds=False)
+            return HealthInputs(metadata=metadata), self._duties_told(), None
+        empty = await self._empty_directories.find(reports)
+        duties = self._duties_told()
+        keeper = keeper_facts_of(duties)
+        inputs = HealthInputs(
+            metadata=LocalMetadata(
+                directory=directory,
+                is_full=bool(space and space.full),
+                size_bytes=space.size_bytes if space else 0,
+                quota_bytes=space.quota_bytes if space else 0,
+                is_copied_to_drives=is_copied,
+            ),
+            reports=reports,
+            keeper=replace(keeper, repairs_pending=max(keeper.repairs_pending, int(has_marks))),
+            last_seen=last_seen_of(sightings, is_current=True),
+            empty_directories=empty_directories_of(empty, sightings),
+            self_created_paths=frozenset(d.path for d in self._settings.drives if d.may_adopt),
+        )
+        return inputs, duties, space
+
+    async def _storage_counts(self) -> ProcessCounts:
+        """Ask the storage process. Raises PeerUnavailable."""
+        reply = await self._clients.rpc.call(
+            PROCESS_VERB, b"", timeout_seconds=STORAGE_TIMEOUT_SECONDS
+        )
+        return msgspec.msgpack.decode(reply.header, type=ProcessCounts)
 
     async def _reports(self) -> tuple[DriveReport, ...]:
         """One of every drive in the map."""
@@ -183,33 +216,24 @@ class AdminBackend:
         """Everything that is counted anywhere in the store."""
         requests, processes = await self._process_counts()
         processes.append(self._watch.counts())
-        reports: tuple[DriveReport, ...] = ()
+        status = await self.status()
+        reports = tuple(status.inputs.reports)
         of_drives: tuple[DriveCounts, ...] = ()
         commits: tuple[CommitCounts, ...] = ()
-        metadata: MetadataFacts | None = None
-        tolerance: int | None = None
-        pending = 1
         with contextlib.suppress(PeerUnavailable, MetastoreUnavailable):
-            status = await self.status()
-            reports, tolerance = status.drives, status.tolerance
-            pending = status.repairs_pending
-            reply = await self._clients.rpc.call(
-                PROCESS_VERB, b"", timeout_seconds=PROCESS_TIMEOUT_SECONDS
-            )
-            storage = msgspec.msgpack.decode(reply.header, type=ProcessCounts)
+            storage = await self._storage_counts()
             processes.append(storage)
             of_drives, shards = await self._node_counts(reports, requests)
             commits = (shards, commit_counts("metadata", *_facts(storage), self._grown))
-            metadata = storage.metadata
         return StoreCounts(
             requests=requests,
             drives=reports,
             drive_counts=of_drives,
             commits=commits,
-            metadata=metadata,
+            metadata=status.metadata_space,
             node=NODE,
             processes=tuple(sorted(processes, key=lambda process: process.name)),
-            repairs_pending=pending,
+            repairs_pending=status.health.repairs_pending,
             repairs_done=self._duties.repair.progress.rebuilt + self._duties.reencode.progress.done,
             orphan_shards=self._duties.sweep.progress.orphans,
             garbage_pending=self._duties.garbage.pending,
@@ -218,7 +242,7 @@ class AdminBackend:
             snapshot=self._duties.snapshot_told(),
             duties=self._duties.headway(),
             buckets=largest_buckets(self._clients.metadata.quotas),
-            tolerance=tolerance,
+            health=status.health,
             map_epoch=self._clients.topology.map.epoch,
             map_open_epochs=len(self._clients.topology.map.open_epochs),
             data_shards=self._clients.topology.map.scheme.k,
@@ -228,17 +252,15 @@ class AdminBackend:
     async def facts(self) -> Facts:
         """See Backend."""
         status, counts = await self.status(), await self.counts()
-        etcd_version, etcd_silent = await asyncio.gather(self._etcd_version(), self._etcd_silent())
+        responds = status.inputs.metadata.responds
         return await gather_facts(
             self._settings,
-            shown_status(status),
+            status_document(status),
             nodes=self._clients.live_nodes,
-            etcd_version=etcd_version,
-            etcd_silent=etcd_silent,
-            drives=await self._drive_counts(),
+            etcd_version=await self._etcd_version(),
+            drives=await self._drive_counts() if responds else (),
             commits=counts.commits,
-            metadata=counts.metadata,
-            regions=await self._regions(),
+            regions=await self._regions() if responds else {},
         )
 
     async def _regions(self) -> dict[str, str]:
@@ -248,10 +270,6 @@ class AdminBackend:
     async def _etcd_version(self) -> str:
         """Empty where there is none, or while it does not answer."""
         return ""
-
-    async def _etcd_silent(self) -> list[str]:
-        """Addresses of its members that do not answer."""
-        return []
 
     async def _process_counts(self) -> tuple[RequestCounts, list[ProcessCounts]]:
         """What the workers counted."""
@@ -403,13 +421,6 @@ class AdminBackend:
             return _master_key(await self._clients.keys.rotate(key_id))
         except KeyServiceError as error:
             raise _key_refused(error) from error
-
-
-def too_few_drives(reached: int, drives: int, needed: int) -> str:
-    """Why clients are not served with so many drives; "" when they are."""
-    if reached >= needed:
-        return ""
-    return f"{reached} of {drives} drives are reached, {needed} are needed: `ostraka admin status`"
 
 
 def _master_key(info: KeyInfo) -> MasterKey:

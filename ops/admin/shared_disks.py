@@ -58,4 +58,4 @@ def _used(status: Mapping[str, Any]) -> list[Mapping[str, Any]]:
 def _named(paths: Sequence[str]) -> str:
     named = ", ".join(paths[:_NAMED_MAX])
     more = len(paths) - _NAMED_MAX
-    return say("verdict.and_more", named=named, number=more) if more > 0 else named
+    return say("health.and_more", named=named, number=more) if more > 0 else named

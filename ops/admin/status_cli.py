@@ -1,28 +1,31 @@
 """`ostraka admin status`: how a store is, in a sentence, and the facts below it."""
 
 import json
-import os
+import shlex
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
+import msgspec
 import typer
 from rich.console import Console
 from rich.markup import escape
 from rich.table import Column, Table
 
-from ops.admin.cluster_gateway import cluster_meant
-from ops.admin.cluster_status import read_status
+from ops.admin.cluster_status import local_cluster, read_status
 from ops.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
 from ops.admin.output import plain, size_text
 from ops.admin.shared_disks import shared_disk_warning
-from ops.admin.verdict import duration_text, verdict_of
-from ops.cluster_cli import refuse
-from ops.serve_config import ROOT_ACCESS_KEY, ConfigError
+from ops.drive_reports import SERVED
+from ops.health.document import health_in
+from ops.health.problems import Code
+from ops.health.result import Health, Problem
+from ops.health.text import duration_text, headline_of, message_of, tolerance_text
 from placement.clock import SystemClock
 
 WATCH_SECONDS = 2.0
+_PROBLEMS_MAX = 20
 _CLEAR = "\x1b[H\x1b[2J"
 
 
@@ -39,13 +42,14 @@ def register(admin: typer.Typer, ask: Ask) -> None:
         as_json: Json = False,
     ) -> None:
         """Say what is wrong, what still works and what to do; then show drives and repairs."""
-        asked = _source(url, directory, ask)
-        if as_json and not watch:
-            typer.echo(json.dumps(asked()))
-            return
+        cluster = local_cluster(url, directory)
         try:
             while True:
-                answer = asked()
+                if cluster is None:
+                    answer = ask(url, directory, "GET", "/api/v1/status")
+                else:  # this works without a gateway
+                    answer = read_status(cluster)
+                answer = with_target(answer, url, directory)
                 if as_json:
                     typer.echo(json.dumps(answer))
                 else:
@@ -53,31 +57,59 @@ def register(admin: typer.Typer, ask: Ask) -> None:
                         typer.echo(_CLEAR, nl=False)
                     show(answer, SystemClock().now_ns() / 1e9)
                 if not watch:
-                    return
+                    raise typer.Exit(0 if answer["drives"] else 1)  # no drives: no metadata store
                 time.sleep(WATCH_SECONDS)
         except KeyboardInterrupt:
             return
 
 
-def _source(url: str, directory: Path | None, ask: Ask) -> Callable[[], Any]:
-    """The admin port; or the cluster itself, where this machine is part of one: then no gateway is needed."""
-    if url == URL_DEFAULT and ROOT_ACCESS_KEY not in os.environ:
-        try:
-            gateway = cluster_meant(directory)
-        except ConfigError as error:
-            raise refuse(error) from None
-        if gateway is not None:
-            return lambda: read_status(gateway.settings)
-    return lambda: ask(url, directory, "GET", "/api/v1/status")
+def with_target(answer: Mapping[str, Any], url: str, directory: Path | None) -> Mapping[str, Any]:
+    """Add this command's `--url` and `--dir` to the recommended commands, so that they reach the same cluster."""
+    if "health" not in answer:
+        return answer
+
+    def targeted(problem: Problem) -> Problem:
+        command = problem.command
+        # `rebuild` goes to etcd directly, and its --dir names a `serve` store.
+        if command[:2] != ("ostraka", "admin") or "--dir" in command or "rebuild" in command:
+            return problem
+        if url != URL_DEFAULT and not problem.machine:
+            command += ("--url", url)
+        if directory is not None:
+            command += ("--dir", str(directory.absolute()))
+        return msgspec.structs.replace(problem, command=command)
+
+    health = health_in(answer)
+    health = msgspec.structs.replace(health, problems=tuple(map(targeted, health.problems)))
+    return {**answer, "health": msgspec.to_builtins(health)}
+
+
+def problem_lines(health: Health) -> list[str]:
+    """Return a line for each problem, followed by its recommended command."""
+    lines = []
+    for problem in health.problems[:_PROBLEMS_MAX]:
+        lines.append(f"{problem.severity}: {problem.message or message_of(problem)}")
+        if problem.command:
+            where = f"    # on {problem.machine}" if problem.machine else ""
+            lines.append(f"    {shlex.join(problem.command)}{where}")
+        elif problem.code in (Code.DRIVE_OFFLINE, Code.DRIVE_UNMOUNTED):
+            lines[-1] += " Once an empty drive is mounted, status prints the command."
+    if (more := len(health.problems) - _PROBLEMS_MAX) > 0:
+        lines.append(f"and {more} more; --json lists all")
+    return lines
 
 
 def show(answer: Mapping[str, Any], now_seconds: float) -> None:
-    """For people: the verdict first."""
-    console = Console(highlight=False, soft_wrap=True)
-    verdict = verdict_of(answer, now_seconds)
-    console.print(f"[bold]{escape(plain(verdict.sentence))}[/bold]")
-    if verdict.command:
-        console.print(f"    {escape(plain(verdict.command))}")
+    """Print whether requests work, then the problems, then the details."""
+    console = Console(highlight=False, soft_wrap=True, emoji=False)
+    health = health_in(answer)
+    headline = f"{headline_of(health)} {tolerance_text(health)}".rstrip()
+    console.print(f"[bold]{escape(plain(headline))}[/bold]")
+    for line in problem_lines(health):
+        console.print(escape(plain(line)))
+    if not answer["drives"]:
+        console.print(f"\nstate {answer['state']}")
+        return
     if warning := shared_disk_warning(answer):
         console.print(escape(plain(warning)))
     duties = answer["duties"]
@@ -121,13 +153,15 @@ def show(answer: Mapping[str, Any], now_seconds: float) -> None:
         pad_edge=False,
     )
     for drive in answer["drives"]:
-        seen = drive.get("last_seen_seconds")
+        last_seen = "now" if drive["state"] in SERVED else "unknown"
+        if seen := drive.get("last_seen_seconds"):
+            last_seen = f"{duration_text(max(now_seconds - seen, 0))} ago"
         table.add_row(
             escape(plain(drive["path"])),
             state_text(drive),
             f"{size_text(drive['free_bytes'])} of {size_text(drive['capacity_bytes'])}",
             f"{drive.get('shards', 0):,}",
-            f"{duration_text(max(now_seconds - seen, 0))} ago" if seen else "now",
+            last_seen,
             drive["id"][:12],
         )
     console.print(table)

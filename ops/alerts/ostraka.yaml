@@ -4,15 +4,17 @@ groups:
   - name: ostraka-data
     rules:
       - alert: OstrakaDataUnreadable
-        expr: max by (job) (ostraka_stored_blobs{tolerance="lost"}) > 0
+        expr: max by (job) (ostraka_stored_blobs{tolerance="lost"}) > 0 or max by (job) (ostraka_health_problems{problem=~"too_many_drives_offline|objects_unreadable"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} bodies cannot be read: more drives are gone than their scheme bears"
+          summary: "{{ $labels.job }}: some objects cannot be read"
           runbook_url: ops/runbooks/OstrakaDataUnreadable.md
+      # The store itself rates the problem a warning while a node may only be restarting. The second half fires
+      # after 30 minutes in any case, and also for gateways of earlier releases.
       - alert: OstrakaToleranceGone
-        expr: min by (job) (ostraka_remaining_tolerance) < 1 and max by (job) (ostraka_scheme_shards{kind="parity"}) > 0
-        for: 1m
+        expr: max by (job) (ostraka_health_problems{problem=~"no_redundancy_left|restart_blocked",severity="critical"}) > 0 or max by (job) (max_over_time(ostraka_remaining_tolerance[30m])) < 1 and max by (job) (ostraka_remaining_tolerance offset 30m) < 1 and max by (job) (ostraka_scheme_shards{kind="parity"}) > 0
+        for: 2m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: the next drive that fails may lose data"
@@ -154,6 +156,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: one GET in a hundred waits {{ $value | humanizeDuration }} for its first byte"
           runbook_url: ops/runbooks/OstrakaReadsSlow.md
+      - alert: OstrakaClockSkew
+        expr: max by (job) (ostraka_health_problems{problem=~"clock_wrong|clock_skew"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the clocks of the machines differ"
+          runbook_url: ops/runbooks/OstrakaClockSkew.md
       - alert: OstrakaProcessStalls
         expr: max by (job, instance, process) (ostraka_event_loop_lag_seconds) > 1
         for: 10m
@@ -197,15 +206,37 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the metadata store is full: writes are refused"
           runbook_url: ops/runbooks/OstrakaMetadataFull.md
+      # All gateways must agree: one that is cut off leaves the load balancer by itself.
+      - alert: OstrakaMetadataUnavailable
+        expr: min by (job) (sum by (job, instance) (ostraka_health_problems{problem=~"storage_process_down|etcd_no_quorum|etcd_unreachable|etcd_corrupt"})) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the metadata store is unavailable: requests fail"
+          runbook_url: ops/runbooks/OstrakaMetadataUnavailable.md
+      - alert: OstrakaEtcdMemberDown
+        expr: max by (job) (ostraka_health_problems{problem="etcd_member_down"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: a member of etcd is down or cut off"
+          runbook_url: ops/runbooks/OstrakaEtcdMemberDown.md
+      - alert: OstrakaEtcdQuorumAtRisk
+        expr: max by (job) (ostraka_tolerance{domain="etcd_members"}) < 1 and max by (job) (ostraka_health_problems{problem="etcd_member_down"}) > 0
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: etcd loses its quorum if one more member stops"
+          runbook_url: ops/runbooks/OstrakaEtcdQuorumAtRisk.md
   # Other etcds may be scraped by the same Prometheus: only those of a job that also has Ostraka count.
   - name: ostraka-etcd
     rules:
       - alert: OstrakaEtcdNoLeader
-        expr: min by (job) (etcd_server_has_leader) < 1 and on (job) group by (job) (ostraka_requests_inflight)
+        expr: max by (job) (etcd_server_has_leader) < 1 and on (job) group by (job) (ostraka_requests_inflight)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: a member of etcd has no leader"
+          summary: "{{ $labels.job }}: no member of etcd has a leader"
           runbook_url: ops/runbooks/OstrakaEtcdNoLeader.md
       # Gateways tell it too: not everywhere is etcd itself scraped. Those before etcd 3.6 tell no quota.
       - alert: OstrakaEtcdHeadroom

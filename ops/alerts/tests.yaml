@@ -5,8 +5,8 @@ tests:
   # All drives but those of m fail, one after the other; then they come back.
   - interval: 1m
     input_series:
-      - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '2x20 1x30 0x30 2x60'}
-      - {series: 'ostraka_remaining_tolerance{job="s",instance="b"}', values: '2x20 1x30 0x30 2x60'}
+      - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '2x20 1x30 0x36 2x60'}
+      - {series: 'ostraka_remaining_tolerance{job="s",instance="b"}', values: '2x20 1x30 0x36 2x60'}
       - {series: 'ostraka_scheme_shards{job="s",instance="a",kind="parity"}', values: '2x140'}
       - {series: 'ostraka_scheme_shards{job="s",instance="a",kind="data"}', values: '4x140'}
       - {series: 'ostraka_remaining_tolerance{job="one-drive",instance="a"}', values: '0x140'}
@@ -22,7 +22,7 @@ tests:
               summary: 's: only 1 more drives may fail'
               runbook_url: ops/runbooks/OstrakaToleranceReduced.md
       - {eval_time: 45m, alertname: OstrakaToleranceGone}
-      - eval_time: 60m
+      - eval_time: 86m
         alertname: OstrakaToleranceGone
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
@@ -44,22 +44,107 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: 7 bodies cannot be read: more drives are gone than their scheme bears'
+              summary: 's: some objects cannot be read'
               runbook_url: ops/runbooks/OstrakaDataUnreadable.md
       - {eval_time: 40m, alertname: OstrakaDataUnreadable}
   # A Prometheus that has never seen better days tells so too.
   - interval: 1m
     input_series:
-      - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '0x10'}
-      - {series: 'ostraka_scheme_shards{job="s",instance="a",kind="parity"}', values: '2x10'}
+      - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '0x40'}
+      - {series: 'ostraka_scheme_shards{job="s",instance="a",kind="parity"}', values: '2x40'}
     alert_rule_test:
-      - eval_time: 5m
+      - eval_time: 34m
         alertname: OstrakaToleranceGone
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
               summary: 's: the next drive that fails may lose data'
               runbook_url: ops/runbooks/OstrakaToleranceGone.md
+  # Three machines restart one after the other, five minutes each. Nobody is paged.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '2x40 0x4 2 0x4 2 0x4 2x20'}
+      - {series: 'ostraka_scheme_shards{job="s",instance="a",kind="parity"}', values: '2x80'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="no_redundancy_left",severity="warning"}', values: '0x40 1x4 0 1x4 0 1x4 0x20'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="no_redundancy_left",severity="critical"}', values: '0x80'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="etcd_member_down",severity="warning"}', values: '0x40 1x16 0x20'}
+      - {series: 'ostraka_tolerance{job="s",instance="a",domain="etcd_members"}', values: '1x40 0x16 1x20'}
+      - {series: 'etcd_server_has_leader{job="s",instance="e1"}', values: '1x40 0x4 1x40'}
+      - {series: 'etcd_server_has_leader{job="s",instance="e2"}', values: '1x80'}
+      - {series: 'ostraka_requests_inflight{job="s",instance="a"}', values: '0x80'}
+    alert_rule_test:
+      - {eval_time: 44m, alertname: OstrakaToleranceGone}
+      - {eval_time: 44m, alertname: OstrakaEtcdNoLeader}
+      - {eval_time: 44m, alertname: OstrakaEtcdQuorumAtRisk}
+      - {eval_time: 56m, alertname: OstrakaToleranceGone}
+      - {eval_time: 56m, alertname: OstrakaEtcdNoLeader}
+      - {eval_time: 56m, alertname: OstrakaEtcdQuorumAtRisk}
+  # One of three machines stays down. After ten minutes the store rates that critical.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '2x10 0x50 2x10'}
+      - {series: 'ostraka_scheme_shards{job="s",instance="a",kind="parity"}', values: '2x70'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="no_redundancy_left",severity="critical"}', values: '0x20 1x40 0x10'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="etcd_member_down",severity="warning"}', values: '0x10 1x50 0x10'}
+      - {series: 'ostraka_tolerance{job="s",instance="a",domain="etcd_members"}', values: '1x10 0x50 1x10'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: OstrakaToleranceGone}
+      - eval_time: 24m
+        alertname: OstrakaToleranceGone
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: 's: the next drive that fails may lose data'
+              runbook_url: ops/runbooks/OstrakaToleranceGone.md
+      - {eval_time: 66m, alertname: OstrakaToleranceGone}
+      - {eval_time: 14m, alertname: OstrakaEtcdMemberDown}
+      - eval_time: 20m
+        alertname: OstrakaEtcdMemberDown
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: a member of etcd is down or cut off'
+              runbook_url: ops/runbooks/OstrakaEtcdMemberDown.md
+      - eval_time: 44m
+        alertname: OstrakaEtcdQuorumAtRisk
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: 's: etcd loses its quorum if one more member stops'
+              runbook_url: ops/runbooks/OstrakaEtcdQuorumAtRisk.md
+      - {eval_time: 66m, alertname: OstrakaEtcdQuorumAtRisk}
+  # One gateway is cut off from etcd, then etcd loses its quorum. Later a clock is wrong, and drives go offline.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="etcd_no_quorum",severity="critical"}', values: '1x20 0x40'}
+      - {series: 'ostraka_health_problems{job="s",instance="b",problem="etcd_no_quorum",severity="critical"}', values: '0x10 1x9 0x40'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="clock_wrong",severity="warning"}', values: '0x20 1x15 0x20'}
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="too_many_drives_offline",severity="critical"}', values: '0x40 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: OstrakaMetadataUnavailable}
+      - eval_time: 16m
+        alertname: OstrakaMetadataUnavailable
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: 's: the metadata store is unavailable: requests fail'
+              runbook_url: ops/runbooks/OstrakaMetadataUnavailable.md
+      - {eval_time: 24m, alertname: OstrakaMetadataUnavailable}
+      - eval_time: 32m
+        alertname: OstrakaClockSkew
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'warning'}
+            exp_annotations:
+              summary: 's: the clocks of the machines differ'
+              runbook_url: ops/runbooks/OstrakaClockSkew.md
+      - {eval_time: 40m, alertname: OstrakaClockSkew}
+      - eval_time: 46m
+        alertname: OstrakaDataUnreadable
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: 's: some objects cannot be read'
+              runbook_url: ops/runbooks/OstrakaDataUnreadable.md
   # A drive dies; every gateway tells so, one alert comes.
   - interval: 1m
     input_series:
@@ -404,7 +489,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: a member of etcd has no leader'
+              summary: 's: no member of etcd has a leader'
               runbook_url: ops/runbooks/OstrakaEtcdNoLeader.md
       - {eval_time: 20m, alertname: OstrakaEtcdNoLeader}
   # etcd fills up and is defragmented. That of another job is none of ours.

@@ -127,8 +127,8 @@ class Console:
             *HolderPages(self._page, self._clock).routes(),
             *RolePages(self._page).routes(),
             *LivePages(self._page).routes(),
-            *StorePages(self._page, self._clock).routes(),
-            *DrivePages(self._page, self._clock).routes(),
+            *StorePages(self._page).routes(),
+            *DrivePages(self._page).routes(),
         )
 
     async def _guard(

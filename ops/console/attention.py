@@ -1,13 +1,16 @@
 """Says in sentences how a store is, and what needs attention. Pure."""
 
+import shlex
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from ops.admin.shared_disks import space_of
-from ops.admin.verdict import amount_text
-from ops.console.drive_words import translated
 from ops.console.language import say
 from ops.console.pages import size_text
+from ops.health.document import health_in
+from ops.health.problems import Code
+from ops.health.result import Health, Problem, Severity, State
+from ops.health.text import amount_text, headline_of, message_of, tolerance_text
 
 LOW_SPACE: Final = 0.15
 WORK: Final = (
@@ -15,19 +18,34 @@ WORK: Final = (
     *("notifications", "inventories", "scrub"),
 )
 """Duties that are shown, in this order."""
-_OF_DRIVES: Final = {
-    "failed": "OstrakaDriveDead",
-    "missing": "OstrakaDriveDead",
-    "full": "OstrakaDriveFull",
+_DRIVE_CHANGES: Final[dict[str, str]] = {
+    Code.DRIVE_OFFLINE: "adopt",
+    Code.DRIVE_EMPTY: "adopt",
+    Code.DRIVE_UNMOUNTED: "adopt",
+    Code.DRIVES_REPLACEABLE: "out",
+    Code.DRIVES_REMOVABLE: "remove",
 }
-"""The runbooks of their states."""
+"""For these problems the console offers a button instead of a command."""
 
 
 class Finding(NamedTuple):
-    """What is wrong, and the runbook that says what to do."""
+    """A problem in the reader's language. `change` is a drive change that the console can make for `drives`."""
 
     sentence: str
-    runbook: str
+    runbook: str = ""
+    command: str = ""
+    change: str = ""
+    drives: tuple[str, ...] = ()
+
+
+class Summary(NamedTuple):
+    """The health of the store for the top of a page. `notes` are problems that need no attention."""
+
+    state: str
+    headline: str
+    tolerance: str
+    findings: list[Finding]
+    notes: list[Finding]
 
 
 class Job(NamedTuple):
@@ -40,47 +58,31 @@ class Job(NamedTuple):
     part: float | None = None
 
 
-def findings_of(status: Mapping[str, Any]) -> list[Finding]:
-    """The worst first."""
-    found = []
-    if status["state"] == "unavailable":
-        found.append(Finding(say("findings.unreadable"), "OstrakaDataUnreadable"))
-    if status["state"] == "read-only":
-        found.append(Finding(say("findings.read_only"), "OstrakaNoWriteQuorum"))
-    for drive in status["drives"]:
-        if (known := _OF_DRIVES.get(drive["state"])) is not None:
-            sentence = say(f"findings.{drive['state']}", name=drive["path"] or drive["id"][:8])
-            if drive["reason"]:
-                sentence = f"{sentence.rstrip('.')} ({translated(drive['reason'])})."
-            found.append(Finding(sentence, known))
-    duties = status["duties"]
-    repair, snapshot = duties.get("repair", {}), duties.get("snapshot", {})
-    if damaged := repair.get("damaged_records", {}).get("count"):
-        sentence = say("findings.records_damaged", count=damaged)
-        found.append(Finding(sentence, "OstrakaRecordsDamaged"))
-    if snapshot.get("behind") or snapshot.get("unconfirmed"):
-        found.append(Finding(say("findings.held"), "OstrakaMetadataHeld"))
-    if damaged := duties.get("scrub", {}).get("damaged"):
-        sentence = say("findings.shards_damaged", count=damaged)
-        found.append(Finding(sentence, "OstrakaShardsDamaged"))
+def summary_of(status: Mapping[str, Any]) -> Summary:
+    """Translate the health in a status document."""
+    health = health_in(status)
+    findings = [_finding(one) for one in health.problems if one.severity is not Severity.INFO]
     free, capacity = space_of(status)
     if capacity and free / capacity < LOW_SPACE:
         sentence = say("findings.low_space", size=size_text(free))
-        found.append(Finding(sentence, "OstrakaCapacityLow"))
-    if state_of(status) == "degraded" and not found:
-        found.append(Finding(say("findings.reduced"), "OstrakaToleranceReduced"))
-    return found
+        findings.append(Finding(sentence, "OstrakaCapacityLow"))
+    notes = [_finding(one) for one in health.problems if one.severity is Severity.INFO]
+    return Summary(_state_of(health), headline_of(health), tolerance_text(health), findings, notes)
 
 
-def state_of(status: Mapping[str, Any]) -> str:
-    """As the store says it; "busy" while it moves shards or looks for some, and as much may fail as should."""
-    if status["state"] != "degraded" or any(
-        drive["state"] not in ("up", "recovering") and drive.get("map_state", "up") == "up"
-        for drive in status["drives"]
-    ):
-        return str(status["state"])
-    promised = int(str(status.get("scheme", "")).partition("+")[2] or 0)
-    return "busy" if status["tolerance"] >= promised else "degraded"
+def _finding(problem: Problem) -> Finding:
+    command = shlex.join(problem.command)
+    if command and problem.machine:
+        command += f"  # {say('health.on_machine', machine=problem.machine)}"
+    drives = tuple(drive.id for drive in problem.drives)
+    change = _DRIVE_CHANGES.get(problem.code, "")
+    return Finding(message_of(problem), problem.runbook, command, change, drives)
+
+
+def _state_of(health: Health) -> str:
+    """Return the state, or "busy" if the store is degraded only by routine background work."""
+    is_routine = all(problem.severity is Severity.INFO for problem in health.problems)
+    return "busy" if health.state is State.DEGRADED and is_routine else health.state.value
 
 
 def jobs_of(status: Mapping[str, Any]) -> list[Job]:

@@ -6,8 +6,7 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning
-from ops.admin.verdict import verdict_of
-from ops.console.attention import duration_text
+from ops.console.attention import duration_text, summary_of
 from ops.console.drive_words import translated
 from ops.console.drives import NEW, Drive, Machine, machines_of, names_of
 from ops.console.forms import form_of, one, to
@@ -15,7 +14,6 @@ from ops.console.language import say
 from ops.console.pages import Routes, Show
 from ops.console.ring import ring_of
 from ops.console.store import Refused, Store
-from placement.clock import Clock
 
 DONE: Final = ("add", "drain", "remove", "out", "replace", "adopt")
 """What can be done. Of the others a page only says what would be."""
@@ -24,9 +22,8 @@ DONE: Final = ("add", "drain", "remove", "out", "replace", "adopt")
 class DrivePages:
     """What the admin port tells of drives, and does with them."""
 
-    def __init__(self, show: Show, clock: Clock) -> None:
+    def __init__(self, show: Show) -> None:
         self._show = show
-        self._clock = clock
 
     def routes(self) -> Routes:
         """See Routes."""
@@ -50,7 +47,6 @@ class DrivePages:
     ) -> Response:
         """`refused`: why the folder that was typed is none for a new drive."""
         machines = machines_of(told, status["drives"])
-        verdict = verdict_of(status, self._clock.now_ns() / 1e9)
         return self._show(
             request,
             "drives",
@@ -60,8 +56,7 @@ class DrivePages:
             machines=machines,
             ring=ring_of(machines, told["examples"]),
             told=told,
-            verdict=verdict,
-            is_moving=told["is_moving"] and say("drives.moving") not in verdict.sentence,
+            summary=summary_of(status),
             warning=shared_disk_warning(status),
         )
 

@@ -1,18 +1,15 @@
 """The pages for operators: the store's state, and its accounts."""
 
 import asyncio
-from collections.abc import Mapping
 from typing import Any, Final
 
 from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning, space_of
-from ops.admin.verdict import Verdict, verdict_of
 from ops.console.attention import (
-    findings_of,
     full_text,
     jobs_of,
-    state_of,
+    summary_of,
 )
 from ops.console.forms import form_of, one, to
 from ops.console.graphs import HEIGHT, graphs_of
@@ -20,7 +17,6 @@ from ops.console.language import say
 from ops.console.pages import Routes, Show
 from ops.console.runbooks import runbook
 from ops.console.store import Refused, Store
-from placement.clock import Clock
 
 SPANS: Final = ("hour", "day", "month")
 
@@ -28,9 +24,8 @@ SPANS: Final = ("hour", "day", "month")
 class StorePages:
     """What the admin port tells and does."""
 
-    def __init__(self, show: Show, clock: Clock) -> None:
+    def __init__(self, show: Show) -> None:
         self._show = show
-        self._clock = clock
 
     def routes(self) -> Routes:
         """See Routes."""
@@ -50,13 +45,13 @@ class StorePages:
             store.administer("GET", "v1/status"), _history_of(store, span)
         )
         free, capacity = space_of(status)
+        summary = summary_of(status)
         return self._show(
             request,
             "home_now" if "part" in request.query_params else "home",
-            state=state_of(status),
-            verdict=self._verdict(status),
+            summary=summary,
             warning=shared_disk_warning(status),
-            findings=[(each, runbook(each.runbook)) for each in findings_of(status)],
+            findings=[(each, runbook(each.runbook)) for each in summary.findings],
             jobs=jobs_of(status),
             free=free,
             capacity=capacity,
@@ -67,9 +62,6 @@ class StorePages:
             span=span,
             height=HEIGHT,
         )
-
-    def _verdict(self, status: Mapping[str, Any]) -> Verdict:
-        return verdict_of(status, self._clock.now_ns() / 1e9)
 
     async def _runbook(self, request: Request, store: Store) -> Response:
         name = request.query_params.get("name", "")

@@ -38,6 +38,45 @@ HEALTH = Dashboard(
     meaning="What an operator looks at first: tolerance, room, service, repair.",
     rows=(
         Row(
+            "Health",
+            (
+                Panel(
+                    title="State",
+                    meaning="The state that `ostraka admin status` shows. Two lines mean that gateways disagree.",
+                    queries=(
+                        Query(
+                            'max by (job, state) (ostraka_health_state{job=~"$job"}) > 0',
+                            "{{state}}",
+                        ),
+                    ),
+                    width=8,
+                ),
+                Panel(
+                    title="Problems",
+                    meaning="Current problems by code. `ostraka admin status` explains each one.",
+                    queries=(
+                        Query(
+                            'max by (job, problem) (ostraka_health_problems{job=~"$job"}) > 0'
+                            ' or on (job) max by (job) (ostraka_health_problems{job=~"$job"})',
+                            "{{problem}}",
+                        ),
+                    ),
+                    width=8,
+                ),
+                Panel(
+                    title="Failures tolerated",
+                    meaning="How many more drives, machines, zones and etcd members can fail."
+                    " Negative when too many have failed.",
+                    queries=(
+                        Query(
+                            'min by (job, domain) (ostraka_tolerance{job=~"$job"})', "{{domain}}"
+                        ),
+                    ),
+                    width=8,
+                ),
+            ),
+        ),
+        Row(
             "May data be lost?",
             (
                 _by_tolerance(
@@ -75,7 +114,7 @@ HEALTH = Dashboard(
                 ),
                 Panel(
                     title="Writes are taken",
-                    meaning="1 while at least m + 1 drives take writes.",
+                    meaning="1 while the metadata store and at least m + 1 drives accept writes.",
                     queries=(Query('max by (job) (ostraka_write_quorum{job=~"$job"})'),),
                     kind=Kind.NUMBER,
                     width=6,

@@ -27,6 +27,9 @@ class Sighting(msgspec.Struct, frozen=True):
     path: str
     shards: int
     seen_ms: int
+    device: int = 0
+    capacity_bytes: int = 0
+    """With `device`, this identifies the filesystem that the drive was on."""
 
 
 Sightings = dict[str, Sighting]
@@ -68,18 +71,33 @@ class DriveSightings:
         """The newest, also what is not written down yet. Raises MetastoreUnavailable."""
         return await read_sightings(self._metastore) if self._last is None else self._last
 
-    async def work(self) -> None:
-        """One look; written down when a drive came or went, and from time to time."""
-        last = await self.known()
+    async def look(self) -> None:
+        """Note which drives are online now, without recording it. Raises MetastoreUnavailable."""
+        await self._look()
+
+    async def _look(self) -> frozenset[str]:
+        """Return the drives that are online."""
+        known = await self.known()
         now_ms = self._clock.now_ns() // 1_000_000
         seen = {
-            report.drive.hex(): Sighting(self._named(name, report.path), report.shards, now_ms)
+            report.drive.hex(): Sighting(
+                self._named(name, report.path),
+                report.shards,
+                now_ms,
+                report.device,
+                report.capacity_bytes,
+            )
             for name, report in await reports_of_nodes(self._nodes)
             if report.condition not in LOST and any(report.drive)
         }
         placed = self._placed()
-        self._last = {drive: one for drive, one in (last | seen).items() if drive in placed}
-        there = frozenset(seen)
+        merged = (self._last or known) | seen
+        self._last = {drive: one for drive, one in merged.items() if drive in placed}
+        return frozenset(seen)
+
+    async def work(self) -> None:
+        """Look at the drives. Record the result when a drive came or went, and from time to time."""
+        there = await self._look()
         now = self._clock.monotonic()
         if there == self._there and now - self._written_at < WRITE_SECONDS:
             return

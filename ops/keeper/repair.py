@@ -177,6 +177,8 @@ class Repair:
         """Drives that took writes when the last whole inventory began."""
         self._relied_on_before: frozenset[DriveId] = frozenset()
         """And the one before."""
+        self.written_off: frozenset[DriveId] = frozenset()
+        """Drives that were lost during all of the last complete inventory and have not come back since."""
 
     async def work(self) -> bool:
         """One round: reported damage, then, if it is due, a whole inventory. True if it found work."""
@@ -187,6 +189,7 @@ class Repair:
         live = view.live
         # A drive that went is counted on no more: when it comes back, what it holds is looked at.
         self.progress.covered &= live
+        self.written_off &= view.lost
         if (
             live - self.progress.covered
             # Not waited for any longer, and not back: what it held is to be rebuilt.
@@ -208,7 +211,7 @@ class Repair:
     def begin_anew(self) -> None:
         """Another keeper may have led meanwhile: what was seen before counts no more."""
         self._beginnings += 1
-        self.progress.covered = frozenset()
+        self.progress.covered = self.written_off = frozenset()
         self.progress.epoch = 0
         self.progress.due = True
 
@@ -263,7 +266,7 @@ class Repair:
         self._hindered = False
         await self._forget_marks()
         view = self._view()
-        live, epoch = view.live, view.placement.map.epoch
+        live, epoch, lost = view.live, view.placement.map.epoch, view.lost
         self._away_meanwhile, self._lost_meanwhile = view.waits, view.lost
         missing = unreadable = misplaced = 0
         moved_before = self.progress.moved
@@ -317,6 +320,7 @@ class Repair:
         self.progress.covered = (live & now.live) - self._away_meanwhile - self._lost_meanwhile
         self._relied_on, self._relied_on_before = live, self._relied_on
         self.progress.unseen = self._away_meanwhile
+        self.written_off = (lost & now.lost) - self._away_meanwhile
         self.progress.due = (
             bool(now.live - self.progress.covered) or now.placement.map.epoch > epoch
         )

@@ -184,7 +184,19 @@ class Duties:
             "reclaimed_early_blobs": sweep.reclaimed_early_blobs,
         }
         told["repair"]["misplaced_shards"] = repair.misplaced if repair.epoch else None
+        told["repair"] |= {
+            "epoch": repair.epoch,
+            "tolerance": repair.tolerance,
+            "pending": repair.pending_with(self.view().live),
+            "covered_slots": self._slots_of(repair.covered),
+            "written_off_slots": self._slots_of(self.repair.written_off),
+        }
+        told["re-encoding"]["pending"] = reencode.pending
+        told["sweep"]["orphans"] = sweep.orphans
         return told
+
+    def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
+        return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
 
     def _once_confirmed(
         self, work: Callable[[], Awaitable[bool | None]]

@@ -40,6 +40,7 @@ async def run_gateway_admin(
             canary = Canary(clients, settings.encryption)
             canary.start()
             waiting.backend = backend = ClusterBackend(settings, clients, watch)
+            backend.canary_result = canary.result
             backend.traffic_log.start()
             await port.serve_until(stop)
     finally:

@@ -39,6 +39,7 @@ async def run_keeper(
     port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd), backend)
     port.admit(clients)
     canary.start()
+    backend.canary_result = canary.result
     working = asyncio.create_task(duties.keeper().run())
     try:
         await port.start()

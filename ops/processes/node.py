@@ -22,6 +22,7 @@ from ops.process_settings import ClusterSettings
 from ops.processes.counts import ProcessWatch
 from ops.processes.node_adoption import adoption_of
 from ops.processes.node_drives import Successor, cluster_of, drives_of, served_before
+from ops.processes.node_stats import stats_handler
 from ops.serve_config import DRIVES_MAX, ConfigError
 from ops.store_clients import log_to_stderr
 from placement.clock import SystemClock, SystemRandomness
@@ -115,7 +116,8 @@ async def _serve(
         node = await _open_node(drives, cluster, clock, randomness, successor.take_over)
         _refuse_twins(node.reports())
         adopting = adoption_of(node, metastore, name, cluster.cluster_id)
-        server = RpcServer({**serve_node(node), Verb.ADOPT: adopting}, name="node")
+        verbs = {**serve_node(node), Verb.ADOPT: adopting, Verb.STATS: stats_handler(node)}
+        server = RpcServer(verbs, name="node")
         node.yielding.calls = lambda: server.calls
         try:
             port = await server.listen_tcp(

@@ -2,14 +2,21 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from enum import Enum
 
 from prometheus_client.parser import text_string_to_metric_families
 
 from gateway.metrics import RequestCounts
+from ops.health.result import Health, Severity, State, Tolerance
 from ops.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
 from ops.processes.counts import MetadataFacts, ProcessCounts
 from placement.ids import DriveId
 from storage_node.port import DriveCondition, DriveReport
+
+
+def _listed(values: type[Enum]) -> str:
+    return ", ".join(f"`{one.value}`" for one in values)
+
 
 LABELS = {
     "operation": "S3 operation as AWS names it (`PutObject`), `Unrouted` for what is none,"
@@ -25,7 +32,10 @@ LABELS = {
     "bucket": "name of a bucket: of those that are replicated, and of the largest ones, as many as"
     " `ostraka admin settings set --bucket-metrics N` says",
     "drive": "path of the drive; in a cluster the node's name and the path",
-    "state": ", ".join(f"`{state.value}`" for state in DriveCondition),
+    "state": f"of a drive {_listed(DriveCondition)}; of the store {_listed(State)}",
+    "problem": "the code of a [problem](health.md#problems)",
+    "severity": _listed(Severity),
+    "domain": "what can fail: `drives`, `machines`, `zones`, `etcd_members`",
     "kind": "of commits `metadata` or `shards`; of memory `resident` or `proportional`;"
     " of shards `data` or `parity`; of metadata's size `file` or `used`",
     "node": "name of a storage node, HOST:PORT; `local` on a single machine",
@@ -110,7 +120,12 @@ def _specimen() -> StoreCounts:
         buckets=(BucketHeld("b", 1, 1, 1, 1),),
         metadata=MetadataFacts(2, 1, 3, full=False),
         node="local",
-        tolerance=2,
+        health=Health(
+            state=State.OK,
+            reads_work=True,
+            writes_work=True,
+            tolerance=Tolerance(drives=2),
+        ),
         snapshot={"age_seconds": 1.0},
         duties={
             "repair": {

@@ -81,6 +81,12 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._flush_scheduled = False
         self._writable = True
 
+    @property
+    def peer_host(self) -> str:
+        """The peer's IP address. Empty for a Unix socket or a closed connection."""
+        address = self._transport.get_extra_info("peername") if self._transport else None
+        return str(address[0]) if isinstance(address, tuple) else ""
+
     # --- the transport's side ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:

@@ -185,6 +185,11 @@ class Connection:
         )
 
     @property
+    def server(self) -> "RpcServer":
+        """The server that accepted this connection."""
+        return self._server
+
+    @property
     def open_requests(self) -> int:
         """Requests without an answer so far."""
         return len(self._requests)

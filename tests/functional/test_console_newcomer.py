@@ -8,6 +8,7 @@ import pytest
 from ops.console.store import Store
 from tests.functional.chromium import Browser
 from tests.functional.store_process import StoreProcess
+from tests.unit.health_inputs import document, machine
 
 
 def test_a_deleted_file_comes_back_in_three_clicks(
@@ -86,8 +87,7 @@ def test_the_first_page_says_why_the_store_is_yellow(
     async def with_a_drive_away(self: Store, *told: Any, **more: Any) -> Any:
         answer = await asked(self, *told, **more)
         if told[1] == "v1/status":
-            answer["state"] = "degraded"
-            answer["drives"][0] |= {"state": "missing", "reason": "no such folder"}
+            answer = document(machine("muuuuu"))
         return answer
 
     monkeypatch.setattr(Store, "administer", with_a_drive_away)
@@ -96,6 +96,6 @@ def test_the_first_page_says_why_the_store_is_yellow(
     chromium.fill("[name=access_key]", store.credentials[0])
     chromium.fill("[name=secret_key]", store.credentials[1])
     chromium.click("form[action='/login'] .main")
-    chromium.sees("1 drive of 6 is away")
+    chromium.sees("A drive is offline: /mnt/d1")
     chromium.click(".finding summary")
     chromium.sees("What it means")

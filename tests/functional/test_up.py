@@ -65,8 +65,9 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     dead.mkdir()
     eventually(lambda: conditions_at(dead, second) == ["missing"], 30)
     shown = CliRunner().invoke(admin, ["status", "--dir", str(second.state)]).stdout
-    assert f"for a new drive in its place, on m2:\n    ostraka admin drive adopt {dead}" in shown
-    second.admin("drive", "adopt", str(dead), "--no-mount")
+    adopt = ["drive", "adopt", str(dead), "--no-mount", "--dir", str(second.state)]
+    assert f"\n    ostraka admin {' '.join(adopt)}    # on m2\n" in shown
+    assert CliRunner().invoke(admin, adopt).exit_code == 0
     eventually(lambda: conditions_at(dead, second) == ["up"], 30)
     assert len(second.admin("drive", "list")) == 6
     eventually(lambda: second.admin("status")["state"] == "ok", 60)

@@ -12,6 +12,7 @@ from ops.console.app import Console
 from ops.console.login import COOKIE
 from ops.console.session import Session, Sessions
 from ops.console.store import Place, Store
+from tests.unit.health_inputs import document, machine
 from tests.unit.metadata_doubles import SeededRandomness, TestClock
 
 WARNING = (
@@ -27,10 +28,16 @@ def drive(number: int, **told: Any) -> dict[str, Any]:
     return {**usual, "id": f"{number:032x}", **told}
 
 
+def inputs_of(drives, *, moving):
+    letters = {("up", "up"): "u", ("missing", "up"): "m", ("up", "draining"): "e"}
+    return machine("".join(letters[d["state"], d["map_state"]] for d in drives), moving=moving)
+
+
 def page(address: str, language: str = "en", *drives: dict[str, Any], **told: Any) -> str:
     """What root sees, as text with its links."""
     status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
               "repairs_pending": 0, "drives": drives, **told}  # fmt: skip
+    status["health"] = document(inputs_of(drives, moving=status["moving"]))["health"]
     places = {"node": "", "host": "", "zone": ""}
     by_map = [
         {**one, **places, "state": one["map_state"], "condition": one["state"], "share": 1 / 7}

@@ -2,10 +2,8 @@
 
 from typing import Any
 
-import pytest
-
 from ops.admin.shared_disks import disk_of, shared_disk_warning, space_of
-from ops.console.attention import findings_of, full_text, jobs_of
+from ops.console.attention import full_text, jobs_of
 from ops.console.graphs import graph_of, graphs_of
 from ops.console.runbooks import FOLDER, runbook
 from placement.ids import DriveId
@@ -36,23 +34,6 @@ def test_rates_are_told_in_units_that_people_read() -> None:
         *("1,234/s", "2/min", "2 MB/s", "0 B/s", "4.2 ms", "–"),
     ]
     assert graphs_of({}) == [], "of an earlier version of the store"
-
-
-@pytest.mark.parametrize(
-    ("now", "runbooks"),
-    [
-        (status("up", "up"), []),
-        (status("up", "failed", state="degraded"), ["OstrakaDriveDead"]),
-        (status("up", state="degraded", tolerance=1, scheme="4+2"), ["OstrakaToleranceReduced"]),
-        (status("up", state="degraded", scheme="4+2"), []),  # shards move to a new drive
-        (status("full", state="read-only"), ["OstrakaNoWriteQuorum", "OstrakaDriveFull"]),
-        (status("up", duties={"snapshot": {"behind": 1.0}}), ["OstrakaMetadataHeld"]),
-    ],
-)
-def test_what_is_wrong_has_a_runbook(now: dict[str, Any], runbooks: list[str]) -> None:
-    found = findings_of(now)
-    assert [each.runbook for each in found] == runbooks
-    assert all("What to do" in runbook(each.runbook) for each in found)
 
 
 def test_folders_of_one_disk_are_no_safety() -> None:

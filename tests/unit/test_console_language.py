@@ -15,7 +15,7 @@ from storage_node.port import DriveCondition
 
 CONSOLE = Path(language.__file__).parent
 SOURCES = [path for kind in ("*.py", "*/*.html", "*/*.js") for path in CONSOLE.glob(kind)]
-SOURCES += [CONSOLE.parent / "admin" / name for name in ("verdict.py", "shared_disks.py")]
+SOURCES += [CONSOLE.parent / name for name in ("health/text.py", "admin/shared_disks.py")]
 """The console shows what these say, too."""
 OF_NO_LANGUAGE = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
 """Names and examples."""

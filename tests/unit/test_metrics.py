@@ -9,6 +9,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from gateway.metrics import DriveReads, RequestCounts
 from ops.drive_counts import CommitTotals
+from ops.health.result import Health, State, Tolerance
 from ops.metrics import CommitCounts, DriveCounts, StoreCounts, render
 from ops.process_counters import Growing, RequestTotals
 from ops.processes.counts import CommitFacts, MetadataFacts, ProcessWatch
@@ -46,10 +47,13 @@ def test_how_many_objects_still_fit_is_told_where_the_quota_is_known(
 @pytest.mark.parametrize("tolerance", [None, 0, 2])
 def test_who_does_not_know_the_tolerance_does_not_call_it_nothing(tolerance: int | None) -> None:
     """The lowest counts: one gateway without its metadata store would raise the alarm for all."""
+    health = Health(
+        state=State.OK, reads_work=True, writes_work=True, tolerance=Tolerance(drives=tolerance)
+    )
     shown = {
         sample.name: sample.value
         for family in text_string_to_metric_families(
-            render(StoreCounts(counts_of(b"a", 0), tolerance=tolerance)).decode()
+            render(StoreCounts(counts_of(b"a", 0), health=health)).decode()
         )
         for sample in family.samples
     }

@@ -3,7 +3,6 @@
 import pytest
 
 from ops.admin.status_cli import headway_line, moving_line, state_text
-from ops.admin.verdict import is_emptied
 from ops.keeper.progress import ProgressEstimates, Work
 
 
@@ -114,7 +113,6 @@ def test_status_names_the_drives_that_moves_wait_for() -> None:
     used = {"id": "ab", "path": "/mnt/d1", "state": "up", "map_state": "up", "shards": 9}
     drives = [used, {**used, "id": "cd", "path": "/mnt/d2", "map_state": "draining"}]
     assert [state_text(drive) for drive in drives] == ["up", "up, draining"]
-    assert [is_emptied({**drive, "shards": 0}) for drive in drives] == [False, True]
     assert "9 are still on drives" in moving_line(drives, ())
     assert "away" not in moving_line(drives, ())
     assert moving_line(drives, ["cd"]).endswith("while these are away: /mnt/d2")

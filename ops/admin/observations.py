@@ -1,0 +1,172 @@
+"""Collects the inputs of the health function from etcd, the storage nodes and the keeper's records."""
+
+import asyncio
+import socket
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from ops.build import EARLIER_RELEASE
+from ops.drive_reports import REPORT_TIMEOUT_SECONDS
+from ops.empty_directories import EmptyPath
+from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen
+from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
+from ops.keeper.drive_sightings import Sightings
+from ops.processes.counts import MetadataFacts
+from ops.store_clients import Clients
+from placement.errors import PeerUnavailable
+from placement.ids import DriveId
+from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
+from storage_node.port import NodePort
+from storage_node.recovery import read_boot_id
+
+_CLOCKS_MAX_AGE_SECONDS: Final = 15.0
+
+
+def etcd_of(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
+    """Summarize the members' statuses. `responds` says whether a linearizable read succeeded."""
+    if not any(status.reachable for status in statuses):
+        return Etcd(responds=responds)
+    alarms = {alarm for status in statuses for alarm in status.alarms}
+    corrupt = {alarm.member_id for alarm in alarms if alarm.kind is AlarmKind.CORRUPT}
+    # While there is no leader at all, lacking one does not show which members are at fault.
+    is_led = any(status.has_leader for status in statuses)
+    members = [
+        EtcdMember(
+            name=status.name,
+            is_online=status.reachable and (status.has_leader or bool(status.error) or not is_led),
+            is_voter=not status.learner,
+            is_corrupt=status.id in corrupt - {0},
+            size_bytes=status.size_bytes,
+            quota_bytes=status.quota_bytes,
+        )
+        for status in statuses
+    ]
+    return Etcd(
+        responds=responds, members=members, is_full=_is_full(statuses), is_corrupt=bool(corrupt)
+    )
+
+
+def etcd_space(statuses: Sequence[MemberStatus]) -> MetadataFacts | None:
+    """Return the sizes of the largest member, or None if no member reported any."""
+    reported = [status for status in statuses if not status.error]
+    if not reported:
+        return None
+    largest = max(reported, key=lambda status: status.size_bytes)
+    return MetadataFacts(
+        largest.size_bytes, largest.in_use_bytes, largest.quota_bytes, _is_full(statuses)
+    )
+
+
+def _is_full(statuses: Sequence[MemberStatus]) -> bool:
+    headroom = headroom_bytes(statuses)
+    return (headroom is not None and headroom <= 0) or any(
+        alarm.kind is AlarmKind.NOSPACE for status in statuses for alarm in status.alarms
+    )
+
+
+def last_seen_of(sightings: Sightings, *, is_current: bool) -> dict[DriveId, LastSeen]:
+    """Convert the keeper's record of drives.
+
+    Unless the record `is_current`, it may be ten minutes old. A drive that was online when it was written went
+    offline at an unknown time since.
+    """
+    written_ms = max((sighting.seen_ms for sighting in sightings.values()), default=0)
+    return {
+        DriveId(bytes.fromhex(drive)): LastSeen(
+            one.path,
+            one.shards,
+            one.seen_ms / 1000 if is_current or one.seen_ms < written_ms else None,
+        )
+        for drive, one in sightings.items()
+    }
+
+
+def empty_directories_of(
+    found: Mapping[str, EmptyPath], sightings: Sightings
+) -> dict[DriveId, EmptyDirectory]:
+    """Compare each empty directory's filesystem with the one on which its drive was last seen."""
+    return {
+        DriveId(bytes.fromhex(drive)): EmptyDirectory(
+            path.is_mount,
+            (seen := sightings.get(drive)) is not None
+            and (seen.device, seen.capacity_bytes) == (path.device, path.capacity_bytes),
+        )
+        for drive, path in found.items()
+    }
+
+
+class _NodeStats(msgspec.Struct):
+    """The fields of a node's `STATS` response that health needs. Earlier releases send fewer."""
+
+    now_ms: int = 0
+    build: str = EARLIER_RELEASE
+    clients: list[tuple[str, str]] = []
+    empty_directories: dict[str, EmptyPath] = {}
+
+
+class NodeSurvey(msgspec.Struct):
+    """What all nodes that responded said about themselves."""
+
+    clock_offsets: dict[str, float] = {}
+    versions: dict[str, str] = {}
+    empty_directories: dict[str, EmptyPath] = {}
+
+
+class NodeSurveyor:
+    """Asks the nodes of a cluster for their clocks and builds."""
+
+    def __init__(self, clients: Clients) -> None:
+        self._clients = clients
+        self._boot_id = read_boot_id()
+        self._offsets: dict[str, float] = {}
+        self._surveyed_at = -_CLOCKS_MAX_AGE_SECONDS
+        self._refreshing: asyncio.Task[NodeSurvey] | None = None
+
+    def recent_clock_offsets(self) -> Mapping[str, float]:
+        """Return the offsets of the last survey without waiting, and start a new survey if they are old."""
+        is_old = self._clients.clock.monotonic() - self._surveyed_at >= _CLOCKS_MAX_AGE_SECONDS
+        if is_old and (self._refreshing is None or self._refreshing.done()):
+            self._refreshing = asyncio.create_task(self.survey())
+        return self._offsets
+
+    async def survey(self) -> NodeSurvey:
+        """Ask all registered nodes at once. Nodes that do not respond are left out."""
+        assert self._clients.member is not None
+        nodes, records = dict(self._clients.live_nodes), dict(self._clients.member.view.nodes)
+        responses = await asyncio.gather(*map(self._ask, nodes.values()))
+        survey, is_own_clock_listed = NodeSurvey(), False
+        for name, response in zip(nodes, responses, strict=True):
+            if response is None or name not in records:
+                continue
+            stats, offset = response
+            survey.versions[f"node {name}"] = stats.build
+            for client, build in stats.clients:
+                # Several gateways may run on one machine.
+                is_taken = survey.versions.setdefault(client, build) != build
+                survey.versions[f"another {client}" if is_taken else client] = build
+            survey.empty_directories |= stats.empty_directories
+            if stats.now_ms:
+                survey.clock_offsets[records[name].host] = offset
+                is_local = records[name].boot_id == self._boot_id
+                is_own_clock_listed |= is_local and abs(offset) < CLOCK_SKEW_SECONDS_MAX
+        if not is_own_clock_listed:
+            survey.clock_offsets.setdefault(socket.gethostname(), 0.0)
+        self._offsets, self._surveyed_at = survey.clock_offsets, self._clients.clock.monotonic()
+        return survey
+
+    async def close(self) -> None:
+        """Cancel a survey that runs in the background."""
+        if self._refreshing is not None:
+            self._refreshing.cancel()
+            await asyncio.wait([self._refreshing])
+
+    async def _ask(self, node: NodePort) -> tuple[_NodeStats, float] | None:
+        """Return a node's statistics and how many seconds its clock is ahead of ours."""
+        try:
+            async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
+                stats = msgspec.convert(await node.stats(), _NodeStats)  # type: ignore[attr-defined]
+        except (PeerUnavailable, TimeoutError):
+            return None
+        return stats, stats.now_ms / 1000 - self._clients.clock.now_ns() / 1e9

@@ -1,0 +1,92 @@
+"""The health function. Status, doctor, the console, metrics and alerts all show its result."""
+
+from typing import Final
+
+import msgspec
+
+from ops.health.data_rules import keeper_problems, readability_problems, redundancy_problems
+from ops.health.drive_rules import drive_problems
+from ops.health.drives import drives_of
+from ops.health.inputs import Etcd, HealthInputs
+from ops.health.problems import KINDS, Code, Effect
+from ops.health.result import Health, Problem, Severity, State, Tolerance
+from ops.health.system_rules import (
+    canary_problems,
+    clock_problems,
+    metadata_problems,
+    version_problems,
+)
+from ops.health.text import message_of
+from ops.health.tolerance import has_unverified_drives, placement_margins, tolerance_of
+from placement.cluster_map import DriveState
+
+_RANKS: Final = {name.value: rank for rank, name in enumerate((*Severity, *Code))}
+
+
+def assess(inputs: HealthInputs) -> Health:
+    """Compute the health of a store from what was observed.
+
+    The first call for a large cluster map takes seconds of CPU time. Later calls use a cache.
+    """
+    problems = [
+        *metadata_problems(inputs.metadata),
+        *clock_problems(inputs.clock_offsets),
+        *version_problems(inputs.versions),
+    ]
+    cluster, keeper = inputs.map, inputs.keeper
+    if cluster is None or not inputs.metadata.responds:
+        # Without the metadata store, drives only appear offline because their nodes cannot register.
+        margin = inputs.metadata.quorum_margin if isinstance(inputs.metadata, Etcd) else None
+        return _health(problems, Tolerance(etcd_members=margin), repairs_pending=1)
+    drives = drives_of(inputs, cluster)
+    offline = {drive.place.drive_id for drive in drives if not drive.is_readable}
+    margins = placement_margins(cluster, inputs.earlier_maps, offline, keeper)
+    tolerance = tolerance_of(inputs, cluster, drives, margins)
+    assert tolerance.drives is not None
+    pending = max(keeper.repairs_pending, int(has_unverified_drives(keeper, drives)))
+    problems += [
+        *readability_problems(inputs, cluster, drives, margins.drives),
+        *drive_problems(inputs, cluster, drives, is_readable=margins.drives >= 0),
+        *redundancy_problems(inputs, cluster, drives, tolerance.drives, pending),
+        *keeper_problems(inputs, cluster, pending),
+        *canary_problems(inputs.canary),
+    ]
+    return _health(
+        problems,
+        tolerance,
+        repairs_pending=pending,
+        drives_in_use=sum(drive.state is DriveState.UP for drive in cluster.drives),
+        scheme=str(cluster.scheme),
+    )
+
+
+def _health(
+    problems: list[Problem],
+    tolerance: Tolerance,
+    *,
+    repairs_pending: int,
+    drives_in_use: int = 0,
+    scheme: str = "",
+) -> Health:
+    effect = Effect.NONE
+    for problem in problems:
+        effect |= KINDS[problem.code].effect
+    problems.sort(key=lambda problem: (_RANKS[problem.severity], _RANKS[problem.code]))
+    return Health(
+        state=_state_of(effect),
+        reads_work=Effect.READS_FAIL not in effect,
+        writes_work=Effect.WRITES_FAIL not in effect,
+        tolerance=tolerance,
+        problems=tuple(msgspec.structs.replace(one, message=message_of(one)) for one in problems),
+        repairs_pending=repairs_pending,
+        drives_in_use=drives_in_use,
+        scheme=scheme,
+    )
+
+
+def _state_of(effect: Effect) -> State:
+    if Effect.READS_FAIL in effect:
+        return State.UNAVAILABLE
+    if Effect.WRITES_FAIL in effect:
+        return State.READ_ONLY
+    return State.DEGRADED if effect else State.OK

@@ -1,0 +1,83 @@
+"""Rules about stored data: whether it is readable, how redundant it is, and what the keeper is doing about it."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ops.health.drive_rules import admin_command
+from ops.health.drives import Drive
+from ops.health.inputs import HealthInputs, LocalMetadata
+from ops.health.problems import Code, problem
+from ops.health.result import Problem, Severity
+from ops.health.tolerance import restart_margin
+from placement.cluster_map import ClusterMap
+
+RESTART_SECONDS_MAX: Final = 600.0
+"""A node that is offline for less than this may just be restarting, which should page nobody."""
+
+
+def readability_problems(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], placement_margin: int
+) -> Iterator[Problem]:
+    """Yield the reasons why objects cannot be read now, or could not be after a restart."""
+    keeper, list_lost = inputs.keeper, admin_command(inputs, "object", "lost")
+    offline = [drive.summary for drive in drives if not drive.is_readable]
+    if placement_margin < 0:
+        yield problem(
+            Code.TOO_MANY_DRIVES_OFFLINE, drives=offline, command=list_lost, total=len(drives)
+        )
+    elif keeper.unreadable_blobs:
+        yield problem(Code.OBJECTS_UNREADABLE, command=list_lost, count=keeper.unreadable_blobs)
+    if keeper.damaged_records:
+        yield problem(Code.RECORDS_DAMAGED, count=keeper.damaged_records)
+    if (
+        isinstance(inputs.metadata, LocalMetadata)
+        and (margin := restart_margin(cluster, drives)) < 0
+    ):
+        yield problem(Code.RESTART_BLOCKED, count=-margin)
+
+
+def redundancy_problems(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], tolerance: int, pending: int
+) -> Iterator[Problem]:
+    """Yield a problem if the store tolerates fewer failures than its schemes promise."""
+    promised = cluster.schemes.tolerance
+    if promised == 0:
+        yield problem(Code.NO_PARITY)
+    if not 0 <= tolerance < promised:
+        return
+    offline = [drive for drive in drives if not drive.is_readable and not drive.is_out]
+    if not offline and not pending and inputs.keeper.scanned_tolerance == tolerance:
+        # The scan found nothing missing, so these objects were written under a scheme with less parity.
+        yield problem(Code.WEAKER_OBJECTS, count=tolerance)
+    elif tolerance > 0:
+        yield problem(Code.REDUNDANCY_REDUCED, count=tolerance, promised=promised)
+    elif any(map(_may_return_soon, offline)):
+        yield problem(Code.NO_REDUNDANCY_LEFT, severity=Severity.WARNING)
+    else:
+        yield problem(Code.NO_REDUNDANCY_LEFT)
+
+
+def keeper_problems(inputs: HealthInputs, cluster: ClusterMap, pending: int) -> Iterator[Problem]:
+    """Yield the state of repairs, and whatever else the keeper reports."""
+    keeper = inputs.keeper
+    if not keeper.is_running:
+        yield problem(Code.NO_KEEPER)
+    elif not keeper.has_scanned:
+        yield problem(Code.NOT_SCANNED_YET)
+    elif pending > 1 or (pending and not cluster.open_epochs):  # every move begins with a scan
+        yield problem(
+            Code.REPAIRING,
+            left=keeper.scan_objects_left,
+            eta_seconds=round(keeper.scan_eta_seconds),
+        )
+    if keeper.is_deletion_held:
+        command = admin_command(inputs, "rebuild", "later", "--put-back")
+        yield problem(Code.DELETION_HELD, command=command)
+    if keeper.damaged_shards:
+        yield problem(Code.SHARDS_DAMAGED, count=keeper.damaged_shards)
+
+
+def _may_return_soon(drive: Drive) -> bool:
+    if not drive.is_lost:
+        return True  # its index is being rebuilt
+    return drive.is_on_silent_node and (drive.summary.offline_seconds or 0) < RESTART_SECONDS_MAX

@@ -1,0 +1,127 @@
+"""Rules about drives and nodes: which are offline, full or leaving, and what to do about them."""
+
+import shlex
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+
+from ops.health.drives import Drive
+from ops.health.inputs import HealthInputs, LocalMetadata
+from ops.health.problems import Code, problem
+from ops.health.result import AffectedDrive, Problem
+from placement.cluster_map import ClusterMap, DriveState
+from placement.map_changes import may_put_out
+from storage_node.port import DriveCondition
+
+
+def drive_problems(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], *, is_readable: bool
+) -> Iterator[Problem]:
+    """Yield the problems of drives. `is_readable` says whether all objects can be read."""
+    lost = [drive for drive in drives if drive.is_lost and not drive.is_out]
+    for drive in lost:
+        if not drive.is_on_silent_node:
+            yield _lost_drive(inputs, drive, may_replace=is_readable)
+    silent = [drive for drive in lost if drive.is_on_silent_node]
+    yield from _silent_nodes(inputs, silent)
+    if silent and is_readable:
+        yield from _replacement_of_nodes(inputs, cluster, lost, silent)
+    yield from _space(inputs, cluster, drives)
+    if recovering := [d for d in drives if d.report.condition is DriveCondition.RECOVERING]:
+        yield problem(Code.DRIVES_RECOVERING, drives=_summaries(recovering))
+    yield from _leaving(inputs, cluster, drives, is_readable=is_readable)
+
+
+def admin_command(inputs: HealthInputs, *words: str) -> tuple[str, ...]:
+    """Return an `ostraka admin` command. For `serve` it names the store, since a machine may run several."""
+    metadata = inputs.metadata
+    directory = metadata.directory if isinstance(metadata, LocalMetadata) else ""
+    return ("ostraka", "admin", *words, *(("--dir", directory) if directory else ()))
+
+
+def _lost_drive(inputs: HealthInputs, drive: Drive, *, may_replace: bool) -> Problem:
+    """Describe a drive that its own node cannot use.
+
+    No command is recommended while objects are unreadable, because replacing the drive would give them up.
+    """
+    is_local = isinstance(inputs.metadata, LocalMetadata)
+    path = drive.report.path.removeprefix("" if is_local else f"{drive.place.node}:")
+    machine = "" if is_local else drive.place.host
+    if may_replace and path in inputs.self_created_paths:
+        command: tuple[str, ...] = ("mkdir", path)
+        if drive.report.condition is DriveCondition.FAILED:  # something is at that path
+            aside = shlex.join(("mv", path, f"{path}.old"))
+            command = ("sh", "-c", f"{aside}; {shlex.join(command)}")
+        return problem(Code.DRIVE_DIRECTORY_LOST, drives=[drive.summary], command=command)
+    empty = inputs.empty_directories.get(drive.place.drive_id)
+    if empty is None or not may_replace:
+        return problem(Code.DRIVE_OFFLINE, drives=[drive.summary], machine=machine, path=path)
+    if not empty.is_mount and not empty.is_on_same_filesystem:
+        return problem(Code.DRIVE_UNMOUNTED, drives=[drive.summary], machine=machine, path=path)
+    options = () if empty.is_mount else ("--no-mount",)
+    command = admin_command(inputs, "drive", "adopt", path, *options)
+    return problem(Code.DRIVE_EMPTY, drives=[drive.summary], machine=machine, command=command)
+
+
+def _silent_nodes(inputs: HealthInputs, silent: Sequence[Drive]) -> Iterator[Problem]:
+    by_node = sorted(silent, key=lambda drive: drive.place.node)
+    for node, group in groupby(by_node, lambda drive: drive.place.node):
+        drives = list(group)
+        code = Code.NODE_UNREACHABLE if node in inputs.registered_nodes else Code.NODE_OFFLINE
+        yield problem(code, drives=_summaries(drives), node=node, host=drives[0].place.host)
+
+
+def _replacement_of_nodes(
+    inputs: HealthInputs, cluster: ClusterMap, lost: Sequence[Drive], silent: Sequence[Drive]
+) -> Iterator[Problem]:
+    """Recommend `drive out` only if the node has left the cluster and the other drives can hold its shards."""
+    if any(drive.place.node in inputs.registered_nodes for drive in silent):
+        return
+    lost_ids = {drive.place.drive_id for drive in lost}
+    left = sum(d.state is DriveState.UP and d.drive_id not in lost_ids for d in cluster.drives)
+    if left < cluster.scheme.width:
+        yield problem(Code.MACHINE_NEEDED, left=left, scheme=str(cluster.scheme))
+    elif may_put_out(cluster, lost_ids) is None:
+        command = admin_command(inputs, "drive", "out", *_short_ids(silent))
+        yield problem(Code.DRIVES_REPLACEABLE, drives=_summaries(silent), command=command)
+
+
+def _space(inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive]) -> Iterator[Problem]:
+    in_use = [drive for drive in drives if drive.place.state is DriveState.UP]
+    full = [drive for drive in in_use if drive.report.condition is DriveCondition.FULL]
+    writable, needed = sum(drive.is_writable for drive in drives), cluster.scheme.m + 1
+    can_add = inputs.unused_drives and not cluster.open_epochs
+    command = admin_command(inputs, "drive", "add", "--all") if can_add else ()
+    if writable + len(full) < needed:
+        yield problem(Code.TOO_FEW_WRITABLE_DRIVES, count=writable, needed=needed)
+    if full:
+        code = Code.OUT_OF_SPACE if writable < needed <= writable + len(full) else Code.DRIVES_FULL
+        yield problem(code, drives=_summaries(full), command=command, total=len(in_use))
+
+
+def _leaving(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], *, is_readable: bool
+) -> Iterator[Problem]:
+    draining = [drive for drive in drives if drive.place.state is DriveState.DRAINING]
+    is_copied = (
+        not isinstance(inputs.metadata, LocalMetadata) or inputs.metadata.is_copied_to_drives
+    )
+    emptied = [d for d in draining if d.is_readable and not d.report.shards and is_copied]
+    if cluster.open_epochs:
+        emptied = []
+    if unfinished := [drive for drive in draining if drive not in emptied]:
+        shards = sum(drive.summary.shards for drive in unfinished)
+        yield problem(Code.DRIVES_DRAINING, drives=_summaries(unfinished), shards=shards)
+    elif cluster.open_epochs:
+        yield problem(Code.SHARDS_MOVING)
+    rebuilt = [d for d in drives if d.is_out and d.is_lost and not inputs.keeper.repairs_pending]
+    if (removable := [*emptied, *rebuilt]) and is_readable and not cluster.open_epochs:
+        command = admin_command(inputs, "drive", "remove", *_short_ids(removable))
+        yield problem(Code.DRIVES_REMOVABLE, drives=_summaries(removable), command=command)
+
+
+def _summaries(drives: Sequence[Drive]) -> list[AffectedDrive]:
+    return [drive.summary for drive in drives]
+
+
+def _short_ids(drives: Sequence[Drive]) -> list[str]:
+    return [drive.summary.id[:12] for drive in drives]

@@ -1,0 +1,62 @@
+"""Joins a drive's place in the cluster map with what its node reports and what the keeper remembers."""
+
+from dataclasses import dataclass
+
+from ops.health.inputs import NODE_AWAY, HealthInputs
+from ops.health.result import AffectedDrive
+from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from placement.hashing import takes_writes
+from storage_node.port import LOST, READABLE, WRITABLE, DriveCondition, DriveReport
+
+
+@dataclass(frozen=True, slots=True)
+class Drive:
+    """One drive of the map."""
+
+    place: MapDrive
+    report: DriveReport
+    summary: AffectedDrive
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether the drive has failed, is missing, or is on a node that does not respond."""
+        return self.report.condition in LOST
+
+    @property
+    def is_on_silent_node(self) -> bool:
+        """Whether the drive is lost only because its node does not respond."""
+        return self.is_lost and self.report.reason == NODE_AWAY
+
+    @property
+    def is_readable(self) -> bool:
+        """Whether all shards on the drive can be found. That is not so while its index is rebuilt."""
+        return self.report.condition in READABLE
+
+    @property
+    def is_writable(self) -> bool:
+        """Whether new shards go to the drive."""
+        return takes_writes(self.place) and self.report.condition in WRITABLE
+
+    @property
+    def is_out(self) -> bool:
+        """Whether the drive was declared out, so that its shards are rebuilt elsewhere."""
+        return self.place.state is DriveState.OUT
+
+
+def drives_of(inputs: HealthInputs, cluster: ClusterMap) -> list[Drive]:
+    """Return every drive of the map. A drive without a report is missing."""
+    reports = {report.drive: report for report in inputs.reports}
+    drives = []
+    for place in cluster.drives:
+        name = place.drive_id.hex()
+        report = reports.get(place.drive_id) or DriveReport(
+            place.drive_id, name[:12], DriveCondition.MISSING, 0, 0, 0, 0, 0
+        )
+        summary = AffectedDrive(name, report.path, report.shards)
+        if report.condition in LOST and (seen := inputs.last_seen.get(place.drive_id)):
+            # A node that responds knows the current path, which may differ from the remembered one.
+            path = seen.path if report.reason == NODE_AWAY else report.path
+            ago = None if seen.at_seconds is None else max(inputs.now_seconds - seen.at_seconds, 0)
+            summary = AffectedDrive(name, path, seen.shards, ago)
+        drives.append(Drive(place, report, summary))
+    return drives

@@ -1,0 +1,50 @@
+"""The Prometheus metrics that are derived from a store's health."""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import msgspec
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from ops.health.problems import KINDS
+from ops.health.result import Health, State
+
+
+def health_families(health: Health) -> Iterator[Metric]:
+    """Yield the metrics. A tolerance that is unknown has no series, because 0 would mean that data is at risk."""
+    state = GaugeMetricFamily(
+        "ostraka_health_state",
+        "1 for the state of the store, as `ostraka admin status` shows it, and 0 for the other states.",
+        labels=["state"],
+    )
+    for one in State:
+        state.add_metric([one.value], float(one is health.state))
+    problems = GaugeMetricFamily(
+        "ostraka_health_problems",
+        "Number of current problems with this code and severity.",
+        labels=["problem", "severity"],
+    )
+    counts = Counter({(str(code), kind.severity.value): 0 for code, kind in KINDS.items()})
+    counts.update((problem.code, problem.severity.value) for problem in health.problems)
+    for labels, count in counts.items():
+        problems.add_metric(labels, count)
+    tolerance = GaugeMetricFamily(
+        "ostraka_tolerance",
+        "How many more can fail with every object still readable. Negative if too many have failed.",
+        labels=["domain"],
+    )
+    for domain, margin in msgspec.structs.asdict(health.tolerance).items():
+        if margin is not None:
+            tolerance.add_metric([domain], margin)
+    remaining = GaugeMetricFamily(
+        "ostraka_remaining_tolerance",
+        "Drives that can fail now without loss; never below 0. Absent while the metadata store does not respond.",
+    )
+    if health.tolerance.drives is not None:
+        remaining.add_metric([], max(health.tolerance.drives, 0))
+    writes = GaugeMetricFamily(
+        "ostraka_write_quorum",
+        "1 while writes work: m + 1 drives and the metadata store accept them. Otherwise 0.",
+        value=float(health.writes_work),
+    )
+    yield from (state, problems, tolerance, remaining, writes)

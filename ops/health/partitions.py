@@ -1,0 +1,119 @@
+"""Computes, partition by partition, how many more drives, machines and zones a cluster map can lose.
+
+Three offline drives are harmless if no partition has shards on all three, so counting drives is not enough. Ranking
+all drives for all partitions is expensive, and is done once for each map. After that only the partitions with an
+offline drive are examined, once for each set of offline drives.
+"""
+
+from array import array
+from collections import Counter
+from collections.abc import Hashable, Iterable, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.hashing import Field, takes_writes
+from placement.ids import DriveId, Partition
+from placement.schemes import Scheme, widest_that_fits
+
+_MAPS_CACHED = 12
+"""The current map and up to eight open epochs, with room to spare."""
+_BLOCKS_KEPT = 4
+
+
+class Margins(NamedTuple):
+    """How many more failures the weakest partition survives. Negative if it is already unreadable."""
+
+    drives: int
+    machines: int
+    zones: int
+
+
+def weakest(margins: Iterable[Margins]) -> Margins:
+    """Return the minimum of each field."""
+    return Margins(*map(min, zip(*margins, strict=True)))
+
+
+def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> Margins:
+    """Return the margins of objects that are stored as this map places them, under any of its schemes."""
+    drives = tuple(drive for drive in cluster.drives if takes_writes(drive))
+    if not drives:
+        return Margins(-1, -1, -1)
+    # With too few drives, writes use a narrower scheme with the same parity.
+    schemes = frozenset(
+        widest_that_fits(scheme, len(drives)) or Scheme(1, len(drives) - 1)
+        for scheme in (cluster.scheme, *(scheme for _, scheme in cluster.classes))
+    )
+    return _margins(_table_of(drives, cluster.partition_count, schemes), offline)
+
+
+class _PartitionTable:
+    """The home drives of every partition. Drives are numbered by their position in `_drives`."""
+
+    def __init__(
+        self, drives: Sequence[MapDrive], partition_count: int, schemes: frozenset[Scheme]
+    ) -> None:
+        field = Field(drives)
+        self._drives = field.drives
+        self._domains = (field.hosts, field.zones)
+        self._schemes = schemes
+        self._width = max(scheme.width for scheme in schemes)
+        self._homes = array("I")
+        """One row of `_width` drives for each partition."""
+        self._rows_of = [array("I") for _ in drives]
+        numbers = {drive.slot: number for number, drive in enumerate(field.drives)}
+        uses_all_drives = all(scheme.width == len(drives) for scheme in schemes)
+        rows = range(1 if uses_all_drives else partition_count)
+        for row in rows:
+            for drive in field.order(Partition(row), self._width):
+                self._homes.append(numbers[drive.slot])
+                self._rows_of[numbers[drive.slot]].append(row)
+            if len(field.blocks) > _BLOCKS_KEPT:
+                field.blocks.clear()  # the full orders of 1,000 drives would take 130 MB
+        self._intact = self._weakest_of(rows, frozenset())
+
+    def margins(self, offline: frozenset[DriveId]) -> Margins:
+        """Return the margins of the weakest partition while these drives are offline."""
+        numbers = frozenset(n for n, drive in enumerate(self._drives) if drive.drive_id in offline)
+        rows = {row for number in numbers for row in self._rows_of[number]}
+        return weakest([self._intact, self._weakest_of(rows, numbers)]) if rows else self._intact
+
+    def _weakest_of(self, rows: Iterable[int], offline: frozenset[int]) -> Margins:
+        found = set()
+        for row in rows:
+            start = row * self._width
+            for scheme in self._schemes:
+                online = [n for n in self._homes[start : start + scheme.width] if n not in offline]
+                spare = len(online) - scheme.k
+                machines, zones = (
+                    _domain_margin([domains[n] for n in online], spare) for domains in self._domains
+                )
+                found.add(Margins(spare, machines, zones))
+        return weakest(found)
+
+
+def _domain_margin(domains: Sequence[Hashable], spare: int) -> int:
+    """Return how many domains can fail, largest first, given the domain of each online shard."""
+    if spare < 0:
+        return -1
+    if len(set(domains)) == len(domains):
+        return spare
+    lost = 0
+    for shards in sorted(Counter(domains).values(), reverse=True):
+        spare -= shards
+        if spare < 0:
+            break
+        lost += 1
+    return lost
+
+
+@lru_cache(maxsize=_MAPS_CACHED)
+def _table_of(
+    drives: tuple[MapDrive, ...], partition_count: int, schemes: frozenset[Scheme]
+) -> _PartitionTable:
+    return _PartitionTable(drives, partition_count, schemes)
+
+
+@lru_cache(maxsize=2 * _MAPS_CACHED)
+def _margins(table: _PartitionTable, offline: frozenset[DriveId]) -> Margins:
+    return table.margins(offline)

@@ -1,0 +1,149 @@
+"""The catalog of problems: for each code, its severity, its effect on requests and its runbook."""
+
+from collections.abc import Sequence
+from enum import Flag, StrEnum, auto
+from typing import Final, NamedTuple
+
+from ops.health.result import AffectedDrive, Problem, Severity
+
+
+class Code(StrEnum):
+    """Problem codes, in the order in which problems of equal severity are shown. Never rename one."""
+
+    STORAGE_PROCESS_DOWN = auto()
+    ETCD_NO_QUORUM = auto()
+    ETCD_UNREACHABLE = auto()
+    ETCD_CORRUPT = auto()
+    ETCD_FULL = auto()
+    METADATA_DISK_FULL = auto()
+    TOO_MANY_DRIVES_OFFLINE = auto()
+    OBJECTS_UNREADABLE = auto()
+    RECORDS_DAMAGED = auto()
+    OUT_OF_SPACE = auto()
+    TOO_FEW_WRITABLE_DRIVES = auto()
+    CANARY_WRITE_FAILED = auto()
+    CANARY_READ_FAILED = auto()
+    CANARY_DELETE_FAILED = auto()
+    RESTART_BLOCKED = auto()
+    NODE_OFFLINE = auto()
+    NODE_UNREACHABLE = auto()
+    DRIVE_OFFLINE = auto()
+    DRIVE_DIRECTORY_LOST = auto()
+    DRIVE_EMPTY = auto()
+    DRIVE_UNMOUNTED = auto()
+    DRIVES_REPLACEABLE = auto()
+    MACHINE_NEEDED = auto()
+    NO_REDUNDANCY_LEFT = auto()
+    ETCD_MEMBER_DOWN = auto()
+    DELETION_HELD = auto()
+    DRIVES_FULL = auto()
+    METADATA_DISK_ALMOST_FULL = auto()
+    METADATA_SPACE_LOW = auto()
+    CLOCK_WRONG = auto()
+    CLOCK_SKEW = auto()
+    NO_KEEPER = auto()
+    REDUNDANCY_REDUCED = auto()
+    MIXED_VERSIONS = auto()
+    DRIVES_RECOVERING = auto()
+    DRIVES_DRAINING = auto()
+    SHARDS_MOVING = auto()
+    NOT_SCANNED_YET = auto()
+    REPAIRING = auto()
+    DRIVES_REMOVABLE = auto()
+    WEAKER_OBJECTS = auto()
+    SHARDS_DAMAGED = auto()
+    NO_PARITY = auto()
+    OLD_GATEWAY = auto()
+
+
+class Effect(Flag):
+    """What a problem means for clients. The state of the store follows from the effects of all its problems."""
+
+    NONE = 0
+    DEGRADED = auto()
+    WRITES_FAIL = auto()
+    READS_FAIL = auto()
+    ALL_FAIL = READS_FAIL | WRITES_FAIL
+
+
+class Kind(NamedTuple):
+    """The fixed properties of a code. `check` is the heading under which `ostraka admin doctor` lists it."""
+
+    severity: Severity
+    effect: Effect
+    check: str
+    runbook: str
+
+
+_CRITICAL, _WARNING, _INFO = Severity.CRITICAL, Severity.WARNING, Severity.INFO
+_NONE, _DEGRADED, _ALL = Effect.NONE, Effect.DEGRADED, Effect.ALL_FAIL
+_READS, _WRITES = Effect.READS_FAIL, Effect.WRITES_FAIL
+
+KINDS: Final[dict[str, Kind]] = {
+    Code.STORAGE_PROCESS_DOWN: Kind(_CRITICAL, _ALL, "drives", "OstrakaMetadataUnavailable"),
+    Code.ETCD_NO_QUORUM: Kind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
+    Code.ETCD_UNREACHABLE: Kind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
+    Code.ETCD_CORRUPT: Kind(_CRITICAL, _ALL, "etcd", "OstrakaMetadataUnavailable"),
+    Code.ETCD_FULL: Kind(_CRITICAL, _WRITES, "etcd", "OstrakaMetadataFull"),
+    Code.METADATA_DISK_FULL: Kind(_CRITICAL, _WRITES, "space", "OstrakaMetadataFull"),
+    Code.TOO_MANY_DRIVES_OFFLINE: Kind(_CRITICAL, _READS, "drives", "OstrakaDataUnreadable"),
+    Code.OBJECTS_UNREADABLE: Kind(_CRITICAL, _READS, "drives", "OstrakaDataUnreadable"),
+    Code.RECORDS_DAMAGED: Kind(_WARNING, _READS, "drives", "OstrakaRecordsDamaged"),
+    Code.OUT_OF_SPACE: Kind(_CRITICAL, _WRITES, "space", "OstrakaNoWriteQuorum"),
+    Code.TOO_FEW_WRITABLE_DRIVES: Kind(_CRITICAL, _WRITES, "drives", "OstrakaNoWriteQuorum"),
+    Code.CANARY_WRITE_FAILED: Kind(_CRITICAL, _WRITES, "requests", "OstrakaNoWriteQuorum"),
+    Code.CANARY_READ_FAILED: Kind(_CRITICAL, _READS, "requests", "OstrakaErrorRateHigh"),
+    Code.CANARY_DELETE_FAILED: Kind(_WARNING, _DEGRADED, "requests", "OstrakaErrorRateHigh"),
+    Code.RESTART_BLOCKED: Kind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
+    Code.NODE_OFFLINE: Kind(_WARNING, _DEGRADED, "drives", "OstrakaNodeDead"),
+    Code.NODE_UNREACHABLE: Kind(_WARNING, _DEGRADED, "network", "OstrakaNodeDead"),
+    Code.DRIVE_OFFLINE: Kind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
+    Code.DRIVE_DIRECTORY_LOST: Kind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
+    Code.DRIVE_EMPTY: Kind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
+    Code.DRIVE_UNMOUNTED: Kind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),
+    Code.DRIVES_REPLACEABLE: Kind(_INFO, _NONE, "drives", "OstrakaNodeDead"),
+    Code.MACHINE_NEEDED: Kind(_INFO, _NONE, "drives", "OstrakaNodeDead"),
+    Code.NO_REDUNDANCY_LEFT: Kind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
+    Code.ETCD_MEMBER_DOWN: Kind(_WARNING, _DEGRADED, "etcd", "OstrakaEtcdMemberDown"),
+    Code.DELETION_HELD: Kind(_WARNING, _NONE, "drives", "OstrakaMetadataHeld"),
+    Code.DRIVES_FULL: Kind(_WARNING, _DEGRADED, "space", "OstrakaDriveFull"),
+    Code.METADATA_DISK_ALMOST_FULL: Kind(_CRITICAL, _DEGRADED, "space", "OstrakaMetadataFull"),
+    Code.METADATA_SPACE_LOW: Kind(_WARNING, _NONE, "space", "OstrakaEtcdHeadroom"),
+    Code.CLOCK_WRONG: Kind(_WARNING, _DEGRADED, "clocks", "OstrakaClockSkew"),
+    Code.CLOCK_SKEW: Kind(_WARNING, _NONE, "clocks", "OstrakaClockSkew"),
+    Code.NO_KEEPER: Kind(_WARNING, _DEGRADED, "drives", "OstrakaRepairStalls"),
+    Code.REDUNDANCY_REDUCED: Kind(_WARNING, _DEGRADED, "drives", "OstrakaToleranceReduced"),
+    Code.MIXED_VERSIONS: Kind(_WARNING, _NONE, "versions", "upgrade.md"),
+    Code.DRIVES_RECOVERING: Kind(_INFO, _DEGRADED, "drives", "failures.md"),
+    Code.DRIVES_DRAINING: Kind(_INFO, _DEGRADED, "drives", "cluster.md"),
+    Code.SHARDS_MOVING: Kind(_INFO, _DEGRADED, "drives", "cluster.md"),
+    Code.NOT_SCANNED_YET: Kind(_INFO, _DEGRADED, "drives", "monitoring.md"),
+    Code.REPAIRING: Kind(_INFO, _DEGRADED, "drives", "OstrakaRepairStalls"),
+    Code.DRIVES_REMOVABLE: Kind(_INFO, _NONE, "drives", "OstrakaDriveDead"),
+    Code.WEAKER_OBJECTS: Kind(_INFO, _NONE, "drives", "storage-classes.md"),
+    Code.SHARDS_DAMAGED: Kind(_INFO, _NONE, "drives", "OstrakaShardsDamaged"),
+    Code.NO_PARITY: Kind(_INFO, _NONE, "settings", "sizing.md"),
+    Code.OLD_GATEWAY: Kind(_WARNING, _NONE, "versions", "upgrade.md"),
+}
+
+
+def problem(
+    code: Code,
+    *,
+    severity: Severity | None = None,
+    drives: Sequence[AffectedDrive] = (),
+    command: Sequence[str] = (),
+    machine: str = "",
+    **values: int | str,
+) -> Problem:
+    """Create a problem. `values` fill the placeholders of its text; `severity` overrides the catalog's."""
+    kind = KINDS[code]
+    return Problem(
+        code=code.value,
+        severity=severity or kind.severity,
+        values=values,
+        drives=tuple(drives),
+        command=tuple(command),
+        machine=machine,
+        runbook=kind.runbook,
+    )

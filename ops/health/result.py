@@ -1,0 +1,82 @@
+"""The result of a health assessment. The admin API serves it as JSON, so fields are only added."""
+
+from enum import StrEnum
+
+import msgspec
+
+
+class State(StrEnum):
+    """The overall state of a store, from best to worst."""
+
+    OK = "ok"
+    """Requests succeed, and nothing that provides redundancy is missing."""
+    DEGRADED = "degraded"
+    READ_ONLY = "read-only"
+    UNAVAILABLE = "unavailable"
+    """Some or all objects cannot be read."""
+
+
+class Severity(StrEnum):
+    """How urgently a problem needs an operator, from most to least urgent."""
+
+    CRITICAL = "critical"
+    WARNING = "warning"
+    INFO = "info"
+
+
+class AffectedDrive(msgspec.Struct, frozen=True):
+    """A drive that a problem is about. `offline_seconds` is None if it is online or the time is unknown."""
+
+    id: str
+    path: str
+    shards: int = 0
+    offline_seconds: float | None = None
+
+
+class Problem(msgspec.Struct, frozen=True, kw_only=True):
+    """Something that is wrong or needs attention."""
+
+    code: str
+    """A stable identifier: one of `problems.Code`, or a code of a later release."""
+    severity: Severity
+    message: str = ""
+    """English text, built from `values` and `drives`."""
+    values: dict[str, int | str] = {}
+    drives: tuple[AffectedDrive, ...] = ()
+    command: tuple[str, ...] = ()
+    """The recommended command as an argv. It can be run as it is, on `machine` if that is set."""
+    machine: str = ""
+    runbook: str = ""
+    """A page of ops/runbooks without its extension, or a page of ops/docs."""
+
+
+class Tolerance(msgspec.Struct, frozen=True, kw_only=True):
+    """How many more of each can fail, whichever they are, with every object still readable.
+
+    A negative number means that too many have failed already. None means that the store has only one machine or
+    zone, has no etcd, or that the number is unknown because the metadata store does not respond.
+    """
+
+    drives: int | None = None
+    machines: int | None = None
+    zones: int | None = None
+    etcd_members: int | None = None
+
+
+class Health(msgspec.Struct, frozen=True, kw_only=True):
+    """The health of a whole store."""
+
+    state: State
+    reads_work: bool
+    """False if any object is known to be unreadable, or may be because too many drives are offline."""
+    writes_work: bool
+    tolerance: Tolerance
+    problems: tuple[Problem, ...] = ()
+    """The most severe problem comes first."""
+    repairs_pending: int = 0
+    drives_in_use: int = 0
+    scheme: str = ""
+
+    def has(self, code: str) -> bool:
+        """Return whether there is a problem with this code."""
+        return any(problem.code == code for problem in self.problems)

@@ -1,0 +1,95 @@
+"""Rules about the metadata store, the canary, clocks and versions."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from statistics import median_low
+from typing import Final
+
+from ops.canary.result import CanaryResult
+from ops.health.inputs import Etcd, LocalMetadata
+from ops.health.problems import Code, problem
+from ops.health.result import Problem
+from placement.metastore.sqlite_reserve import SCARCE_SIZE_BYTES
+
+USED_SHARE_MAX: Final = 0.8
+CLOCK_SKEW_SECONDS_MAX: Final = 30.0
+SIGNATURE_SKEW_SECONDS_MAX: Final = 900.0
+"""S3 rejects a request whose signature's time is further than this from the gateway's clock."""
+_NAMES_MAX: Final = 5
+
+
+def metadata_problems(metadata: LocalMetadata | Etcd) -> Iterator[Problem]:
+    """Yield the problems of the metadata store."""
+    return _etcd(metadata) if isinstance(metadata, Etcd) else _local(metadata)
+
+
+def _local(metadata: LocalMetadata) -> Iterator[Problem]:
+    if not metadata.responds:
+        yield problem(Code.STORAGE_PROCESS_DOWN)
+    elif metadata.is_full:
+        yield problem(Code.METADATA_DISK_FULL, directory=metadata.directory)
+    elif metadata.quota_bytes and metadata.quota_bytes - metadata.size_bytes < SCARCE_SIZE_BYTES:
+        yield problem(Code.METADATA_DISK_ALMOST_FULL, directory=metadata.directory)
+    else:
+        yield from _space([(metadata.size_bytes, metadata.quota_bytes)])
+
+
+def _etcd(etcd: Etcd) -> Iterator[Problem]:
+    voters = [member for member in etcd.members if member.is_voter]
+    down = [member.name for member in voters if not member.is_online]
+    if etcd.is_corrupt:
+        corrupt = [member.name for member in etcd.members if member.is_corrupt]
+        yield problem(Code.ETCD_CORRUPT, members=_listed(corrupt) or "?")
+    elif not etcd.responds and len(voters) - len(down) <= len(voters) // 2 and down:
+        needed = len(voters) // 2 + 1
+        yield problem(Code.ETCD_NO_QUORUM, members=_listed(down), needed=needed, total=len(voters))
+    elif not etcd.responds:
+        yield problem(Code.ETCD_UNREACHABLE)
+    if down and etcd.responds:
+        margin = etcd.quorum_margin or 0
+        yield problem(Code.ETCD_MEMBER_DOWN, count=len(down), members=_listed(down), margin=margin)
+    if etcd.is_full:
+        yield problem(Code.ETCD_FULL)
+    else:
+        yield from _space((member.size_bytes, member.quota_bytes) for member in etcd.members)
+
+
+def _space(sizes_and_quotas: Iterable[tuple[int, int]]) -> Iterator[Problem]:
+    share = max((size / quota for size, quota in sizes_and_quotas if quota), default=0.0)
+    if share > USED_SHARE_MAX:
+        yield problem(Code.METADATA_SPACE_LOW, percent=round(100 * share))
+
+
+def canary_problems(canary: CanaryResult) -> Iterator[Problem]:
+    """Yield a problem for each request of the canary that failed last time, whatever the cause."""
+    for step, error in canary.failures.items():
+        yield problem(Code(f"canary_{step}_failed"), error=error)
+
+
+def clock_skews(offsets: Mapping[str, float]) -> dict[str, float]:
+    """Return how many seconds each machine's clock is ahead of the median clock."""
+    reference = median_low(offsets.values()) if offsets else 0.0
+    return {machine: offset - reference for machine, offset in offsets.items()}
+
+
+def clock_problems(offsets: Mapping[str, float]) -> Iterator[Problem]:
+    """Yield a problem for each machine whose clock differs from the others'."""
+    for machine, skew in sorted(clock_skews(offsets).items()):
+        if abs(skew) > CLOCK_SKEW_SECONDS_MAX:
+            code = Code.CLOCK_WRONG if abs(skew) > SIGNATURE_SKEW_SECONDS_MAX else Code.CLOCK_SKEW
+            yield problem(code, host=machine, skew_seconds=round(abs(skew)))
+
+
+def version_problems(versions: Mapping[str, str]) -> Iterator[Problem]:
+    """Yield a problem if the processes do not all run the same build."""
+    builds = sorted(set(versions.values()))
+    if len(builds) > 1:
+        groups = [
+            f"{build} ({_listed(name for name, own in versions.items() if own == build)})"
+            for build in builds
+        ]
+        yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
+
+
+def _listed(names: Iterable[str]) -> str:
+    ordered = sorted(names)
+    return ", ".join(ordered[:_NAMES_MAX]) + (", …" if len(ordered) > _NAMES_MAX else "")

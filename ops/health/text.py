@@ -1,0 +1,101 @@
+"""Turns a health result into sentences. The texts are in ops/console/languages; the default is English."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from ops.console.language import has_text, say
+from ops.health.problems import Code
+from ops.health.result import AffectedDrive, Health, Problem, Severity, State
+
+_DRIVES_NAMED_MAX: Final = 3
+
+
+def message_of(problem: Problem) -> str:
+    """Return a problem's text in the current language. A problem from a later release keeps its English text."""
+    values: dict[str, object] = {"count": len(problem.drives), "drives": _listed(problem.drives)}
+    for name, value in problem.values.items():
+        is_duration = name.endswith("_seconds") and isinstance(value, int)
+        values[name] = duration_text(int(value)) if is_duration else value
+    try:
+        message = say(f"problems.{problem.code}", **values)
+    except KeyError:
+        if not problem.message:
+            raise
+        return problem.message
+    if problem.code == Code.REPAIRING and problem.values.get("eta_seconds"):
+        return f"{message} {say('health.scan_progress', **values)}"
+    if problem.code == Code.ETCD_MEMBER_DOWN and not problem.values.get("margin"):
+        return f"{message} {say('health.no_quorum_margin')}"
+    return message
+
+
+def is_all_well(health: Health) -> bool:
+    """Return whether the store needs no attention and survives the loss of a drive."""
+    return (
+        health.state is State.OK
+        and bool(health.tolerance.drives)
+        and all(problem.severity is Severity.INFO for problem in health.problems)
+    )
+
+
+def headline_of(health: Health) -> str:
+    """Return one sentence that says whether requests work."""
+    if health.has(Code.OLD_GATEWAY):
+        return say("health.state_only", state=say(f"states.{health.state}"))
+    if is_all_well(health):
+        return say("health.well", count=health.drives_in_use, scheme=health.scheme)
+    if not health.reads_work:
+        return say("health.reads_fail" if health.writes_work else "health.all_fail")
+    if not health.writes_work:
+        return say("health.writes_fail")
+    if health.has(Code.NOT_SCANNED_YET) or health.has(Code.NO_KEEPER):
+        return say("health.unverified")
+    return say("health.served")
+
+
+def tolerance_text(health: Health) -> str:
+    """Return sentences about further failures that the store survives. Empty if a problem already says it."""
+    drives, machines, zones = (
+        health.tolerance.drives,
+        health.tolerance.machines,
+        health.tolerance.zones,
+    )
+    if drives is None or drives <= 0:
+        return ""
+    sentences = [say("health.drives_may_fail", count=drives)]
+    if machines is not None:
+        key = "health.machines_may_fail" if machines else "health.no_machine_may_fail"
+        sentences.append(say(key, count=machines))
+    if zones is not None:
+        key = "health.zones_may_fail" if zones else "health.no_zone_may_fail"
+        sentences.append(say(key, count=zones))
+    return " ".join(sentences)
+
+
+def _listed(drives: Sequence[AffectedDrive]) -> str:
+    named = ", ".join(map(_drive_text, drives[:_DRIVES_NAMED_MAX]))
+    more = len(drives) - _DRIVES_NAMED_MAX
+    return say("health.and_more", named=named, number=more) if more > 0 else named
+
+
+def _drive_text(drive: AffectedDrive) -> str:
+    if drive.offline_seconds is None:
+        return drive.path
+    time = duration_text(drive.offline_seconds)
+    return say("health.seen", name=drive.path, time=time, shards=drive.shards)
+
+
+def amount_text(count: float, unit: str) -> str:
+    """Format a count in the unit that a background duty reports."""
+    key = f"units.{unit}"
+    return say(key, count=round(count)) if has_text(key) else f"{count:,.0f} {unit}"
+
+
+def duration_text(seconds: float) -> str:
+    """Format a duration in the largest unit that gives a number of at least two."""
+    if seconds >= 2 * 86_400:
+        return say("days", count=round(seconds / 86_400))
+    for size, unit in ((3600, "h"), (60, "min")):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} s"

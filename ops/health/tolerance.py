@@ -1,0 +1,100 @@
+"""Computes how many more failures a store survives. Where the answer is uncertain, it is a lower bound."""
+
+from collections.abc import Collection, Sequence
+
+from ops.health.drives import Drive
+from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
+from ops.health.keeper_facts import KeeperFacts
+from ops.health.partitions import Margins, margins_of, weakest
+from ops.health.result import Tolerance
+from placement.cluster_map import ClusterMap, DriveState
+from placement.ids import DriveId
+
+
+def placement_margins(
+    cluster: ClusterMap,
+    earlier_maps: Sequence[ClusterMap],
+    offline: Collection[DriveId],
+    keeper: KeeperFacts,
+) -> Margins:
+    """Return the margins that follow from where shards are placed. This covers objects that no scan has seen."""
+    # Once a scan has run under the current map, its count covers whatever was not moved.
+    is_scan_current = keeper.scanned_epoch is None or keeper.scanned_epoch >= cluster.epoch
+    maps = [cluster, *(() if is_scan_current else earlier_maps)]
+    known = {drive.drive_id for drive in cluster.drives}
+    replaced = {drive.drive_id for one in maps for drive in one.drives} - known
+    margins = weakest([margins_of(one, frozenset(offline) | replaced) for one in maps])
+    written_off = {d.drive_id for d in cluster.drives if d.slot in keeper.written_off_slots}
+    if not is_scan_current or written_off.isdisjoint(offline):
+        return margins
+    # The shards of these drives are on spares now, and each other offline drive costs at most one shard.
+    others = sum(d.drive_id in offline and d.drive_id not in written_off for d in cluster.drives)
+    drives = max(margins.drives, margins_of(cluster, frozenset()).drives - others)
+    floor = 0 if drives >= 0 else -1
+    return Margins(drives, max(margins.machines, floor), max(margins.zones, floor))
+
+
+def restart_margin(cluster: ClusterMap, drives: Sequence[Drive]) -> int:
+    """Return how many more drives `serve` can lose and still start again.
+
+    Each record of the metadata log is on m + 1 drives of any partition, so only the number of lost drives matters.
+    """
+    members = [drive for drive in drives if not drive.is_out]
+    return min(cluster.scheme.m, len(members) - 1) - sum(drive.is_lost for drive in members)
+
+
+def tolerance_of(
+    inputs: HealthInputs, cluster: ClusterMap, drives: Sequence[Drive], margins: Margins
+) -> Tolerance:
+    """Combine the placement's margins with the keeper's count and the limits of the metadata store."""
+    keeper, metadata = inputs.keeper, inputs.metadata
+    spare = margins.drives
+    if keeper.counted_tolerance is not None:
+        spare = min(spare, keeper.counted_tolerance)
+    if keeper.unreadable_blobs:
+        spare = min(spare, -1)
+    if isinstance(metadata, LocalMetadata):
+        return Tolerance(drives=min(spare, max(restart_margin(cluster, drives), 0)))
+    in_use = [drive.place for drive in drives if drive.place.state is not DriveState.OUT]
+    # Shards that are missing or not on their home drives may leave an object on fewer domains than the map says.
+    is_settled = spare == margins.drives and not keeper.misplaced_shards
+    is_settled = is_settled and not has_unverified_drives(keeper, drives)
+
+    def of_domains(margin: int, count: int) -> int | None:
+        if count < 2:
+            return None
+        if spare < 0:
+            return -1
+        if count == len(in_use):
+            return spare
+        return margin if is_settled else 0
+
+    hosts = {place.host for place in in_use}
+    machines = of_domains(margins.machines, len(hosts))
+    zones = of_domains(margins.zones, len({place.zone for place in in_use}))
+    if (quorum := metadata.quorum_margin) is not None:
+        zone_of = {place.host: place.zone for place in in_use}
+        machines = _limited(machines, metadata, quorum, {host: host for host in hosts})
+        zones = _limited(zones, metadata, quorum, zone_of)
+    return Tolerance(drives=spare, machines=machines, zones=zones, etcd_members=quorum)
+
+
+def has_unverified_drives(keeper: KeeperFacts, drives: Sequence[Drive]) -> bool:
+    """Return whether a drive has come online since the last scan. It may have come back without its shards."""
+    verified = keeper.verified_slots
+    return verified is not None and any(
+        drive.is_writable and drive.place.slot not in verified for drive in drives
+    )
+
+
+def _limited(margin: int | None, etcd: Etcd, quorum: int, domain_of: dict[str, str]) -> int | None:
+    """Lower a margin of machines or zones to what etcd survives, if its members run on the storage machines."""
+    if margin is None:
+        return None
+    voters = [m.name for m in etcd.members if m.is_voter and m.is_online and m.name in domain_of]
+    domains = [domain_of[name] for name in voters]
+    for lost, members in enumerate(sorted(map(domains.count, set(domains)), reverse=True)):
+        quorum -= members
+        if quorum < 0:
+            return min(margin, lost)
+    return margin
