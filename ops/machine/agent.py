@@ -7,6 +7,7 @@ machines start or when one was killed.
 
 import asyncio
 import contextlib
+import hashlib
 import json
 import logging
 import math
@@ -32,7 +33,7 @@ from ops.map_store import MapStore
 from ops.processes.event_loop import run_event_loop
 from ops.processes.node_drives import cluster_of
 from ops.serve import complain, say
-from ops.serve_config import checked_credentials
+from ops.serve_config import ConfigError, checked_credentials
 from ops.store_clients import log_to_stderr
 from ops.store_directory import write_durably
 from placement.clock import SystemClock, SystemRandomness
@@ -46,6 +47,7 @@ from placement.membership import (
     MembershipRefused,
     decode,
     encode,
+    has_key,
 )
 from placement.membership_view import LiveView
 from placement.metastore.etcd import EtcdMember, EtcdMetastore
@@ -69,7 +71,7 @@ def run_agent(folder: MachineFolder) -> int:
     """Until SIGTERM; the exit status."""
     try:
         run_event_loop(_run(folder))
-    except Refused as error:
+    except (Refused, ConfigError) as error:
         complain(str(error))
         return 1
     return 0
@@ -95,6 +97,7 @@ async def _work(folder: MachineFolder, settings: MachineSettings) -> None:
     registered = threading.Event()
     start_relays(folder, settings, registered)
     metastore, cluster = await _reach_cluster(folder, settings, clock)
+    _record_key_hash(folder, cluster)
     agent = Agent(folder, settings, metastore, cluster.cluster_id)
     door = Door(folder, clock, agent.check_machine)
     try:
@@ -107,6 +110,17 @@ async def _work(folder: MachineFolder, settings: MachineSettings) -> None:
     finally:
         await door.close()
         await metastore.close()
+
+
+def _record_key_hash(folder: MachineFolder, cluster: ClusterRecord) -> None:
+    """Store the hash by which damage to the cluster key is detected without asking etcd."""
+    try:
+        key, state = folder.cluster_key.read_bytes(), folder.state()
+        if not state.key_hash and has_key(cluster, key):
+            key_hash = hashlib.sha256(key).hexdigest()
+            folder.write_state(msgspec.structs.replace(state, key_hash=key_hash))
+    except OSError as error:  # the next start tries again
+        _log.warning("cannot record the hash of the cluster key: %s", error)
 
 
 async def _reach_cluster(
@@ -160,7 +174,7 @@ class Agent:
                 registered.set()
             try:
                 busy = await self._look()
-            except (PlacementError, MapRefused, Refused, ValueError, OSError) as error:
+            except (PlacementError, MapRefused, Refused, ConfigError, ValueError, OSError) as error:
                 busy = True
                 self._complain(str(error))
             else:

@@ -4,11 +4,13 @@ Every machine has the authority's key, so that each renews its own certificate, 
 Extensions are those that Python 3.13 and etcd demand.
 """
 
+import base64
 import datetime
 import ipaddress
 from typing import Final
 
 from cryptography import x509
+from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -88,6 +90,50 @@ def new_certificate(
 def fingerprint(authority: bytes) -> bytes:
     """SHA-256 of a certificate. Raises ValueError for what is none."""
     return x509.load_pem_x509_certificate(authority).fingerprint(hashes.SHA256())
+
+
+def verify_issuer(certificate: bytes, authority: bytes) -> None:
+    """Raise ValueError unless the certificate is intact and signed by the authority."""
+    der = _decode_pem(certificate, b"CERTIFICATE")
+    try:
+        signer = x509.load_pem_x509_certificate(authority)
+        loaded = x509.load_der_x509_certificate(der)
+        loaded.verify_directly_issued_by(signer)
+        _verify_bit_string(der, loaded.signature)
+    except (InvalidSignature, UnsupportedAlgorithm, x509.InvalidVersion, TypeError) as error:
+        raise ValueError("the certificate's signature is invalid") from error
+
+
+def verify_key(key: bytes, certificate: bytes) -> None:
+    """Raise ValueError unless the private key is intact and belongs to the certificate, which must be intact."""
+    der = _decode_pem(key, b"PRIVATE KEY")
+    try:
+        private = serialization.load_der_private_key(der, None)
+    except (UnsupportedAlgorithm, InternalError, TypeError) as error:
+        raise ValueError("the key cannot be read") from error
+    expected = x509.load_pem_x509_certificate(certificate).public_key()
+    if not isinstance(private, ec.EllipticCurvePrivateKey) or private.public_key() != expected:
+        raise ValueError("the key does not belong to the certificate")
+    point = private.public_key().public_bytes(
+        serialization.Encoding.X962, serialization.PublicFormat.UncompressedPoint
+    )
+    _verify_bit_string(der, point)
+
+
+def _decode_pem(pem: bytes, label: bytes) -> bytes:
+    """Return the DER content. Only exact framing is accepted: etcd, gRPC and OpenSSL tolerate different damage."""
+    der = base64.b64decode(b"".join(pem.split(b"\n")[1:-2]), validate=True)
+    body = base64.b64encode(der)
+    lines = [body[start : start + 64] for start in range(0, len(body), 64)]
+    if pem != b"\n".join([b"-----BEGIN %s-----" % label, *lines, b"-----END %s-----\n" % label]):
+        raise ValueError("the PEM framing is damaged")
+    return der
+
+
+def _verify_bit_string(der: bytes, content: bytes) -> None:
+    """Check the count of unused bits before a bit string. The cryptography package ignores it, but etcd does not."""
+    if content in der and b"\0" + content not in der:
+        raise ValueError("a bit string is damaged")
 
 
 def is_due(certificate: bytes, now_ns: int) -> bool:

@@ -54,13 +54,16 @@ def up(
     from ops.machine import service
     from ops.machine.demands import check_restart, demand_fit
     from ops.machine.etcd_program import find_etcd
+    from ops.machine.file_repair import repair_files
     from ops.machine.tokens import TokenRefused
     from ops.processes.forks import call_itself
     from ops.processes.node import absolute_drives
+    from ops.serve import complain
 
     if how.join is not None:
         call_itself("ostraka up")  # lists of processes show no token
     try:
+        repair_files(MachineFolder(directory), complain)
         said = machine.said()
         if drive:
             said["drives"] = list(absolute_drives(drive))

@@ -4,6 +4,8 @@ DIR/machine.json       what `up` was told (its options)
 DIR/machine.moving.json  the same, while the store of `serve` in DIR is made a machine
 DIR/state.json         what the machine has learned since, written by its agent
 DIR/etcd.members       the members of etcd, a URL a line
+DIR/etcd.members.json  a copy of that list, with a checksum
+DIR/spare.json         copies of the settings, the state and the keys, to repair them from
 DIR/cluster.key        the key that all processes of the cluster share
 DIR/credentials.json   root's keys, on the first machine
 DIR/tls/               the authority with its key, this machine's certificate with its own
@@ -18,10 +20,11 @@ import fcntl
 import os
 import shutil
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from ops.machine.checked_json import decode_checked, encode_checked
 from ops.mistyped_paths import FILESYSTEMS, missing_mount
 from ops.port_options import S3Options
 from ops.process_settings import ClusterSettings
@@ -93,6 +96,15 @@ class MachineState(msgspec.Struct, frozen=True, kw_only=True):
     """The other machines: their addresses by name."""
     goes_on_alone: bool = False
     """`up --alone` has begun: whichever start comes next ends it."""
+    key_hash: str = ""
+    """SHA-256 of the cluster key, recorded once the cluster has accepted the key."""
+
+
+class EndpointsCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """The copy of etcd.members. It is written first, so etcd.members may still hold the `previous` list."""
+
+    urls: list[str]
+    previous: list[str] = []
 
 
 class MachineFolder:
@@ -107,13 +119,15 @@ class MachineFolder:
         self.cluster_key = self.path / "cluster.key"
         self.credentials = self.path / "credentials.json"
         self.endpoints = self.path / "etcd.members"
+        self.endpoints_copy = self.path / "etcd.members.json"
+        self.spare = self.path / "spare.json"
         self.etcd_data = self.path / "etcd"
         self._member_data = self.etcd_data / "member"  # as etcd names it
         self.invitations = self.path / "invitations"
         self.log = self.path / "log"
-        self._settings = self.path / MACHINE_NAME
+        self.settings_file = self.path / MACHINE_NAME
         self._planned = self.path / MACHINE_MOVING_NAME
-        self._state = self.path / "state.json"
+        self.state_file = self.path / "state.json"
         self.left_mark = self.path / "left"
 
     def make(self) -> None:
@@ -149,7 +163,7 @@ class MachineFolder:
 
     def settings(self) -> MachineSettings | None:
         """None: no machine was set up here. Raises ConfigError."""
-        return _read_settings(self._settings)
+        return _read_settings(self.settings_file)
 
     def planned(self) -> MachineSettings | None:
         """Of the machine that the store in this folder is being made; None: of none. Raises ConfigError."""
@@ -157,7 +171,7 @@ class MachineFolder:
 
     def write_settings(self, settings: MachineSettings) -> None:
         """Durably; with them the machine exists."""
-        write_durably(self._settings, _encoded(settings))
+        write_durably(self.settings_file, encode_checked(settings))
 
     def finish_move(self, address: str) -> None:
         """Record that the cluster knows this machine at `address`, unless the address has changed again."""
@@ -167,11 +181,11 @@ class MachineFolder:
 
     def plan(self, settings: MachineSettings) -> None:
         """Durably: the store in this folder shall be this machine."""
-        write_durably(self._planned, _encoded(settings))
+        write_durably(self._planned, encode_checked(settings))
 
     def carry_out(self) -> None:
         """The machine that was planned exists."""
-        self._planned.rename(self._settings)
+        self._planned.rename(self.settings_file)
         flush_folder(self.path)
 
     def drop_plan(self) -> None:
@@ -224,16 +238,16 @@ class MachineFolder:
     def state(self) -> MachineState:
         """What was learned so far. Raises ConfigError."""
         try:
-            return msgspec.json.decode(self._state.read_bytes(), type=MachineState)
+            return decode_checked(self.state_file.read_bytes(), MachineState)
         except FileNotFoundError:
             return MachineState()
-        except (OSError, msgspec.MsgspecError) as error:
-            raise ConfigError(f"{self._state} cannot be read: {error}") from error
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"{self.state_file} cannot be read: {error}") from error
 
     def state_stamp(self) -> tuple[int, int] | None:
         """Changes when the state is written."""
         try:
-            found = self._state.stat()
+            found = self.state_file.stat()
         except OSError:
             return None
         return found.st_ino, found.st_mtime_ns
@@ -248,13 +262,22 @@ class MachineFolder:
 
     def write_state(self, state: MachineState) -> None:
         """Durably."""
-        write_durably(self._state, msgspec.json.encode(state) + b"\n")
+        write_durably(self.state_file, encode_checked(state))
 
     def write_endpoints(self, urls: list[str]) -> None:
         """Processes read them again when a member fails."""
-        with contextlib.suppress(FileNotFoundError):
-            if self.endpoints.read_text().split() == urls:
+        listed = urls
+        with contextlib.suppress(OSError, ValueError):  # missing or damaged
+            if (listed := self.endpoints.read_text().split()) == urls:
                 return
+        # Only a list that the copy vouches for may be accepted as the previous one.
+        previous: list[str] = []
+        with contextlib.suppress(OSError, ValueError):
+            copy = decode_checked(self.endpoints_copy.read_bytes(), EndpointsCopy)
+            previous = listed if listed in (copy.urls, copy.previous) else []
+        write_durably(
+            self.endpoints_copy, encode_checked(EndpointsCopy(urls=urls, previous=previous))
+        )
         write_durably(self.endpoints, "".join(f"{url}\n" for url in urls).encode())
 
     def add_endpoints(self, urls: list[str]) -> None:
@@ -271,21 +294,17 @@ class MachineFolder:
         return msgspec.structs.replace(settings, node_ca=str(self.authority))
 
 
+def decode_settings(data: bytes) -> MachineSettings:
+    """Raise ValueError if the data is damaged."""
+    return decode_checked(data, MachineSettings)
+
+
 def _read_settings(file: Path) -> MachineSettings | None:
     try:
-        return msgspec.json.decode(file.read_bytes(), type=MachineSettings, dec_hook=_path)
+        return decode_settings(file.read_bytes())
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
         raise ConfigError(f"{file} cannot be read: {error.strerror}") from error
-    except msgspec.MsgspecError as error:
-        raise ConfigError(f"{file} is damaged: {error}") from error
-
-
-def _encoded(settings: MachineSettings) -> bytes:
-    text = msgspec.json.encode(settings, enc_hook=str)  # of paths
-    return msgspec.json.format(text, indent=2) + b"\n"
-
-
-def _path(kind: type[Any], value: Any) -> Any:
-    return kind(value)
+    except ValueError as error:
+        raise ConfigError(f"{file} is damaged ({error}). Run `ostraka up` to repair it") from error

@@ -2,7 +2,6 @@
 
 import asyncio
 import fcntl
-import json
 import os
 import socket
 import struct
@@ -15,6 +14,7 @@ import msgspec
 
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
+from ops.machine.checked_json import encode_checked
 from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings, MachineState
 from ops.machine.joining import Ask, NotYet, ask_to_join, own_address_towards
 from ops.machine.tokens import Token, TokenRefused, invite
@@ -36,7 +36,7 @@ def found_cluster(
     credentials = credentials or new_credentials(randomness)
     shown = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
     write_durably(folder.cluster_key, randomness.token(32))
-    write_durably(folder.credentials, json.dumps(shown).encode())
+    write_durably(folder.credentials, encode_checked(shown))
     begin_cluster(folder, settings)
     folder.write_settings(settings)
 

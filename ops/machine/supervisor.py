@@ -25,10 +25,12 @@ from ops.machine.commands import (
     node_command,
 )
 from ops.machine.etcd_program import run_etcd
+from ops.machine.file_repair import FileWatch
 from ops.machine.folder import MachineFolder, MachineSettings, MachineState
 from ops.machine.others import NOT_FOUND
 from ops.processes.forks import Fork, fork
 from ops.serve import complain
+from ops.serve_config import ConfigError
 from ops.systemd import STOPPING, notify
 
 LOOK_SECONDS: Final = 0.1
@@ -76,6 +78,7 @@ class MachineSupervisor:
         """Where the processes write what they report."""
         self._state = folder.state()
         self._state_seen: object = None
+        self._files = FileWatch(folder, complain)
         self._tells_at = time.monotonic() + _SEARCH_SECONDS
         """When to tell that nobody answers."""
         self._advice = ""
@@ -164,8 +167,10 @@ class MachineSupervisor:
 
     def _newest_state(self) -> MachineState:
         seen = self._folder.state_stamp()
+        self._files.check(now=seen != self._state_seen)
         if seen != self._state_seen:
-            self._state, self._state_seen = self._folder.state(), seen
+            with contextlib.suppress(ConfigError):  # damaged; the next check repairs or reports it
+                self._state, self._state_seen = self._folder.state(), seen
         return self._state
 
     def _has_member(self, state: MachineState) -> bool:

@@ -8,6 +8,8 @@ from functools import partial
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
+from ops.machine.folder import MachineFolder, MachineSettings
+from ops.machine.set_up import found_cluster
 from tests.functional.machines import (
     START_SECONDS,
     Machine,
@@ -179,9 +181,10 @@ def test_replacement_takes_a_lost_machines_name_but_a_clone_does_not(machines, t
 
 def test_start_at_an_address_that_the_machine_no_longer_has_is_refused(machines):
     machine = machines[0]
-    machine.state.mkdir()
-    settings = {"name": "m1", "address": "192.0.2.1", "drives": []}  # reserved for documentation
-    (machine.state / "machine.json").write_text(json.dumps(settings))
+    folder = MachineFolder(machine.state)
+    folder.make()
+    # The address is reserved for documentation, so no machine has it.
+    found_cluster(folder, MachineSettings(name="m1", address="192.0.2.1", drives=[]), None)
     refusal = refusal_of(machine.up("--etcd-program", "none"))
     assert "does not have the address 192.0.2.1" in refusal
     assert "`ostraka up --address NEW_ADDRESS`" in refusal

@@ -28,6 +28,7 @@ from ops.serve_config import ConfigError
 from placement.tls import server_context
 from storage_node.identity import IDENTITY_NAME
 from tests.unit.certificates import certificate_for_loopback
+from tests.unit.test_machine_joining import first_machine
 
 
 def etcd_of(folder: Path, version: str) -> str:
@@ -68,9 +69,7 @@ def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
 
 
 def test_what_others_know_a_machine_by_stays(tmp_path: Path) -> None:
-    folder = MachineFolder(tmp_path / "state")
-    folder.make()
-    folder.write_settings(MachineSettings(name="m1", address="m1", drives=[str(tmp_path)]))
+    folder, _ = first_machine(tmp_path)
     assert "--name cannot be changed" in refusal("up", "--dir", str(folder.path), "--name", "m2")
     folder.leave()
     assert "has left its cluster" in refusal("up", "--dir", str(folder.path))

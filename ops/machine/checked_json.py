@@ -1,0 +1,32 @@
+"""Encodes typed values as JSON objects with a checksum field."""
+
+import json
+from typing import Any, TypeVar
+
+import msgspec
+
+from storage_node.checked_fields import has_checksum, is_intact, with_checksum
+
+_Value = TypeVar("_Value")
+
+
+def encode_checked(value: object) -> bytes:
+    """Return indented JSON. Paths are written as strings."""
+    fields = json.loads(msgspec.json.encode(value, enc_hook=str))
+    return json.dumps(with_checksum(fields), indent=2).encode() + b"\n"
+
+
+def decode_checked(data: bytes, kind: type[_Value]) -> _Value:
+    """Raise ValueError if the data is damaged. Files of earlier releases, which have no checksum, are accepted."""
+    try:
+        value = msgspec.json.decode(data, type=kind, dec_hook=_construct)
+    except msgspec.MsgspecError as error:
+        raise ValueError(str(error)) from error
+    fields = json.loads(data)
+    if has_checksum(fields) and not is_intact(fields):
+        raise ValueError("its checksum does not match")
+    return value
+
+
+def _construct(kind: type[Any], value: Any) -> Any:
+    return kind(value)

@@ -1,0 +1,263 @@
+"""Detects and repairs damage to the small files of a machine's directory, at each start and while it runs.
+
+Every file can be verified without its copy: JSON files have a checksum, certificates a signature, private keys must
+match their certificates, and state.json holds a hash of the cluster key. So an intact file always wins, and the copy
+in spare.json is used only for a file that fails verification. etcd's own files are checked elsewhere.
+"""
+
+import contextlib
+import hashlib
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from ops.machine import certificates
+from ops.machine.agent import renew_certificate
+from ops.machine.checked_json import decode_checked, encode_checked
+from ops.machine.folder import (
+    EndpointsCopy,
+    EtcdStart,
+    MachineFolder,
+    MachineSettings,
+    MachineState,
+    decode_settings,
+)
+from ops.serve_config import ConfigError
+from ops.store_directory import write_durably
+from placement.clock import SystemClock
+from placement.rpc.handshake import KEY_SIZE_BYTES, parse_address
+
+CHECK_SECONDS: Final = 1.0
+_URL: Final = re.compile(rb"https://[\w.:\[\]%-]+:\d{1,5}")
+_COPY_FROM_PEER: Final = (
+    "Copy it from another machine of the cluster, where it is the same, or restore it from a backup"
+)
+
+Report = Callable[[str], None]
+Verify = Callable[[bytes], object]
+"""Raises ValueError if the content is damaged."""
+
+
+class _Spare(msgspec.Struct, frozen=True):
+    files: dict[str, bytes]
+    """Contents by path, relative to the machine's directory."""
+
+
+class _RootKeys(msgspec.Struct, frozen=True):
+    access_key: str
+    secret_key: str
+
+
+def repair_files(folder: MachineFolder, report: Report) -> None:
+    """Repair what is damaged or missing, and update the spare copies. Do nothing where no machine is set up.
+
+    Raises ConfigError for damage that cannot be repaired, and OSError.
+    """
+    if folder.has_left() or not (folder.settings_file.exists() or folder.spare.exists()):
+        return
+    try:
+        _Repair(folder, report).run()
+    finally:
+        _give_to_owner(folder)
+
+
+class FileWatch:
+    """Runs `repair_files` whenever one of the files has changed."""
+
+    def __init__(self, folder: MachineFolder, report: Report) -> None:
+        self._folder = folder
+        self._report = report
+        self._clock = SystemClock()
+        self._check_at = 0.0
+        self._verified: list[bytes | None] = []
+        self._problem = ""
+
+    def check(self, *, now: bool = False) -> None:
+        """Look at the files if `now` is set or a check is due. Report a lasting problem once."""
+        if not now and self._clock.monotonic() < self._check_at:
+            return
+        self._check_at = self._clock.monotonic() + CHECK_SECONDS
+        try:
+            contents = [_read(path) for path in _files_of(self._folder)]
+            if contents != self._verified:
+                repair_files(self._folder, self._report)
+                self._verified, self._problem = contents, ""
+        except (ConfigError, OSError) as error:
+            self._verified = []
+            if str(error) != self._problem:
+                self._problem = str(error)
+                self._report(self._problem)
+
+
+class _Repair:
+    """One pass over the files."""
+
+    def __init__(self, folder: MachineFolder, report: Report) -> None:
+        self._folder = folder
+        self._report = report
+        self._spares: dict[str, bytes] = {}
+        with contextlib.suppress(ValueError):  # a damaged spare.json is rewritten below
+            self._spares = decode_checked(_read(folder.spare) or b"", _Spare).files
+        self._intact: dict[str, bytes] = {}
+
+    def run(self) -> None:
+        folder = self._folder
+        rejoin = (
+            f"Restore it from a backup. Otherwise move {folder.path} away and run `ostraka up --join TOKEN` with this"
+            " machine's drives, or `ostraka up --restore FILE` if it is the only machine"
+        )
+        settings = decode_settings(self._require(folder.settings_file, decode_settings, rejoin))
+        state = self._repair_state(settings)
+        self._require(
+            folder.cluster_key, lambda key: _verify_cluster_key(key, state), _COPY_FROM_PEER
+        )
+        authority = self._require(
+            folder.authority, lambda pem: certificates.verify_issuer(pem, pem), _COPY_FROM_PEER
+        )
+        self._require(
+            folder.authority_key,
+            lambda key: certificates.verify_key(key, authority),
+            _COPY_FROM_PEER,
+        )
+        self._repair_certificate(settings, authority)
+        self._repair_endpoints(settings, state)
+        self._repair_credentials()
+        self._save_copy(folder.spare, encode_checked(_Spare(self._intact)))
+
+    def _recover(self, path: Path, verify: Verify) -> bytes | None:
+        """Return the file's intact content, after restoring it if necessary. Return None if no copy is intact."""
+        name = str(path.relative_to(self._folder.path))
+        content = _read(path)
+        if not _passes(verify, content):
+            content = self._spares.get(name)
+            if content is None or not _passes(verify, content):
+                return None
+            self._report(f"{_describe(path)}: restoring it from {self._folder.spare.name}")
+            path.parent.mkdir(mode=0o700, exist_ok=True)
+            write_durably(path, content)
+        assert content is not None
+        self._intact[name] = content
+        return content
+
+    def _require(self, path: Path, verify: Verify, remedy: str) -> bytes:
+        content = self._recover(path, verify)
+        if content is None:
+            raise ConfigError(
+                f"{_describe(path)}, and {self._folder.spare.name} has no intact copy. {remedy}"
+            )
+        return content
+
+    def _repair_state(self, settings: MachineSettings) -> MachineState:
+        folder = self._folder
+        if (
+            self._recover(folder.state_file, lambda data: decode_checked(data, MachineState))
+            is None
+        ):
+            self._report(f"{_describe(folder.state_file)}: reading it from the cluster again")
+            members = f"{settings.name}={settings.etcd_url('etcd peers')}"
+            member = EtcdStart(state="existing", members=members, has_run=True)
+            folder.write_state(MachineState(etcd=member if folder.has_etcd_data() else None))
+        return folder.state()
+
+    def _repair_certificate(self, settings: MachineSettings, authority: bytes) -> None:
+        folder = self._folder
+        certificate, key = _read(folder.certificate) or b"", _read(folder.key) or b""
+        try:
+            certificates.verify_issuer(certificate, authority)
+            certificates.verify_key(key, certificate)
+        except ValueError:
+            self._report(
+                f"{folder.certificate} or {folder.key.name} is damaged or missing: issuing a new certificate"
+            )
+            write_durably(folder.key, certificates.new_key())
+            folder.certificate.unlink(missing_ok=True)
+            renew_certificate(folder, settings, SystemClock().now_ns())
+
+    def _repair_endpoints(self, settings: MachineSettings, state: MachineState) -> None:
+        folder = self._folder
+        lines = (_read(folder.endpoints) or b"").split()
+        is_list = bool(lines) and all(map(_URL.fullmatch, lines))
+        listed = [line.decode() for line in lines] if is_list else []
+        try:
+            copy = decode_checked(_read(folder.endpoints_copy) or b"", EndpointsCopy)
+        except ValueError:
+            copy = EndpointsCopy(urls=listed or _all_endpoints(settings, state))
+            self._save_copy(folder.endpoints_copy, encode_checked(copy))
+        if not listed or listed not in (copy.urls, copy.previous):
+            self._report(f"{_describe(folder.endpoints)}: writing it again")
+            folder.write_endpoints(copy.urls)
+
+    def _repair_credentials(self) -> None:
+        """The operator may delete credentials.json. Only a damaged file is restored."""
+        path = self._folder.credentials
+        if (
+            path.exists()
+            and self._recover(path, lambda data: decode_checked(data, _RootKeys)) is None
+        ):
+            self._report(f"{path} is damaged. `ostraka root-keys` prints root's keys")
+
+    def _save_copy(self, path: Path, content: bytes) -> None:
+        if _read(path) != content:
+            try:
+                write_durably(path, content)
+            except OSError as error:  # a full disk must not keep the machine from starting
+                self._report(f"cannot write {path}: {error.strerror}")
+
+
+def _verify_cluster_key(key: bytes, state: MachineState) -> None:
+    if len(key) != KEY_SIZE_BYTES or state.key_hash not in ("", hashlib.sha256(key).hexdigest()):
+        raise ValueError("not the cluster's key")
+
+
+def _all_endpoints(settings: MachineSettings, state: MachineState) -> list[str]:
+    """Return the URL at which each known machine would run an etcd member."""
+    others = [
+        msgspec.structs.replace(settings, address=host, cluster_port=port)
+        for host, port in map(parse_address, state.others.values())
+    ]
+    return [machine.etcd_url() for machine in (settings, *others)]
+
+
+def _passes(verify: Verify, content: bytes | None) -> bool:
+    if content is None:
+        return False
+    try:
+        verify(content)
+    except ValueError:
+        return False
+    return True
+
+
+def _describe(path: Path) -> str:
+    return f"{path} is {'damaged' if path.exists() else 'missing'}"
+
+
+def _read(path: Path) -> bytes | None:
+    """Return None for a file that is missing or that the disk cannot read. Raises PermissionError."""
+    try:
+        return path.read_bytes()
+    except PermissionError:
+        raise
+    except OSError:
+        return None
+
+
+def _files_of(folder: MachineFolder) -> list[Path]:
+    files = [folder.settings_file, folder.state_file, folder.spare, folder.cluster_key]
+    files += [folder.authority, folder.authority_key, folder.certificate, folder.key]
+    return [*files, folder.endpoints, folder.endpoints_copy, folder.credentials]
+
+
+def _give_to_owner(folder: MachineFolder) -> None:
+    """Keep the files that root has rewritten readable for the service's user."""
+    if os.geteuid() != 0:
+        return
+    owner = folder.path.stat()
+    for path in (folder.authority.parent, *_files_of(folder)):
+        with contextlib.suppress(FileNotFoundError):
+            if owner.st_uid and not path.lstat().st_uid:
+                os.lchown(path, owner.st_uid, owner.st_gid)
