@@ -131,8 +131,8 @@ def _decode_pem(pem: bytes, label: bytes) -> bytes:
 
 
 def _verify_bit_string(der: bytes, content: bytes) -> None:
-    """Check the count of unused bits before a bit string. The cryptography package ignores it, but etcd does not."""
-    if content in der and b"\0" + content not in der:
+    """Check a bit string's padding count and first byte, where the cryptography package is more lenient than etcd."""
+    if content[1:] in der and b"\0" + content not in der:
         raise ValueError("a bit string is damaged")
 
 

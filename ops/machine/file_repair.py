@@ -94,7 +94,7 @@ class FileWatch:
 
 
 class _Repair:
-    """One pass over the files."""
+    """Verifies and repairs each file once, in the order in which they depend on each other."""
 
     def __init__(self, folder: MachineFolder, report: Report) -> None:
         self._folder = folder

@@ -32,6 +32,7 @@ class Machine:
         self.state = store or folder / "state"
         self.log = folder / "output"
         self.process: warm_start.WarmProcess | None = None
+        self.etcd_program = etcd_binary()
         self.environment: dict[str, str] = {}
         self.drives: tuple[Path, ...] = () if store else (folder / "d1", folder / "d2")
         for drive in self.drives:
@@ -44,12 +45,12 @@ class Machine:
     def command(self, *options: str) -> list[str]:
         """That starts it; the options of its first start need not be said again."""
         words = ["up", "--foreground", "--dir", str(self.state), *options]
-        if not (self.state / "machine.json").exists():
+        if not any((self.state / name).exists() for name in ("machine.json", "spare.json")):
             words += ["--name", self.name, "--address", self.address, "--bind", self.address]
             words += ["--port", str(PORT), "--admin-port", str(PORT + 1)]
             words += ["--cluster-port", str(PORT + 10), "--workers", "1"]
             words += [word for drive in self.drives for word in ("--drive", str(drive))]
-            words += ["--etcd-program", etcd_binary(), "--accept-faulty-etcd"]
+            words += ["--etcd-program", self.etcd_program, "--accept-faulty-etcd"]
         return words
 
     def up(self, *options: str, constants: Mapping[str, float] | None = None) -> "Machine":

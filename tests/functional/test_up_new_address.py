@@ -1,7 +1,6 @@
 """Tests that machines of `ostraka up` can change their addresses."""
 
 import contextlib
-import json
 import shutil
 from functools import partial
 

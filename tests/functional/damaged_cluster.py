@@ -1,0 +1,211 @@
+"""A cluster of three machines, in which one machine's directory is damaged one file at a time."""
+
+import asyncio
+import json
+import random
+import shutil
+import time
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from ops.cluster_settings import open_cluster_store
+from ops.local_cluster import etcd_binary
+from ops.machine.file_repair import repair_files
+from ops.machine.folder import MachineFolder
+from placement.clock import SystemClock, SystemRandomness
+from placement.errors import MetastoreUnavailable
+from tests.functional.damaged_store import KILLED, RUNNING, Outcome
+from tests.functional.machine_files import ETCD_KINDS, machine_files
+from tests.functional.machines import new_machines, start_cluster
+from tests.functional.stored_files import damages
+from tests.waiting import eventually
+
+BUCKET = "kept"
+HEAL_SECONDS = 120.0
+RESTARTS_MAX = 8
+"""More restarts of one machine's processes are a crash loop. etcd crashes a few times before it is replaced."""
+CONSTANT_KINDS = ("settings", "cluster key", "credentials", "authority", "authority's key")
+"""Files that must end up with the content that they had before the damage."""
+
+
+class DamagedCluster:
+    """The victim is the first machine, because only it has credentials.json and invitations."""
+
+    def __init__(self, folder):
+        self.machines = new_machines(folder, 3)
+        self.victim = self.machines[0]
+        self.credentials = folder / "credentials.json"
+        self._folder = folder
+        self._older = folder / "older"
+        self._objects: dict[str, bytes] = {}
+        self._chance = random.Random(1)
+
+    def start(self):
+        """Start the cluster, keep an early copy of the victim's directory, and store some objects."""
+        etcd = self._folder / "etcd"  # writes a snapshot file early, instead of after hours
+        etcd.write_text(f'#!/bin/sh\nexec {etcd_binary()} "$@" --snapshot-count=200\n')
+        etcd.chmod(0o755)
+        for machine in self.machines:
+            machine.etcd_program = str(etcd)
+        start_cluster(self.machines)
+        shutil.copy(self.victim.state / "credentials.json", self.credentials)
+        self._clients = [machine.client(self.credentials) for machine in self.machines]
+        self._clients[0].create_bucket(Bucket=BUCKET)
+        shutil.copytree(self.victim.state, self._older, ignore=shutil.ignore_patterns("*.tmp"))
+        for size_bytes in (0, 900, 40_000, 700_000):
+            self._put(self._clients[0], size_bytes)
+
+    def strike(self, kind, when, done):
+        """Apply the next damage that is not in `done`. Return its name and outcome, or None if none is left."""
+        victim = self.victim
+        self._prepare(kind)
+        path = self._file_of(kind)
+        names = damages(kind, path, victim.state, self._older)
+        name = next((name for name in names if name not in done), None)
+        if name is None:
+            return None
+        began, mark = time.monotonic(), len(victim.output)
+        self._put(self._clients[0], 100)
+        if when != RUNNING:
+            self._stop(when)
+            path, mark = self._file_of(kind), 0
+        before = path.read_bytes()
+        damages(kind, path, victim.state, self._older).get(name, names[name])(path)
+        failure, output = "", ""
+        try:
+            if when == RUNNING:
+                self.await_healthy()
+                output = victim.output[mark:]
+                assert kind in ETCD_KINDS or "starting it again" not in output, output
+            # etcd reads most of its files only when it starts.
+            if when != RUNNING or kind in ETCD_KINDS:
+                victim.kill()
+                victim.up()
+                self.await_healthy()
+                output += victim.output
+            assert "Traceback" not in output, output
+            assert output.count("starting it again") <= RESTARTS_MAX, output
+            if kind.name in CONSTANT_KINDS:
+                self._check_content(path, before)
+        except AssertionError as error:
+            failure = f"{error}\n{victim.output[-3000:]}"
+        reports = [line for line in output.splitlines() if "damaged" in line or "replac" in line]
+        return name, Outcome("".join(reports[:1]), time.monotonic() - began, failure)
+
+    def await_healthy(self):
+        """Wait until the victim has healed and every gateway returns every object. No response may be wrong."""
+        deadline = time.monotonic() + HEAL_SECONDS
+        while problem := self._find_problem():
+            assert time.monotonic() < deadline, problem
+            time.sleep(0.3)
+
+    def _find_problem(self):
+        process = self.victim.process
+        assert process is not None
+        assert process.poll() is None, "the machine has stopped"
+        errors = [self._read_all(client) for client in self._clients]
+        if any(errors):
+            return f"a gateway does not serve: {errors}"
+        if "ready http://" not in self.victim.output:
+            return "the machine is not ready"
+        if problem := self._find_damaged_file() or asyncio.run(self._compare_members()):
+            return problem
+        # A member that wrongly counts as healthy may differ from the others only after a write.
+        return self._try_write()
+
+    def _find_damaged_file(self):
+        """Run the repair on a copy, to see whether the machine has left anything to repair."""
+        copy = self._folder / "inspected"
+        shutil.rmtree(copy, ignore_errors=True)
+        shutil.copytree(self.victim.state, copy, ignore=shutil.ignore_patterns("etcd", "*.tmp"))
+        folder = MachineFolder(copy)
+        reports: list[str] = []
+        spares = [folder.spare, folder.endpoints_copy]
+        before = [path.exists() and path.read_bytes() for path in spares]
+        repair_files(folder, reports.append)
+        if before != [path.read_bytes() for path in spares]:
+            return "the spare copies are not up to date"
+        return "".join(reports)
+
+    async def _compare_members(self):
+        """Require three voting members that accept new clients and hold the same keys and values."""
+        settings = MachineFolder(self.machines[1].state).cluster_settings()
+        store = await open_cluster_store(settings, SystemClock(), SystemRandomness())
+        try:
+            members = await store.maintenance.statuses()
+            if len(members) != 3 or any(m.error or m.learner or m.alarms for m in members):
+                return f"etcd is not healthy: {members}"
+            revision = min(member.revision for member in members)
+            hashes = {await store.maintenance.hash_kv(m.address, revision) for m in members}
+            return "" if len(hashes) == 1 else f"etcd's members differ: {hashes}"
+        except MetastoreUnavailable as error:
+            return str(error)
+        finally:
+            await store.close()
+
+    def _read_all(self, client):
+        """Return why the gateway is unavailable, or "". Raise AssertionError for a wrong response."""
+        try:
+            listed = {item["Key"] for item in client.list_objects_v2(Bucket=BUCKET)["Contents"]}
+            assert listed >= self._objects.keys(), f"not listed: {self._objects.keys() - listed}"
+            for key, body in self._objects.items():
+                assert client.get_object(Bucket=BUCKET, Key=key)["Body"].read() == body, key
+        except ClientError as error:
+            if error.response["ResponseMetadata"]["HTTPStatusCode"] < 500:
+                raise AssertionError(f"wrong response: {error}") from error
+            return str(error)
+        except BotoCoreError as error:
+            return str(error)
+        return ""
+
+    def _try_write(self):
+        try:
+            self._put(self._clients[0], 100)
+        except (ClientError, BotoCoreError) as error:
+            return f"cannot write: {error}"
+        return "".join(map(self._read_all, self._clients))
+
+    def _put(self, client, size_bytes):
+        """Small objects overwrite each other, so that the number of objects to read stays small."""
+        key = f"size-{size_bytes}-{self._chance.randrange(4)}"
+        body = self._chance.randbytes(size_bytes)
+        self._objects.pop(key, None)  # after a failed write either value is right
+        client.put_object(Bucket=BUCKET, Key=key, Body=body)
+        self._objects[key] = body
+
+    def _prepare(self, kind):
+        """Make sure that there is a file of this kind."""
+        state = self.victim.state
+        if not (state / "credentials.json").exists():
+            shutil.copy(self.credentials, state)
+        if kind.left is not None:
+            kind.left(state)
+        if kind.name == "invitation":
+            self.victim.invite()
+
+        def exists():
+            self._put(self._clients[0], 100)  # etcd writes a snapshot after enough changes
+            return any(path.stat().st_size for path in machine_files(state).get(kind, []))
+
+        eventually(exists, HEAL_SECONDS, f"there is no {kind.name}")
+
+    def _file_of(self, kind):
+        """Return the newest file of this kind, which is the one in use."""
+        return max(machine_files(self.victim.state)[kind], key=lambda path: path.stat().st_mtime_ns)
+
+    def _stop(self, when):
+        process = self.victim.process
+        assert process is not None
+        if when != KILLED:
+            process.terminate()
+            assert process.wait(HEAL_SECONDS) == 0
+        self.victim.kill()
+
+    def _check_content(self, path, before):
+        if path.name == "credentials.json" and not path.exists():
+            return  # the operator may delete it
+        if path.suffix == ".json":  # a flipped bit in the word "checksum" changes no value
+            values = [list(json.loads(data).values())[:-1] for data in (before, path.read_bytes())]
+            assert values[0] == values[1]
+        else:
+            assert path.read_bytes() == before

@@ -1,0 +1,92 @@
+"""Damages one file in the directory of one of three machines, which must heal or refuse with a remedy that works.
+
+`make soak TESTS=tests/functional/test_damaged_machine.py` applies every damage to every kind of file, while the
+machine runs and after it was killed, and prints the outcome of each.
+"""
+
+import shutil
+
+import pytest
+
+from tests.functional.damaged_cluster import DamagedCluster
+from tests.functional.damaged_store import KILLED, RUNNING, STOPPED
+from tests.functional.machine_files import ETCD_KINDS, MACHINE_KINDS, machine_files
+from tests.functional.machines import START_SECONDS, killed_at_the_end, new_machines
+from tests.functional.stored_files import cut, gone, zeroed
+from tests.functional.test_cluster import NEEDS_ETCD
+from tests.waiting import eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    made = DamagedCluster(tmp_path_factory.mktemp("damaged"))
+    with killed_at_the_end(made.machines):
+        made.start()
+        yield made
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("kind", MACHINE_KINDS, ids=lambda kind: kind.name.replace(" ", "-"))
+def test_a_machine_heals_every_damage_to_a_file(cluster, kind):
+    # Only etcd's files differ between a crash and an orderly stop.
+    for when in (RUNNING, KILLED, STOPPED) if kind in ETCD_KINDS else (RUNNING, KILLED):
+        done: list[str] = []
+        while (struck := cluster.strike(kind, when, done)) is not None:
+            name, outcome = struck
+            done.append(name)
+            print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {outcome.told[:200]}")
+            assert not outcome.failure, f"{name}, {when}: {outcome.failure}"
+
+
+def refusal_without_spare(victim, name):
+    victim.kill()
+    zeroed(victim.state / name)
+    gone(victim.state / "spare.json")
+    assert victim.up().process.wait(START_SECONDS) == 2
+    assert f"{victim.state / name} is damaged" in victim.output
+    return victim.output
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name", ["cluster.key", "tls/ca.crt", "tls/ca.key"])
+def test_a_key_without_a_spare_is_copied_from_another_machine(cluster, name):
+    victim = cluster.victim
+    assert "Copy it from another machine" in refusal_without_spare(victim, name)
+    shutil.copy(cluster.machines[1].state / name, victim.state / name)
+    victim.up()
+    cluster.await_healthy()
+
+
+@pytest.mark.soak
+def test_a_machine_without_any_settings_joins_again(cluster):
+    victim = cluster.victim
+    refusal = refusal_without_spare(victim, "machine.json")
+    assert f"move {victim.state} away and run `ostraka up --join TOKEN`" in refusal
+    victim.state.rename(victim.folder / "damaged")
+    victim.up("--join", cluster.machines[1].invite())
+    cluster.await_healthy()
+
+
+def test_a_single_machine_heals_its_files_and_each_file_has_a_row(tmp_path):
+    with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
+        machine.up("--machines", "1").await_words("ready http://")
+        client = machine.client(machine.state / "credentials.json")
+        client.create_bucket(Bucket="kept")
+        client.put_object(Bucket="kept", Key="key", Body=b"object")
+        machine.invite()
+        machine_files(machine.state)
+
+        key = (machine.state / "cluster.key").read_bytes()
+        zeroed(machine.state / "cluster.key")
+        eventually(lambda: (machine.state / "cluster.key").read_bytes() == key, 20)
+
+        machine.kill()
+        for name in ("machine.json", "state.json", "etcd.members", "tls/ca.crt", "tls/tls.key"):
+            cut(machine.state / name)
+        machine.up().await_words("ready http://")
+        assert client.get_object(Bucket="kept", Key="key")["Body"].read() == b"object"
+        assert "Traceback" not in machine.output
+        machine_files(machine.state)
