@@ -141,7 +141,16 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     yield _counter(
         "ostraka_repairs", "Shards rebuilt since the keeper started.", counts.repairs_done
     )
-    yield _gauge("ostraka_orphan_shards", "Shards that no record refers to.", counts.orphan_shards)
+    yield _gauge(
+        "ostraka_orphan_shards",
+        "Suspected orphans that the sweep has neither set aside nor deleted yet.",
+        counts.orphan_shards,
+    )
+    yield _gauge(
+        "ostraka_set_aside_bytes",
+        "Space on the drives taken by orphans that wait for the end of their retention time.",
+        counts.duties.get("sweep", {}).get("set_aside_bytes", 0),
+    )
     yield _gauge(
         "ostraka_garbage_pending",
         "Deleted or replaced blobs whose space is not free yet.",

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from typing import Any
 
 import msgspec
@@ -40,7 +41,7 @@ from ops.process_settings import ProcessSettings
 from ops.processes.counts import ProcessWatch
 from ops.store_clients import Clients
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.membership import MACHINES, PROGRESS, MachineRecord, decode
+from placement.membership import CLUSTER, MACHINES, PROGRESS, MachineRecord, decode
 from placement.metastore.etcd.store import EtcdMetastore
 from placement.metastore.port import Range, prefix_end
 from storage_node.port import DriveReport
@@ -88,7 +89,10 @@ class ClusterBackend(AdminBackend):
         duties, sightings = records or ({}, {})
         placed = {drive.drive_id for drive in self._clients.topology.map.drives}
         inputs = HealthInputs(
-            metadata=etcd_of(statuses, responds=records is not None),
+            metadata=replace(
+                etcd_of(statuses, responds=records is not None),
+                has_checksums=store.writes_checksums,
+            ),
             reports=reports if records else (),
             keeper=keeper_facts_of(duties),
             last_seen=last_seen_of(sightings, is_current=False),
@@ -103,6 +107,8 @@ class ClusterBackend(AdminBackend):
     async def _keeper_records(self) -> tuple[dict[str, dict[str, Any]], Sightings] | None:
         """Read what the keepers published. Return None if etcd does not answer."""
         try:
+            # Reading the cluster's record also tells the client whether checksums were turned on.
+            await self._clients.metastore.get_many([CLUSTER])
             return await self.progress(), await read_sightings(self._clients.metastore)
         except MetastoreUnavailable:
             return None

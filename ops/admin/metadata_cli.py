@@ -31,7 +31,7 @@ def add_checksums(cluster: ClusterOptions, as_json: Json = False) -> None:
     def report(rewritten: int) -> None:
         typer.echo(f"{rewritten} records so far", err=True)
 
-    rewritten = run(lambda: record_checksums.add_checksums(settings, report))
+    rewritten = run(lambda: record_checksums.upgrade_cluster(settings, report))
     typer.echo(
         json.dumps({"rewritten": rewritten})
         if as_json

@@ -5,12 +5,12 @@ from collections.abc import Callable
 
 from gateway.metadata import keys
 from gateway.metadata.snapshots import is_copied
-from ops.cluster_settings import open_cluster_store
+from ops.admin.cluster import session
+from ops.admin.observations import NodeSurveyor
+from ops.build import EARLIER_RELEASE
 from ops.errors import Refused
 from ops.process_settings import ClusterSettings
-from ops.store_clients import IMPATIENT_SECONDS
-from placement.clock import SystemClock, SystemRandomness
-from placement.membership import CLUSTER, ClusterRecord, decode, has_key
+from placement.membership import CLUSTER
 from placement.metastore.etcd import EtcdMetastore, headroom_bytes
 from placement.metastore.port import KeyValue, Put, Range, Txn, unchanged
 from placement.metastore.transactions import EVERYTHING_AFTER
@@ -23,28 +23,28 @@ HEADROOM_BYTES_MIN = 64 << 20
 _QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
 
 
-async def add_checksums(settings: ClusterSettings, report: Callable[[int], None]) -> int:
+async def upgrade_cluster(settings: ClusterSettings, report: Callable[[int], None]) -> int:
+    """Add checksums, unless a process of an earlier release is running. Raises Refused."""
+    async with session(settings) as clients:
+        versions = (await NodeSurveyor(clients).survey()).versions
+        if outdated := sorted(name for name in versions if versions[name] == EARLIER_RELEASE):
+            raise Refused(
+                f"an earlier release, which cannot read checksums, still runs on: {', '.join(outdated)}."
+                " Upgrade these first"
+            )
+        assert isinstance(clients.metastore, EtcdMetastore)
+        return await add_checksums(clients.metastore, report)
+
+
+async def add_checksums(etcd: EtcdMetastore, report: Callable[[int], None]) -> int:
     """Turn checksums on, rewrite the records that lack one, and return their number.
 
     This is safe while the cluster serves, and can be interrupted and repeated. Raises Refused.
     """
-    try:
-        async with asyncio.timeout(IMPATIENT_SECONDS):
-            etcd = await open_cluster_store(settings, SystemClock(), SystemRandomness())
-    except TimeoutError:
-        raise Refused(f"etcd does not answer at {', '.join(settings.etcd)}") from None
-    try:
-        (cluster,) = await etcd.get_many([CLUSTER])
-        if cluster is None:
-            raise Refused("etcd holds no cluster. Check --etcd")
-        if not has_key(decode(ClusterRecord, cluster.value), settings.cluster_key):
-            raise Refused("the cluster key belongs to another cluster. Check --cluster-key-file")
-        etcd.writes_checksums = True
-        # The cluster's record goes first: it is what a starting process takes the format from.
-        rewritten, _ = await _rewrite_page(etcd, Range(CLUSTER))
-        return rewritten + await _rewrite_all(etcd, report)
-    finally:
-        await etcd.close()
+    etcd.writes_checksums = True
+    # The cluster's record goes first: it is what a starting process takes the format from.
+    rewritten, _ = await _rewrite_page(etcd, Range(CLUSTER))
+    return rewritten + await _rewrite_all(etcd, report)
 
 
 async def _rewrite_all(etcd: EtcdMetastore, report: Callable[[int], None]) -> int:

@@ -156,6 +156,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: one GET in a hundred waits {{ $value | humanizeDuration }} for its first byte"
           runbook_url: ops/runbooks/OstrakaReadsSlow.md
+      - alert: OstrakaSweepHalted
+        expr: max by (job) (ostraka_health_problems{problem="sweep_halted"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: the drives hold many objects that the metadata does not know"
+          runbook_url: ops/runbooks/OstrakaSweepHalted.md
       - alert: OstrakaClockSkew
         expr: max by (job) (ostraka_health_problems{problem=~"clock_wrong|clock_skew"}) > 0
         for: 5m

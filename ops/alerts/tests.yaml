@@ -145,6 +145,20 @@ tests:
             exp_annotations:
               summary: 's: some objects cannot be read'
               runbook_url: ops/runbooks/OstrakaDataUnreadable.md
+  # The sweep halts, and an operator resumes it.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_health_problems{job="s",instance="a",problem="sweep_halted",severity="critical"}', values: '0x5 1x10 0x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OstrakaSweepHalted}
+      - eval_time: 9m
+        alertname: OstrakaSweepHalted
+        exp_alerts:
+          - exp_labels: {job: 's', severity: 'critical'}
+            exp_annotations:
+              summary: 's: the drives hold many objects that the metadata does not know'
+              runbook_url: ops/runbooks/OstrakaSweepHalted.md
+      - {eval_time: 20m, alertname: OstrakaSweepHalted}
   # A drive dies; every gateway tells so, one alert comes.
   - interval: 1m
     input_series:

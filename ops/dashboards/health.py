@@ -283,18 +283,21 @@ HEALTH = Dashboard(
                 Panel(
                     title="Garbage and orphans",
                     meaning="Deleted or replaced blobs whose space is not freed yet, and shards"
-                    " that no record names (they are swept after a grace time).",
+                    " that no record names (they are set aside after a grace time).",
                     queries=(
                         Query('max by (job) (ostraka_garbage_pending{job=~"$job"})', "garbage"),
                         Query('max by (job) (ostraka_orphan_shards{job=~"$job"})', "orphan shards"),
                     ),
                 ),
                 Panel(
-                    title="Deleted objects that are still read",
-                    meaning="Objects that were replaced or deleted during a download, and are kept until"
-                    " it ends.",
+                    title="Space kept for downloads and orphans",
+                    meaning="Objects that were replaced or deleted during a download are kept until it"
+                    " ends. Orphans are kept for their retention time.",
                     queries=(
-                        Query('max by (job) (ostraka_garbage_read_bytes{job=~"$job"})', "bytes"),
+                        Query(
+                            'max by (job) (ostraka_garbage_read_bytes{job=~"$job"})', "downloads"
+                        ),
+                        Query('max by (job) (ostraka_set_aside_bytes{job=~"$job"})', "orphans"),
                     ),
                     unit="bytes",
                 ),

@@ -4,7 +4,12 @@ from typing import Final
 
 import msgspec
 
-from ops.health.data_rules import keeper_problems, readability_problems, redundancy_problems
+from ops.health.data_rules import (
+    keeper_problems,
+    orphan_problems,
+    readability_problems,
+    redundancy_problems,
+)
 from ops.health.drive_rules import drive_problems
 from ops.health.drives import drives_of
 from ops.health.inputs import Etcd, HealthInputs
@@ -31,7 +36,7 @@ def assess(inputs: HealthInputs) -> Health:
     problems = [
         *metadata_problems(inputs.metadata),
         *clock_problems(inputs.clock_offsets),
-        *version_problems(inputs.versions),
+        *version_problems(inputs.versions, inputs.metadata),
     ]
     cluster, keeper = inputs.map, inputs.keeper
     if cluster is None or not inputs.metadata.responds:
@@ -49,6 +54,7 @@ def assess(inputs: HealthInputs) -> Health:
         *drive_problems(inputs, cluster, drives, is_readable=margins.drives >= 0),
         *redundancy_problems(inputs, cluster, drives, tolerance.drives, pending),
         *keeper_problems(inputs, cluster, pending),
+        *orphan_problems(inputs),
         *canary_problems(inputs.canary),
     ]
     return _health(

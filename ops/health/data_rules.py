@@ -77,6 +77,17 @@ def keeper_problems(inputs: HealthInputs, cluster: ClusterMap, pending: int) -> 
         yield problem(Code.SHARDS_DAMAGED, count=keeper.damaged_shards)
 
 
+def orphan_problems(inputs: HealthInputs) -> Iterator[Problem]:
+    """Yield what the sweep has done with blobs that no record refers to."""
+    keeper, list_orphans = inputs.keeper, admin_command(inputs, "orphans", "list")
+    if keeper.halted_orphans:
+        yield problem(Code.SWEEP_HALTED, command=list_orphans, count=keeper.halted_orphans)
+    elif keeper.set_aside_blobs:
+        yield problem(Code.ORPHANS_SET_ASIDE, command=list_orphans, count=keeper.set_aside_blobs)
+    if keeper.reclaimed_early_blobs:
+        yield problem(Code.ORPHANS_DELETED_EARLY, count=keeper.reclaimed_early_blobs)
+
+
 def _may_return_soon(drive: Drive) -> bool:
     if not drive.is_lost:
         return True  # its index is being rebuilt

@@ -69,6 +69,8 @@ class Etcd:
     """Whether the NOSPACE alarm is active."""
     is_corrupt: bool = False
     """Whether the CORRUPT alarm is active."""
+    has_checksums: bool = True
+    """False in an upgraded cluster until an operator turns the checksums of records on."""
 
     @property
     def quorum_margin(self) -> int | None:

@@ -30,11 +30,15 @@ class KeeperFacts:
     damaged_records: int = 0
     damaged_shards: int = 0
     is_deletion_held: bool = False
+    halted_orphans: int = 0
+    set_aside_blobs: int = 0
+    reclaimed_early_blobs: int = 0
 
 
 def keeper_facts_of(duties: Mapping[str, Mapping[str, Any]]) -> KeeperFacts:
     """Parse the progress that keepers publish, by duty. Keepers of earlier releases omit some fields."""
     repair, snapshot = duties.get("repair", {}), duties.get("snapshot", {})
+    sweep = duties.get("sweep", {})
     counts = (repair.get("stored") or {}).get("by_tolerance", {})
     blobs = {-1 if left == "lost" else int(left): one["blobs"] for left, one in counts.items()}
     counted = min((left for left, count in blobs.items() if count), default=None)
@@ -55,4 +59,7 @@ def keeper_facts_of(duties: Mapping[str, Mapping[str, Any]]) -> KeeperFacts:
         damaged_records=int(repair.get("damaged_records", {}).get("count", 0)),
         damaged_shards=int(duties.get("scrub", {}).get("damaged", 0)),
         is_deletion_held=bool(snapshot.get("behind") or snapshot.get("unconfirmed")),
+        halted_orphans=int(sweep.get("halted_orphans", 0)),
+        set_aside_blobs=int(sweep.get("set_aside_blobs", 0)),
+        reclaimed_early_blobs=int(sweep.get("reclaimed_early_blobs", 0)),
     )

@@ -35,10 +35,12 @@ class Code(StrEnum):
     MACHINE_NEEDED = auto()
     NO_REDUNDANCY_LEFT = auto()
     ETCD_MEMBER_DOWN = auto()
+    SWEEP_HALTED = auto()
     DELETION_HELD = auto()
     DRIVES_FULL = auto()
     METADATA_DISK_ALMOST_FULL = auto()
     METADATA_SPACE_LOW = auto()
+    ORPHANS_DELETED_EARLY = auto()
     CLOCK_WRONG = auto()
     CLOCK_SKEW = auto()
     NO_KEEPER = auto()
@@ -52,6 +54,8 @@ class Code(StrEnum):
     DRIVES_REMOVABLE = auto()
     WEAKER_OBJECTS = auto()
     SHARDS_DAMAGED = auto()
+    ORPHANS_SET_ASIDE = auto()
+    NO_RECORD_CHECKSUMS = auto()
     NO_PARITY = auto()
     OLD_GATEWAY = auto()
 
@@ -105,10 +109,12 @@ KINDS: Final[dict[str, Kind]] = {
     Code.MACHINE_NEEDED: Kind(_INFO, _NONE, "drives", "OstrakaNodeDead"),
     Code.NO_REDUNDANCY_LEFT: Kind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
     Code.ETCD_MEMBER_DOWN: Kind(_WARNING, _DEGRADED, "etcd", "OstrakaEtcdMemberDown"),
+    Code.SWEEP_HALTED: Kind(_CRITICAL, _DEGRADED, "drives", "OstrakaSweepHalted"),
     Code.DELETION_HELD: Kind(_WARNING, _NONE, "drives", "OstrakaMetadataHeld"),
     Code.DRIVES_FULL: Kind(_WARNING, _DEGRADED, "space", "OstrakaDriveFull"),
     Code.METADATA_DISK_ALMOST_FULL: Kind(_CRITICAL, _DEGRADED, "space", "OstrakaMetadataFull"),
     Code.METADATA_SPACE_LOW: Kind(_WARNING, _NONE, "space", "OstrakaEtcdHeadroom"),
+    Code.ORPHANS_DELETED_EARLY: Kind(_WARNING, _NONE, "space", "orphans.md"),
     Code.CLOCK_WRONG: Kind(_WARNING, _DEGRADED, "clocks", "OstrakaClockSkew"),
     Code.CLOCK_SKEW: Kind(_WARNING, _NONE, "clocks", "OstrakaClockSkew"),
     Code.NO_KEEPER: Kind(_WARNING, _DEGRADED, "drives", "OstrakaRepairStalls"),
@@ -122,6 +128,8 @@ KINDS: Final[dict[str, Kind]] = {
     Code.DRIVES_REMOVABLE: Kind(_INFO, _NONE, "drives", "OstrakaDriveDead"),
     Code.WEAKER_OBJECTS: Kind(_INFO, _NONE, "drives", "storage-classes.md"),
     Code.SHARDS_DAMAGED: Kind(_INFO, _NONE, "drives", "OstrakaShardsDamaged"),
+    Code.ORPHANS_SET_ASIDE: Kind(_INFO, _NONE, "space", "orphans.md"),
+    Code.NO_RECORD_CHECKSUMS: Kind(_INFO, _NONE, "etcd", "upgrade.md"),
     Code.NO_PARITY: Kind(_INFO, _NONE, "settings", "sizing.md"),
     Code.OLD_GATEWAY: Kind(_WARNING, _NONE, "versions", "upgrade.md"),
 }

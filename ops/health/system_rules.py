@@ -79,8 +79,10 @@ def clock_problems(offsets: Mapping[str, float]) -> Iterator[Problem]:
             yield problem(code, host=machine, skew_seconds=round(abs(skew)))
 
 
-def version_problems(versions: Mapping[str, str]) -> Iterator[Problem]:
-    """Yield a problem if the processes do not all run the same build."""
+def version_problems(
+    versions: Mapping[str, str], metadata: LocalMetadata | Etcd
+) -> Iterator[Problem]:
+    """Yield a problem if the processes run different builds, or if the last step of an upgrade is due."""
     builds = sorted(set(versions.values()))
     if len(builds) > 1:
         groups = [
@@ -88,6 +90,9 @@ def version_problems(versions: Mapping[str, str]) -> Iterator[Problem]:
             for build in builds
         ]
         yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
+    elif isinstance(metadata, Etcd) and metadata.responds and not metadata.has_checksums:
+        command = ("ostraka", "admin", "metadata", "add-checksums")
+        yield problem(Code.NO_RECORD_CHECKSUMS, command=command)
 
 
 def _listed(names: Iterable[str]) -> str:

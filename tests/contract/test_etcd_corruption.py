@@ -10,7 +10,6 @@ from gateway.metadata.objects.blob_groups import garbage_of
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
 from ops.admin.record_checksums import add_checksums
 from ops.cluster_settings import open_cluster, open_cluster_store
-from ops.errors import Refused
 from ops.keeper.garbage import Garbage
 from ops.process_settings import ClusterSettings
 from placement.clock import SystemClock, SystemRandomness
@@ -157,13 +156,11 @@ def test_an_upgraded_cluster_gets_checksums_only_by_command(etcd_cluster, monkey
             await running.txn(Txn((), puts[-1:]))
             before, _ = await running.list_without_checksum(everything)
             assert len(before) == 10
-            with pytest.raises(Refused, match="another cluster"):
-                await add_checksums(
-                    ClusterSettings(etcd=settings.etcd, cluster_key=bytes(32)), print
-                )
 
-            assert await add_checksums(settings, print) == 10
-            assert await add_checksums(settings, print) == 0
+            command = await open_cluster_store(settings, SystemClock(), SystemRandomness())
+            rewritten = [await add_checksums(command, print) for _ in range(2)]
+            await command.close()
+            assert rewritten == [10, 0]
             after = await running.get_many([kv.key for kv in before])
             assert [kv and kv.value for kv in after] == [kv.value for kv in before]
             await running.txn(Txn((), (Put(b"o/new", b"\x01new"),)))

@@ -42,6 +42,11 @@ def sweep_status(store):
     return store.admin("status")["duties"]["sweep"]
 
 
+def problems(store) -> dict[str, list[str]]:
+    """Return the recommended command of each problem, by its code."""
+    return {one["code"]: one["command"] for one in store.admin("status")["health"]["problems"]}
+
+
 def orphans(store, *arguments: str) -> list[dict[str, str]]:
     result = store.run_admin_apart("orphans", *arguments, "--dir", str(store.directory), "--json")
     assert result.exit_code == 0, result.output
@@ -83,4 +88,22 @@ def test_orphans_return_with_their_records_or_by_command_until_their_time_is_up(
         assert "between 0 and" in store.refused("settings", "set", "--orphan-retention-hours=-1")
         store.admin("settings", "set", "--orphan-retention-hours", "0")
         eventually(lambda: orphans(store, "list") == [], 30)
+        assert read_all(store) == bodies
+
+
+def test_status_reports_a_halted_sweep_and_its_commands_work(tmp_path):
+    constants = FAST_SWEEP | {"ops.keeper.orphan_rules.RECENT_PER_DRIVE": 1}
+    with served(tmp_path / "store", constants=constants) as store:
+        bodies = fill(store, 9)
+        lose_records(store, b"lost-")
+        eventually(lambda: "sweep_halted" in problems(store), 30)
+        assert store.admin("status")["state"] == "degraded"
+        listed = store.run_admin_apart(*problems(store)["sweep_halted"][2:])
+        assert "pots/lost-8" in listed.stdout, listed.output
+
+        orphans(store, "resume")
+        eventually(lambda: "orphans_set_aside" in problems(store), 30)
+        assert "sweep_halted" not in problems(store)
+        assert store.metrics()["ostraka_set_aside_bytes"] > sum(map(len, bodies.values()))
+        orphans(store, "restore")
         assert read_all(store) == bodies

@@ -79,6 +79,8 @@ def test_each_fault_sets_the_state_and_is_not_called_well():
         (cluster(THREE, keeper=KeeperFacts(verified_slots=frozenset({0}))), "degraded", "repairing"),
         (cluster(THREE, clock_offsets={"m1": 0, "m2": -7200, "m3": 1}), "degraded", "clock_wrong"),
         (cluster(THREE, versions={"a": "1", "b": "2"}), "ok", "mixed_versions"),
+        (machine("uuuuuu", keeper=KeeperFacts(halted_orphans=31)), "degraded", "sweep_halted"),
+        (machine("uuuuuu", keeper=KeeperFacts(reclaimed_early_blobs=2)), "ok", "orphans_deleted_early"),
         (machine("u", scheme=(1, 0)), "ok", "no_parity"),
     ]  # fmt: skip
     for inputs, state, code in cases:
@@ -268,3 +270,10 @@ def test_a_gateway_of_an_earlier_release_can_be_asked(capsys):
     output = capsys.readouterr().out
     assert "earlier release" in output
     assert "state ok, tolerance 2" in output
+
+
+def test_checksums_are_recommended_only_when_no_earlier_release_runs():
+    upgraded = cluster(THREE, metadata=etcd(has_checksums=False))
+    assert problem_of(upgraded, "no_record_checksums").command[-1] == "add-checksums"
+    assert not assess(replace(upgraded, versions={"a": "1", "b": "2"})).has("no_record_checksums")
+    assert not assess(cluster(THREE)).has("no_record_checksums")
