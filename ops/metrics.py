@@ -15,6 +15,8 @@ from prometheus_client.registry import Collector
 
 from gateway.domain.garbage_backlog import ENTRIES_SLOWED
 from gateway.metrics import LATENCY_BOUNDS_SECONDS, Histogram, RequestCounts
+from ops.canary.metrics import canary_families
+from ops.canary.result import CanaryResult
 from ops.health.metrics import health_families
 from ops.health.result import Health
 from ops.metadata_headroom import OBJECT_SIZE_BYTES, objects_left
@@ -83,6 +85,7 @@ class StoreCounts:
     buckets: tuple[BucketHeld, ...] = ()
     """The largest ones, as many as the store's settings say."""
     health: Health | None = None
+    canary: CanaryResult = field(default_factory=CanaryResult)
     map_epoch: int = 0
     map_open_epochs: int = 0
     data_shards: int = 0
@@ -191,6 +194,7 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     yield from _snapshot_families(counts.snapshot)
     if counts.health is not None:
         yield from health_families(counts.health)
+    yield from canary_families(counts.canary)
     scheme = GaugeMetricFamily(
         "ostraka_scheme_shards", "k and m of the scheme of new objects.", labels=["kind"]
     )

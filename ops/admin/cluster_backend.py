@@ -131,6 +131,7 @@ class ClusterBackend(AdminBackend):
             requests=requests,
             processes=tuple(sorted(processes, key=lambda process: process.name)),
             health=status.health,
+            canary=status.inputs.canary,
             repairs_pending=status.health.repairs_pending,
             metadata=status.metadata_space,
             map_epoch=self._clients.topology.map.epoch,

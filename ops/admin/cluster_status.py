@@ -12,6 +12,7 @@ from ops.admin.cluster_gateway import cluster_meant
 from ops.admin.observations import etcd_of
 from ops.admin.options import URL_DEFAULT
 from ops.admin.status import Status, status_document
+from ops.canary.canary import Canary
 from ops.cluster_cli import refuse
 from ops.cluster_settings import etcd_options
 from ops.health.assess import assess
@@ -49,6 +50,12 @@ def read_status(settings: ClusterSettings) -> dict[str, Any]:
         async with cluster.session(settings) as clients:
             own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
             backend = ClusterBackend(own, clients, ProcessWatch("admin"))
+            canary = Canary(clients)
+            backend.canary_result = canary.result
+            try:
+                await canary.run_once()
+            finally:
+                await canary.close()
             return status_document(await backend.status())
 
     return run(work)

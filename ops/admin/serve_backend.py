@@ -140,12 +140,15 @@ class AdminBackend:
 
     async def status(self) -> Status:
         """Observe the store and assess its health."""
-        inputs, duties, space = await self._observe()
+        (inputs, duties, space), workers = await asyncio.gather(
+            self._observe(), self._ask_workers(COUNTS_VERB, b"")
+        )
         topology = self._clients.topology
         inputs = replace(
             inputs,
             now_seconds=self._clients.clock.now_ns() / 1e9,
             canary=self.canary_result(),
+            workers_respond=bool(workers) or not self._settings.workers,
             map=topology.map,
             earlier_maps=topology.earlier_maps,
         )
@@ -243,6 +246,7 @@ class AdminBackend:
             duties=self._duties.headway(),
             buckets=largest_buckets(self._clients.metadata.quotas),
             health=status.health,
+            canary=status.inputs.canary,
             map_epoch=self._clients.topology.map.epoch,
             map_open_epochs=len(self._clients.topology.map.open_epochs),
             data_shards=self._clients.topology.map.scheme.k,

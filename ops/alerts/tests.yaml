@@ -159,6 +159,22 @@ tests:
               summary: 's: the drives hold many objects that the metadata does not know'
               runbook_url: ops/runbooks/OstrakaSweepHalted.md
       - {eval_time: 20m, alertname: OstrakaSweepHalted}
+  # One gateway's canary fails briefly, and later for ten minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'ostraka_canary_success{job="s",instance="a",step="write"}', values: '1x2 0x2 1x3 0x10 1x10'}
+      - {series: 'ostraka_canary_success{job="s",instance="a",step="read"}', values: '1x30'}
+      - {series: 'ostraka_canary_success{job="s",instance="b",step="write"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: OstrakaCanaryFails}
+      - eval_time: 17m
+        alertname: OstrakaCanaryFails
+        exp_alerts:
+          - exp_labels: {job: 's', instance: 'a', severity: 'warning'}
+            exp_annotations:
+              summary: 's: the test requests of a fail'
+              runbook_url: ops/runbooks/OstrakaCanaryFails.md
+      - {eval_time: 24m, alertname: OstrakaCanaryFails}
   # A drive dies; every gateway tells so, one alert comes.
   - interval: 1m
     input_series:

@@ -141,10 +141,15 @@ class Canary:
         }
         return CanaryResult(results.get("write"), results.get("read"), results.get("delete"))
 
+    async def run_once(self) -> None:
+        """Run one round for a command, unless the canary is off. Give up after the first timeout."""
+        if self._interval_seconds:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(TIMEOUT_SECONDS + CLEANUP_TIMEOUT_SECONDS):
+                    await self.run_round()
+
     async def run_round(self) -> None:
-        """Write, read and delete once, unless the canary is off."""
-        if not self._interval_seconds:
-            return
+        """Write, read and delete once."""
         async with self._in_round:
             self._copy_store_state()
             data = self._clients.randomness.token(SIZE_BYTES)

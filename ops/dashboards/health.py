@@ -74,6 +74,28 @@ HEALTH = Dashboard(
                     ),
                     width=8,
                 ),
+                Panel(
+                    title="Canary",
+                    meaning="1 while the test requests of every gateway and keeper succeed.",
+                    queries=(
+                        Query(
+                            'min by (job, step) (ostraka_canary_success{job=~"$job"})', "{{step}}"
+                        ),
+                    ),
+                    width=12,
+                ),
+                Panel(
+                    title="Canary latency",
+                    meaning="Duration of the slowest process's last test request.",
+                    queries=(
+                        Query(
+                            'max by (job, step) (ostraka_canary_duration_seconds{job=~"$job"})',
+                            "{{step}}",
+                        ),
+                    ),
+                    unit="s",
+                    width=12,
+                ),
             ),
         ),
         Row(

@@ -16,9 +16,9 @@ from ops.health.inputs import Etcd, HealthInputs
 from ops.health.problems import KINDS, Code, Effect
 from ops.health.result import Health, Problem, Severity, State, Tolerance
 from ops.health.system_rules import (
-    canary_problems,
     clock_problems,
     metadata_problems,
+    request_problems,
     version_problems,
 )
 from ops.health.text import message_of
@@ -55,7 +55,7 @@ def assess(inputs: HealthInputs) -> Health:
         *redundancy_problems(inputs, cluster, drives, tolerance.drives, pending),
         *keeper_problems(inputs, cluster, pending),
         *orphan_problems(inputs),
-        *canary_problems(inputs.canary),
+        *request_problems(inputs),
     ]
     return _health(
         problems,

@@ -96,6 +96,8 @@ class HealthInputs:
     """One report for each drive of the map. In a cluster the path is `NODE:PATH`."""
     keeper: KeeperFacts = field(default_factory=KeeperFacts)
     canary: CanaryResult = field(default_factory=CanaryResult)
+    workers_respond: bool = True
+    """False if none of this gateway's worker processes responds. The canary does not pass through them."""
     last_seen: Mapping[DriveId, LastSeen] = field(default_factory=dict)
     empty_directories: Mapping[DriveId, EmptyDirectory] = field(default_factory=dict)
     self_created_paths: frozenset[str] = frozenset()

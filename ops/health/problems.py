@@ -21,6 +21,7 @@ class Code(StrEnum):
     RECORDS_DAMAGED = auto()
     OUT_OF_SPACE = auto()
     TOO_FEW_WRITABLE_DRIVES = auto()
+    NO_WORKER = auto()
     CANARY_WRITE_FAILED = auto()
     CANARY_READ_FAILED = auto()
     CANARY_DELETE_FAILED = auto()
@@ -95,9 +96,10 @@ KINDS: Final[dict[str, Kind]] = {
     Code.RECORDS_DAMAGED: Kind(_WARNING, _READS, "drives", "OstrakaRecordsDamaged"),
     Code.OUT_OF_SPACE: Kind(_CRITICAL, _WRITES, "space", "OstrakaNoWriteQuorum"),
     Code.TOO_FEW_WRITABLE_DRIVES: Kind(_CRITICAL, _WRITES, "drives", "OstrakaNoWriteQuorum"),
-    Code.CANARY_WRITE_FAILED: Kind(_CRITICAL, _WRITES, "requests", "OstrakaNoWriteQuorum"),
-    Code.CANARY_READ_FAILED: Kind(_CRITICAL, _READS, "requests", "OstrakaErrorRateHigh"),
-    Code.CANARY_DELETE_FAILED: Kind(_WARNING, _DEGRADED, "requests", "OstrakaErrorRateHigh"),
+    Code.NO_WORKER: Kind(_CRITICAL, _ALL, "requests", "failures.md"),
+    Code.CANARY_WRITE_FAILED: Kind(_CRITICAL, _WRITES, "requests", "OstrakaCanaryFails"),
+    Code.CANARY_READ_FAILED: Kind(_CRITICAL, _READS, "requests", "OstrakaCanaryFails"),
+    Code.CANARY_DELETE_FAILED: Kind(_WARNING, _DEGRADED, "requests", "OstrakaCanaryFails"),
     Code.RESTART_BLOCKED: Kind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
     Code.NODE_OFFLINE: Kind(_WARNING, _DEGRADED, "drives", "OstrakaNodeDead"),
     Code.NODE_UNREACHABLE: Kind(_WARNING, _DEGRADED, "network", "OstrakaNodeDead"),

@@ -4,8 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from statistics import median_low
 from typing import Final
 
-from ops.canary.result import CanaryResult
-from ops.health.inputs import Etcd, LocalMetadata
+from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
 from placement.metastore.sqlite_reserve import SCARCE_SIZE_BYTES
@@ -59,9 +58,11 @@ def _space(sizes_and_quotas: Iterable[tuple[int, int]]) -> Iterator[Problem]:
         yield problem(Code.METADATA_SPACE_LOW, percent=round(100 * share))
 
 
-def canary_problems(canary: CanaryResult) -> Iterator[Problem]:
-    """Yield a problem for each request of the canary that failed last time, whatever the cause."""
-    for step, error in canary.failures.items():
+def request_problems(inputs: HealthInputs) -> Iterator[Problem]:
+    """Yield what is known to make requests to this process fail, whatever the cause."""
+    if not inputs.workers_respond:
+        yield problem(Code.NO_WORKER)
+    for step, error in inputs.canary.failures.items():
         yield problem(Code(f"canary_{step}_failed"), error=error)
 
 

@@ -7,6 +7,7 @@ from enum import Enum
 from prometheus_client.parser import text_string_to_metric_families
 
 from gateway.metrics import RequestCounts
+from ops.canary.result import CanaryResult, StepResult
 from ops.health.result import Health, Severity, State, Tolerance
 from ops.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
 from ops.processes.counts import MetadataFacts, ProcessCounts
@@ -34,6 +35,7 @@ LABELS = {
     "drive": "path of the drive; in a cluster the node's name and the path",
     "state": f"of a drive {_listed(DriveCondition)}; of the store {_listed(State)}",
     "problem": "the code of a [problem](health.md#problems)",
+    "step": "of the canary: `write`, `read`, `delete`",
     "severity": _listed(Severity),
     "domain": "what can fail: `drives`, `machines`, `zones`, `etcd_members`",
     "kind": "of commits `metadata` or `shards`; of memory `resident` or `proportional`;"
@@ -120,6 +122,7 @@ def _specimen() -> StoreCounts:
         buckets=(BucketHeld("b", 1, 1, 1, 1),),
         metadata=MetadataFacts(2, 1, 3, full=False),
         node="local",
+        canary=CanaryResult(write=StepResult(1.0, 0.01)),
         health=Health(
             state=State.OK,
             reads_work=True,

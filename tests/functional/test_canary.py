@@ -99,6 +99,7 @@ def test_clients_logs_and_metrics_never_see_the_canary(tmp_path):
         changed = asyncio.run(watch())
         # Progress of duties and the cluster map may change. Garbage, events and usage may not.
         assert {key[:2] for key in changed} <= {keys.CANARY, b"h/", b"m/"}
+        assert store.metrics()['ostraka_canary_success{step="read"}'] == 1
         assert not [name for name in store.metrics() if name.startswith("ostraka_requests_total")]
         assert [log.read_text() for log in logs] == ["", ""]
         s3 = store.client()

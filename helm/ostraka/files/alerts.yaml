@@ -123,6 +123,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: no gateway answers Prometheus"
           runbook_url: ops/runbooks/OstrakaSilent.md
+      - alert: OstrakaCanaryFails
+        expr: min by (job, instance) (ostraka_canary_success) < 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the test requests of {{ $labels.instance }} fail"
+          runbook_url: ops/runbooks/OstrakaCanaryFails.md
       - alert: OstrakaNoWriteQuorum
         expr: max by (job) (ostraka_write_quorum) < 1
         for: 1m
