@@ -13,6 +13,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from ops.serve_config import HUNG_SECONDS
 from tests.functional.store_process import StoreProcess
 from tests.functional.test_serve import processes_of
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -55,6 +56,7 @@ def test_a_worker_and_a_keeper_that_stand_still_are_replaced(tmp_path: Path) -> 
 
         eventually(serves, 60)
         eventually(lambda: bool(store.metrics()), 60)
+        assert check_health(store).writes_work
         store.read(0.2)
         assert "worker 0 has stood still" in store.output
         assert "keeper has stood still" in store.output
@@ -86,6 +88,7 @@ def test_a_storage_process_that_stands_still_is_killed_before_another_takes_over
             return True
 
         eventually(writes, 90)
+        assert check_health(store).writes_work
         for key in ("before", "after"):
             assert s3.get_object(Bucket="hung", Key=key)["Body"].read() == key.encode()
         s3.close()
@@ -99,7 +102,7 @@ def test_no_connection_waits_for_a_worker_that_stands_still(tmp_path: Path) -> N
     store = StoreProcess(tmp_path / "data", options, {HUNG_SECONDS: "600"})
     try:
         store.start()
-        stopped, _ = processes_of(store, "worker")
+        stopped, other = processes_of(store, "worker")
         place = urlsplit(store.endpoint)
         os.kill(stopped, signal.SIGSTOP)
 
@@ -113,5 +116,10 @@ def test_no_connection_waits_for_a_worker_that_stands_still(tmp_path: Path) -> N
 
         eventually(lambda: all(is_answered() for _ in range(20)), 60)
         assert stopped in processes_of(store, "worker")
+        os.kill(other, signal.SIGSTOP)
+        assert store.admin("status")["state"] == "unavailable"
+        for worker in (stopped, other):
+            os.kill(worker, signal.SIGCONT)
+        assert check_health(store).writes_work
     finally:
         store.kill()

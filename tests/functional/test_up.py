@@ -12,6 +12,7 @@ from ops.admin.cli import admin
 from tests.functional.machines import Machine, killed_at_the_end, new_machines
 from tests.functional.store_process import CLEAN_ENVIRONMENT
 from tests.functional.test_cluster import NEEDS_ETCD
+from tests.health_oracle import HealthOracle
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, NEEDS_ETCD]
@@ -64,6 +65,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     dead.rename(dead.with_name("dead"))
     dead.mkdir()
     eventually(lambda: conditions_at(dead, second) == ["missing"], 30)
+    assert HealthOracle.of_machine(second, credentials).check().state == "degraded"
     shown = CliRunner().invoke(admin, ["status", "--dir", str(second.state)]).stdout
     adopt = ["drive", "adopt", str(dead), "--no-mount", "--dir", str(second.state)]
     assert f"\n    ostraka admin {' '.join(adopt)}    # on m2\n" in shown
