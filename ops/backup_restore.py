@@ -17,7 +17,7 @@ from placement.rpc.handshake import KEY_SIZE_BYTES
 
 @dataclass(frozen=True, slots=True)
 class RestoreResult:
-    """What was restored. `metadata_keys` is None if the metadata was left as it is."""
+    """The outcome of a restore. `metadata_keys` is None if the metadata was left as it is."""
 
     metadata_keys: int | None
     is_key_restored: bool

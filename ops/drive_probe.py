@@ -21,7 +21,7 @@ TIMEOUT_SECONDS = 10.0
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """What a directory holds.
+    """The result of reading one directory.
 
     `identity` is None unless the directory has an identity file that can be trusted. `inode` (device and inode
     number) is the same for every path to one directory, bind mounts included.

@@ -1,7 +1,7 @@
 """Decides whether the shards that a map change moves fit on the drives that receive them. Pure.
 
 Placement, not free space, decides where a shard goes. Weights and failure domains can send most of a drained drive's
-shards to a few neighbours, so each filesystem is checked by itself.
+shards to a few neighbours, so each filesystem is checked separately.
 """
 
 from collections.abc import Hashable, Sequence

@@ -28,10 +28,10 @@ def record(number, host="h"):
 
 
 def view(number, free_gb, host="h", **fields):
-    shown = DriveView(
+    default = DriveView(
         drive_id(number), number, host, host, "z", f"/d{number}", "up", "up", 100 * GB, free_gb * GB, 1
     )  # fmt: skip
-    return dataclasses.replace(shown, **fields)
+    return dataclasses.replace(default, **fields)
 
 
 def check(now, new, seen, stored_gb):
@@ -67,9 +67,9 @@ def test_space_on_other_hosts_does_not_help_when_shards_must_stay_on_their_host(
 
 def test_drives_on_one_filesystem_share_its_free_space():
     check(SEVEN, DRAINED, [view(number, 1, device=5) for number in range(7)], 90)
-    apart = [*(view(number, 30, device=5) for number in range(6)), view(6, 30, device=6)]
+    separate = [*(view(number, 30, device=5) for number in range(6)), view(6, 30, device=6)]
     with pytest.raises(MapRefused, match="missing on 1 drive"):
-        check(SEVEN, DRAINED, apart, 420)
+        check(SEVEN, DRAINED, separate, 420)
 
 
 def test_a_dead_drive_can_be_put_out_or_replaced_without_room():
