@@ -113,7 +113,9 @@ class _Repair:
         settings = decode_settings(self._require(folder.settings_file, decode_settings, rejoin))
         state = self._repair_state(settings)
         self._require(
-            folder.cluster_key, lambda key: _verify_cluster_key(key, state), _COPY_FROM_PEER
+            folder.cluster_key,
+            lambda key: _verify_cluster_key(key, state),
+            f"{_COPY_FROM_PEER} with `ostraka admin backup restore FILE {folder.path}`",
         )
         authority = self._require(
             folder.authority, lambda pem: certificates.verify_issuer(pem, pem), _COPY_FROM_PEER

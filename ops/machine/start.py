@@ -93,5 +93,5 @@ def _refuse_for_store(
     if left_out:
         raise ConfigError(
             f"{folder.path} holds a store with the drive {left_out[0]}: name all its drives, or none; or"
-            " another folder with --dir"
+            " another folder with --dir. If the drives have moved, start `ostraka serve` with their new paths first"
         )

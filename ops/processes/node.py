@@ -14,6 +14,7 @@ from pathlib import Path
 from ops.admin.api import health_app
 from ops.admin.port import AdminPort
 from ops.cluster_settings import open_cluster
+from ops.drive_probe import run_on_drives
 from ops.errors import Refused
 from ops.metadata_age import MetadataAge
 from ops.mistyped_paths import expand_ranges
@@ -304,6 +305,7 @@ def absolute_drives(paths: Sequence[str]) -> tuple[str, ...]:
     """The drives as given, `/mnt/d{1...6}` as six, made absolute; ValueError when two are one folder."""
     named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
     absolute = [os.path.abspath(path) for path in named]
-    if len({os.path.realpath(path) for path in absolute}) != len(absolute):
+    resolved = run_on_drives(os.path.realpath, absolute)
+    if len({resolved.get(path, path) for path in absolute}) != len(absolute):
         raise ValueError("two --drive options name the same folder")
     return tuple(absolute)

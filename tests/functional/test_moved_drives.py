@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
 from tests.functional.store_process import StoreProcess
 from tests.functional.test_drain import contents
 from tests.waiting import eventually
@@ -89,3 +90,27 @@ def test_a_drive_that_is_out_does_not_count_as_missing_at_a_restart(tmp_path, lo
         assert contents(store.start().client()) == stored
     finally:
         store.kill()
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(400)
+def test_a_machine_of_a_cluster_finds_its_drives_swapped_and_moved(tmp_path):
+    with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
+        start_cluster([machine], "--machines", "1", "--etcd-members", "1")
+        credentials = machine.state / "credentials.json"
+        machine.client(credentials).create_bucket(Bucket="bucket")
+        machine.client(credentials).put_object(Bucket="bucket", Key="key", Body=b"object")
+        before = {drive["path"]: drive["id"] for drive in machine.admin("drive", "list")}
+        machine.kill()
+        first, second = machine.drives
+        moved = first.rename(tmp_path / "moved")
+        second.rename(first)
+        machine.up("--drive", str(moved), "--drive", str(first)).await_words("ready http://")
+        expected = {str(moved): before[str(first)], str(first): before[str(second)]}
+
+        def online():
+            drives = machine.admin("drive", "list")
+            return {drive["path"]: drive["id"] for drive in drives if drive["condition"] == "up"}
+
+        eventually(lambda: online() == expected, 60)
+        assert contents(machine.client(credentials)) == {"key": b"object"}
