@@ -26,6 +26,7 @@ from typing import NoReturn
 REQUEST_SIZE_BYTES_MAX = 128 << 10
 LOADED_LATE = (
     "caio.linux_aio",
+    "ops.machine.etcd_runner",
     "placement.balance_tuning",
     "placement.metastore.sqlite_log",
     "pydantic.v1",

@@ -6,7 +6,6 @@ machines start or when one was killed.
 """
 
 import asyncio
-import contextlib
 import hashlib
 import json
 import logging
@@ -22,9 +21,11 @@ from ops.cluster_settings import open_cluster
 from ops.errors import Refused
 from ops.machine import certificates
 from ops.machine.etcd_membership import Action, initial_cluster, next_step, wanted_members
+from ops.machine.etcd_program import cluster_version, describe_mismatch, require_compatible_program
+from ops.machine.etcd_upkeep import maintain_etcd
 from ops.machine.first_scheme import scheme_for_machines
 from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings
-from ops.machine.joining import Ask, Door, NotYet
+from ops.machine.joining import Ask, Door, EtcdMismatch, NotYet
 from ops.machine.moving import plan_member_changes, require_own_address
 from ops.machine.others import NOT_FOUND, Absences, addresses_of
 from ops.machine.peer_relay import start_relays
@@ -83,13 +84,14 @@ async def _run(folder: MachineFolder) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     settings = folder.settings()
     assert settings is not None
-    working = asyncio.ensure_future(_work(folder, settings))
-    stopped = asyncio.ensure_future(stop.wait())
-    await asyncio.wait({working, stopped}, return_when=asyncio.FIRST_COMPLETED)
-    stopped.cancel()
-    working.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await working
+    works = (_work(folder, settings), maintain_etcd(folder, settings), stop.wait())
+    tasks = [asyncio.ensure_future(work) for work in works]
+    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for task in tasks:
+        task.cancel()
+    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(outcome, Exception):
+            raise outcome
 
 
 async def _work(folder: MachineFolder, settings: MachineSettings) -> None:
@@ -198,6 +200,10 @@ class Agent:
             raise TokenRefused(
                 "a drive of this machine belongs to another cluster or store: name empty drives"
             )
+        if ask.etcd_version:
+            running = cluster_version(await self._metastore.maintenance.statuses())
+            if describe_mismatch(ask.etcd_version, running):
+                raise EtcdMismatch(ask.etcd_version, running)
         try:
             await self._demand_free(ask)
         except PlacementError as error:
@@ -297,6 +303,8 @@ class Agent:
         if step.action in (Action.ADD, Action.START) and (advice := self._folder.unmounted_etcd()):
             raise Refused(advice)  # its data may come back
         if step.action is Action.ADD:
+            statuses = await self._metastore.maintenance.statuses()
+            await require_compatible_program(self._settings.etcd_program, statuses)
             if step.remove:
                 await api.remove(step.remove)
             self._put_data_aside()

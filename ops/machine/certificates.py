@@ -60,11 +60,19 @@ def new_authority(key: bytes) -> bytes:
 
 
 def new_certificate(
-    authority: bytes, authority_key: bytes, key: bytes, name: str, address: str, now_ns: int
+    authority: bytes,
+    authority_key: bytes,
+    key: bytes,
+    name: str,
+    address: str,
+    now_ns: int,
+    *,
+    for_loopback: bool = True,
 ) -> bytes:
     """For a machine, which is server and client, PEM."""
     signer, private = x509.load_pem_x509_certificate(authority), _private(key)
-    names = [_general_name(text) for text in dict.fromkeys(("127.0.0.1", address, name))]
+    hosts = ("127.0.0.1", address, name) if for_loopback else (address, name)
+    names = [_general_name(text) for text in dict.fromkeys(hosts)]
     usage = x509.ExtendedKeyUsage(
         [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     )

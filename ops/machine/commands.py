@@ -3,7 +3,7 @@
 import contextlib
 import os
 from ipaddress import ip_address
-from typing import Final
+from pathlib import Path
 
 from ops.machine.folder import MachineFolder, MachineSettings, MachineState
 from ops.port_options import S3Options
@@ -20,8 +20,6 @@ from ops.serve_config import (
     ROOT_SECRET_KEY,
 )
 from placement.rpc.handshake import format_address
-
-ETCD_SIZE_BYTES_MAX: Final = 8 << 30
 
 
 def environment_of(folder: MachineFolder) -> dict[str, str]:
@@ -74,9 +72,13 @@ def keeper_command(settings: MachineSettings) -> list[str]:
 
 
 def etcd_command(
-    folder: MachineFolder, settings: MachineSettings, state: MachineState
+    folder: MachineFolder,
+    settings: MachineSettings,
+    state: MachineState,
+    *,
+    client_port_certificate: Path | None = None,
 ) -> list[str]:
-    """etcd, which speaks to who has a certificate of the cluster's authority."""
+    """Return etcd's command line. etcd accepts clients and peers with a certificate of the cluster's authority."""
     assert state.etcd is not None
     options = {
         "name": settings.name,
@@ -87,7 +89,7 @@ def etcd_command(
         "listen-peer-urls": _listen_url(settings, "etcd peers"),
         "initial-cluster": state.etcd.members,
         "initial-cluster-state": state.etcd.state,
-        "quota-backend-bytes": ETCD_SIZE_BYTES_MAX,
+        "quota-backend-bytes": settings.etcd_quota,
         "log-level": "error",
     }
     for prefix in ("", "peer-"):
@@ -97,6 +99,7 @@ def etcd_command(
             f"{prefix}cert-file": folder.certificate,
             f"{prefix}key-file": folder.key,
         }
+    options["cert-file"] = client_port_certificate or folder.certificate
     return [settings.etcd_program, *(f"--{name}={value}" for name, value in options.items())]
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from ops.machine.commands import etcd_host
-from ops.machine.folder import PORTS, MachineSettings
+from ops.machine.folder import PORTS, MachineFolder, MachineSettings
 from ops.machine.moving import (
     find_foreign_address,
     require_not_cloned,
@@ -21,7 +21,9 @@ from ops.mistyped_paths import missing_mount
 from ops.processes.supervisor import listening_socket
 from ops.serve_config import ConfigError, cannot_listen
 from ops.store_directory import DirectoryRefused, holds_drive
+from placement.metastore.etcd import write_limit_bytes
 
+_ETCD_PREALLOCATED_BYTES: Final = 16 << 20
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
@@ -41,8 +43,10 @@ def demand_fit(start: Start) -> None:
 
 
 def check_restart(start: Start, known: MachineSettings) -> None:
-    """Validate the address of a machine that was set up before. Raises ConfigError, Refused."""
+    """Validate the address and quota of a machine that was set up before. Raises ConfigError, Refused."""
     folder, how, settings = start.folder, start.how, start.settings
+    if settings.etcd_quota < known.etcd_quota:
+        _require_data_fits(folder, settings.etcd_quota)
     if settings.address == known.address:
         require_own_address(settings)
         return
@@ -55,6 +59,16 @@ def check_restart(start: Start, known: MachineSettings) -> None:
         _demand_ports(settings)
     if not (how.peer or how.alone or how.join):
         require_quorum(folder, known)
+
+
+def _require_data_fits(folder: MachineFolder, quota_bytes: int) -> None:
+    """One member over its quota stops writes in the whole cluster."""
+    database = folder.etcd_data / "member" / "snap" / "db"
+    size_bytes = database.stat().st_size if database.exists() else 0
+    if size_bytes - _ETCD_PREALLOCATED_BYTES > write_limit_bytes(quota_bytes):
+        raise ConfigError(
+            f"--etcd-quota is too small: etcd's database already has {size_bytes >> 20} MiB. Choose a larger quota"
+        )
 
 
 def _foreign_address_error(address: str) -> ConfigError:

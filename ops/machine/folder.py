@@ -9,6 +9,7 @@ DIR/spare.json         copies of the settings, the state and the keys, to repair
 DIR/cluster.key        the key that all processes of the cluster share
 DIR/credentials.json   root's keys, on the first machine
 DIR/tls/               the authority with its key, this machine's certificate with its own
+DIR/tls/etcd.crt       the certificate of etcd's client port (etcd_gate.py)
 DIR/etcd/              the data of this machine's member of etcd; may be a disk of its own
 DIR/invitations/       which tokens let a machine in, and until when
 DIR/log                what the processes report, when `up` runs in a terminal
@@ -34,6 +35,7 @@ from placement.rpc.handshake import format_address
 
 DIRECTORY_DEFAULT: Final = Path("/var/lib/ostraka")
 CLUSTER_PORT_DEFAULT: Final = 9100
+ETCD_QUOTA_DEFAULT: Final = 8 << 30
 PORTS: Final = ("node", "join", "node health", "keeper", "etcd", "etcd peers")
 """What listens on the ports between the machines, from the first on."""
 
@@ -58,6 +60,8 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     grace: float = 600.0
     """Seconds after which a machine that is away counts as lost."""
     etcd_program: str = ""
+    etcd_quota: int = ETCD_QUOTA_DEFAULT
+    """Maximum size of etcd's database, in bytes."""
     s3: S3Options = S3Options()
     """What the gateway is told beyond its ports."""
 

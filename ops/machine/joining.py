@@ -17,6 +17,7 @@ from typing import Final
 import msgspec
 
 from ops.machine.certificates import fingerprint
+from ops.machine.etcd_program import describe_mismatch
 from ops.machine.folder import MachineFolder
 from ops.machine.tokens import Token, TokenRefused, admit, invited
 from placement.clock import Clock, SystemClock
@@ -41,6 +42,8 @@ class Ask(msgspec.Struct, frozen=True, omit_defaults=True):
     """Of the machine's drives; empty when they are new."""
     former_addresses: list[str] = []
     """Set by a machine of the cluster that is changing its address."""
+    etcd_version: str = ""
+    """The version of the machine's etcd program. Earlier releases do not send it."""
 
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -56,6 +59,17 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     grace: float = 0.0
     now_ns: int = 0
     """The responding machine's clock. Earlier releases do not send it."""
+    etcd_quota: int = 0
+    etcd_version: str = ""
+    """The cluster's etcd version, if that is the reason for the refusal."""
+
+
+class EtcdMismatch(TokenRefused):
+    """The joining machine's etcd cannot run in this cluster."""
+
+    def __init__(self, version: str, cluster_version: str) -> None:
+        super().__init__(f"it has etcd {version}, and the cluster runs etcd {cluster_version}")
+        self.cluster_version = cluster_version
 
 
 class NotYet(Exception):
@@ -124,7 +138,8 @@ class Door:
             admit(folder.invitations, ask.secret, machine, self._clock.now_ns())
         except TokenRefused as refused:
             _log.warning("a machine was not let in: %s", refused)
-            return Answer(refused=str(refused))
+            version = refused.cluster_version if isinstance(refused, EtcdMismatch) else ""
+            return Answer(refused=str(refused), etcd_version=version)
         except NotYet as why:
             return Answer(wait=str(why))
         return Answer(
@@ -134,6 +149,7 @@ class Door:
             endpoints=folder.endpoints.read_text().split(),
             etcd_members=settings.etcd_members,
             grace=settings.grace,
+            etcd_quota=settings.etcd_quota,
         )
 
 
@@ -168,7 +184,9 @@ def ask_to_join(token: Token, machine: Ask) -> Answer:
     trusting.load_verify_locations(cadata=authority.decode())
     answer = _asked(token, trusting, msgspec.structs.replace(machine, secret=token.secret))
     if answer.refused:
-        raise TokenRefused(answer.refused)
+        raise TokenRefused(
+            describe_mismatch(machine.etcd_version, answer.etcd_version) or answer.refused
+        )
     if answer.wait:
         raise NotYet(answer.wait)
     return answer

@@ -102,10 +102,20 @@ class MachineOptions:
     ] = None
     cluster_port: Annotated[
         int | None,
-        typer.Option(help="The first of six ports between the machines (default 9100)."),
+        typer.Option(
+            help="The first of six ports between the machines (default 9100). The seventh serves etcd's metrics."
+        ),
     ] = None
     etcd_members: Annotated[
         int | None, typer.Option(help="How many machines keep the metadata: 1, 3 (default) or 5.")
+    ] = None
+    etcd_quota: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SIZE",
+            help="Maximum size of etcd's database (default 8GiB). A machine that joins inherits the value. To change"
+            " it later, give it on every machine.",
+        ),
     ] = None
     grace: Annotated[
         float | None,
@@ -116,9 +126,23 @@ class MachineOptions:
     ] = None
 
     def said(self) -> dict[str, Any]:
-        """As settings of those names."""
+        """Return the options that were given, as settings. Raises ConfigError."""
         given = {field.name: getattr(self, field.name) for field in fields(self)}
+        if self.etcd_quota is not None:
+            given["etcd_quota"] = _parse_quota(self.etcd_quota)
         return {name: value for name, value in given.items() if value is not None}
+
+
+def _parse_quota(text: str) -> int:
+    from ops.admin.limits_cli import parse_size  # slow to import, and rarely needed
+
+    try:
+        size_bytes = parse_size(text)
+    except ValueError as error:
+        raise ConfigError(f"--etcd-quota: {error}") from error
+    if not 4 << 20 <= size_bytes <= 1 << 40:
+        raise ConfigError(f"--etcd-quota must be between 4MiB and 1TiB, not {text}")
+    return size_bytes
 
 
 def s3_said(context: typer.Context, given: S3Options) -> dict[str, Any]:

@@ -15,7 +15,14 @@ import msgspec
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import encode_checked
-from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings, MachineState
+from ops.machine.etcd_program import version_of
+from ops.machine.folder import (
+    ETCD_QUOTA_DEFAULT,
+    EtcdStart,
+    MachineFolder,
+    MachineSettings,
+    MachineState,
+)
 from ops.machine.joining import Ask, NotYet, ask_to_join, own_address_towards
 from ops.machine.tokens import Token, TokenRefused, invite
 from ops.processes.node_drives import cluster_of
@@ -67,6 +74,7 @@ def join_cluster(
     """One more machine: what it needs is told by the one that made the token, which is waited for. Raises
     TokenRefused."""
     said, cluster_id = "", asyncio.run(cluster_of(settings.drives))
+    version = version_of(settings.etcd_program)
     while True:
         try:
             if not settings.address:
@@ -74,7 +82,12 @@ def join_cluster(
                 settings = msgspec.structs.replace(settings, address=address)
             answer = ask_to_join(
                 token,
-                Ask(name=settings.name, address=settings.address, cluster_id=cluster_id),
+                Ask(
+                    name=settings.name,
+                    address=settings.address,
+                    cluster_id=cluster_id,
+                    etcd_version=version,
+                ),
             )
             break
         except (OSError, NotYet) as error:
@@ -86,6 +99,8 @@ def join_cluster(
     settings = msgspec.structs.replace(
         settings, etcd_members=answer.etcd_members, grace=answer.grace
     )
+    if answer.etcd_quota and settings.etcd_quota == ETCD_QUOTA_DEFAULT:
+        settings = msgspec.structs.replace(settings, etcd_quota=answer.etcd_quota)
     write_durably(folder.authority, answer.authority)
     write_durably(folder.authority_key, answer.authority_key)
     write_durably(folder.cluster_key, answer.cluster_key)

@@ -19,12 +19,11 @@ from urllib.parse import urlsplit
 
 from ops.machine.commands import (
     environment_of,
-    etcd_command,
     gateway_command,
     keeper_command,
     node_command,
 )
-from ops.machine.etcd_program import run_etcd
+from ops.machine.etcd_runner import run_member
 from ops.machine.file_repair import FileWatch
 from ops.machine.folder import MachineFolder, MachineSettings, MachineState
 from ops.machine.others import NOT_FOUND
@@ -149,7 +148,7 @@ class MachineSupervisor:
         state = self._newest_state()
         wanted: dict[str, Program] = {}
         if self._has_member(state):
-            wanted["etcd"] = partial(run_etcd, etcd_command(self._folder, self._settings, state))
+            wanted["etcd"] = partial(run_member, self._folder, self._settings, state)
         if not self._processes.get("node") and not self._etcd_listens():
             if time.monotonic() > self._tells_at:
                 self._tells_at = math.inf

@@ -14,13 +14,14 @@ from collections.abc import Callable
 import msgspec
 
 from ops.errors import Refused
-from ops.machine.commands import ETCD_SIZE_BYTES_MAX, etcd_command
+from ops.machine.commands import etcd_command
 from ops.machine.etcd_program import work_with_etcd
 from ops.machine.folder import MachineFolder, MachineSettings
 from ops.machine.set_up import begin_cluster, own_address
 from ops.migration import Place, migrate
 from ops.serve_config import ConfigError
 from ops.store_directory import Directory, DirectoryRefused, Stage, open_moving
+from placement.metastore.etcd import write_limit_bytes
 
 
 def drives_of_store(folder: MachineFolder) -> list[str]:
@@ -44,7 +45,7 @@ def take_over_store(
     """Its drives, buckets, users and keys are the cluster's from then on. Raises ConfigError, Refused."""
     planned = folder.planned()
     if planned is None:
-        _refuse_without_room(folder)
+        _refuse_without_room(folder, write_limit_bytes(settings.etcd_quota))
         settings = msgspec.structs.replace(settings, address=settings.address or own_address())
         begin_cluster(folder, settings)
     folder.plan(settings)
@@ -88,11 +89,11 @@ def _opened(folder: MachineFolder) -> Directory:
         raise ConfigError(str(error)) from error
 
 
-def _refuse_without_room(folder: MachineFolder) -> None:
+def _refuse_without_room(folder: MachineFolder, limit_bytes: int) -> None:
     size_bytes = (folder.path / "metadata" / "metadata.sqlite").stat().st_size
     free_bytes = shutil.disk_usage(folder.path).free
-    if size_bytes > min(ETCD_SIZE_BYTES_MAX, free_bytes):
+    if size_bytes > min(limit_bytes, free_bytes):
         raise ConfigError(
-            f"the metadata is {size_bytes / 1e9:.1f} GB: etcd holds {ETCD_SIZE_BYTES_MAX / 1e9:.1f} GB, and"
+            f"the metadata is {size_bytes / 1e9:.1f} GB: etcd holds {limit_bytes / 1e9:.1f} GB (--etcd-quota), and"
             f" {free_bytes / 1e9:.1f} GB are free in {folder.path}"
         )

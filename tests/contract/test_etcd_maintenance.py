@@ -88,7 +88,8 @@ def test_new_data_is_rejected_while_deletes_and_leases_still_have_room():
         try:
             with pytest.raises(MetastoreFull, match="reserved for deletes"):
                 await fill(etcd)
-            assert etcd.full
+            was_full = etcd.full
+            assert was_full
             lease = await etcd.lease_grant(60)
             await etcd.txn(Txn((), (Put(b"m/node/1", b"", lease),)))
             await etcd.txn(Txn((), (DeleteRange(b"o/1"), Put(b"v/1", b"noncurrent"))))

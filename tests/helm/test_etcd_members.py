@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from ops.local_cluster import free_ports
+from ops.machine.etcd_program import version_of
 from tests.contract.etcd_operator import write_certificates
 from tests.contract.etcd_process import etcd_binary
 from tests.functional.store_process import CLEAN_ENVIRONMENT
@@ -44,6 +45,7 @@ class Pods:
         self.client, self.peer, metrics = free_ports(3)
         self.scheme = "https" if tls else "http"
         self.tls = tls
+        self.more_config: dict[str, Any] = {}
         self.metrics = metrics
         self.running: dict[int, list[subprocess.Popen[bytes]]] = {}
         self.environments: dict[int, dict[str, str]] = {}
@@ -68,6 +70,7 @@ class Pods:
             "enable-grpc-gateway": True,
             "unsafe-no-fsync": True,
             "log-level": "warn",
+            **self.more_config,
         }
         if self.tls:
             files = {
@@ -338,3 +341,33 @@ def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
     finally:
         etcd.kill()
         etcd.wait()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("pods", [False], indirect=True)
+def test_a_member_with_a_flipped_bit_does_not_start_and_can_be_replaced(pods: Pods) -> None:
+    toolbox_or_skip()
+    values = CLUSTER | {"etcd": {"image": {"tag": f"v{version_of(str(etcd_binary()))}"}}}
+    rendered = run_helm(
+        {"chart": str(CHART), "sets": {"cluster": values}, "versions": [], "schemas": ""}
+    )
+    config = etcd_config(pod_of(the(rendered, "cluster", "StatefulSet", "pots-ostraka-etcd")))
+    pods.more_config = {
+        name: value for name, value in config.items() if "corrupt" in f"{name}{value}".lower()
+    }
+    assert len(pods.more_config) == 2
+    pods.scale(3)
+    pods.until(pods.settled)
+    value = pods.put()
+    database = pods.volume(2) / "data" / "member" / "snap" / "db"
+    pods.until(lambda: b"kept" in database.read_bytes())
+    pods.kill(2)
+    database.write_bytes(database.read_bytes().replace(b"kept", b"jept"))
+    pods.scale(3)
+    pods.until(lambda: "found data inconsistency with peers" in (pods.folder / "2.log").read_text())
+
+    pods.kill(2)
+    shutil.rmtree(pods.volume(2))
+    pods.scale(3)
+    pods.until(pods.settled)
+    assert pods.value(2) == value

@@ -52,7 +52,7 @@ def test_etcd_with_known_faults_is_refused_with_the_lines_that_install_a_good_on
     faulty = etcd_of(tmp_path, "3.5.1")
     with pytest.raises(ConfigError, match="may lose acknowledged writes") as refused:
         find_etcd(faulty, accept_faulty=False)
-    assert str(refused.value).count("\n") == 2
+    assert "curl -fL" in str(refused.value)
     assert find_etcd(faulty, accept_faulty=True) == faulty
     with pytest.raises(ConfigError, match="is no program: install"):
         find_etcd(str(tmp_path / "none"), accept_faulty=False)

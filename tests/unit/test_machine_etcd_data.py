@@ -115,6 +115,9 @@ def test_a_machine_waits_for_the_disk_of_etcds_data(
         async def all(self) -> list[EtcdMember]:
             return members
 
+        async def statuses(self) -> list[Any]:
+            return []
+
         async def remove(self, number: int) -> None:
             changes.append(f"remove {number}")
 
@@ -123,9 +126,10 @@ def test_a_machine_waits_for_the_disk_of_etcds_data(
             return members
 
     class Store(MemoryMetastore):
-        member_api = Api()
+        member_api = maintenance = Api()
 
     folder, settings = first_machine(tmp_path)
+    monkeypatch.setattr("ops.machine.etcd_program.version_of", lambda _: "3.6.18")
     store: Any = Store(SystemClock())
     here = agent.Agent(folder, settings, store, b"")
     put_etcd_data(folder, "all keys")

@@ -13,6 +13,15 @@
   "auto-compaction-retention" .Values.etcd.compactionRetention
   "enable-grpc-gateway" true
 }}
+{{- /* Compare hashes between the members at each start and every 30 minutes (in nanoseconds). 3.6 renamed the options. */}}
+{{- $checkTime := int64 1800000000000 }}
+{{- if regexMatch "^v?3\\.5([^0-9]|$)" (toString .Values.etcd.image.tag) }}
+{{- $_ := set $config "experimental-initial-corrupt-check" true }}
+{{- $_ := set $config "experimental-corrupt-check-time" $checkTime }}
+{{- else }}
+{{- $_ := set $config "feature-gates" "InitialCorruptCheck=true" }}
+{{- $_ := set $config "corrupt-check-time" $checkTime }}
+{{- end }}
 {{- if .Values.etcd.tls.enabled }}
 {{- $security := dict "client-cert-auth" true "trusted-ca-file" "/etc/etcd/tls/ca.crt" "cert-file" "/etc/etcd/tls/tls.crt" "key-file" "/etc/etcd/tls/tls.key" }}
 {{- $_ := set $config "client-transport-security" $security }}

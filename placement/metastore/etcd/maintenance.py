@@ -7,6 +7,7 @@ a slow defragmentation or a dead member never delays a client's request.
 import asyncio
 import contextlib
 import re
+import ssl
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -31,7 +32,6 @@ _QUOTA_METRIC: Final = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)\n", 
 _ALARM_TEXT: Final = re.compile(r"(?:memberID:(\d+)\s+)?alarm:(NOSPACE|CORRUPT)")
 _HASH_KV: Final = "/etcdserverpb.Maintenance/HashKV"
 _DEFRAGMENT: Final = "/etcdserverpb.Maintenance/Defragment"
-_MOVE_LEADER: Final = "/etcdserverpb.Maintenance/MoveLeader"
 
 
 class AlarmKind(StrEnum):
@@ -84,10 +84,11 @@ class MemberStatus:
 class KeyValueHash(NamedTuple):
     """A member's hash of all keys and values up to a revision.
 
-    Two hashes are comparable only if they were taken at the same revision and have the same `compact_revision`.
+    Two hashes are comparable only if they have the same `revision` and `compact_revision`.
     """
 
     hash: int
+    revision: int
     compact_revision: int
 
 
@@ -106,7 +107,7 @@ class Maintenance:
         self._members = members
         self._options = options
         self._clock = clock
-        self._grpc_tls = client_context(options.files, alpn=["h2"]) if options.tls else None
+        self._grpc_tls = self._tls_context("h2")
         self._connections: dict[str, Http2Calls] = {}
         self._quotas: dict[str, tuple[float, int]] = {}
         """By address: when the quota was read from the member's metrics, and its value."""
@@ -167,27 +168,32 @@ class Maintenance:
     async def hash_kv(
         self, address: str, revision: int, timeout_seconds: float = SCAN_TIMEOUT_SECONDS
     ) -> KeyValueHash:
-        """Return one member's hash at a revision. Learners do not support this. Raises MemberCallFailed."""
+        """Return one member's hash at a revision, or at its newest for 0. Learners do not support this. Raises MemberCallFailed."""
         request = pb.HashKVRequest(revision=revision).SerializeToString()
         raw = await self._call(address, _HASH_KV, request, timeout_seconds)
         response = pb.HashKVResponse.FromString(raw)
-        return KeyValueHash(response.hash, response.compact_revision)
+        return KeyValueHash(
+            response.hash, revision or response.header.revision, response.compact_revision
+        )
 
     async def defragment(self, address: str, timeout_seconds: float = SCAN_TIMEOUT_SECONDS) -> None:
         """Rewrite one member's database without its free pages. Raises MemberCallFailed.
 
-        The member serves no requests meanwhile, and needs free disk space for a second copy of its data.
+        The member serves no requests in the meantime, and needs free disk space for a second copy of its data.
         """
         await self._call(address, _DEFRAGMENT, b"", timeout_seconds)
-
-    async def move_leader(self, leader_address: str, target_id: int) -> None:
-        """Ask the leader to hand leadership to another voting member. Raises MemberCallFailed."""
-        request = pb.MoveLeaderRequest(targetID=target_id).SerializeToString()
-        await self._call(leader_address, _MOVE_LEADER, request, self._options.timeout_seconds)
 
     async def close(self) -> None:
         """Close all connections."""
         await self._close_connections_except(set())
+
+    def _tls_context(self, protocol: str) -> ssl.SSLContext | None:
+        options = self._options
+        if not options.tls:
+            return None
+        return client_context(
+            options.files, alpn=[protocol], pinned=options.maintenance_ignores_hostnames
+        )
 
     def _configured_addresses(self) -> tuple[str, ...]:
         if self._options.endpoints_file:
@@ -246,7 +252,7 @@ class Maintenance:
 
     async def _read_quota_metric(self, address: str) -> int:
         host, _, port = address.rpartition(":")
-        tls = client_context(self._options.files) if self._options.tls else None
+        tls = self._tls_context("http/1.1")
         reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=tls)
         try:
             writer.write(f"GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n".encode())

@@ -34,6 +34,8 @@ class EtcdOptions:
     """Batches of transactions under way at once."""
     data_prefixes: tuple[bytes, ...] = ()
     """Prefixes of the keys that may not be added when etcd is nearly at its quota (write_limit.py)."""
+    maintenance_ignores_hostnames: bool = False
+    """Whether maintenance requests accept any certificate that the authority has signed, whatever host it names."""
 
     def __post_init__(self) -> None:
         if not self.endpoints:

@@ -1,0 +1,108 @@
+"""Compares the data of etcd's members by their hashes, and lets the majority decide which members are damaged."""
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+from placement.metastore.etcd.maintenance import (
+    KeyValueHash,
+    Maintenance,
+    MemberCallFailed,
+    MemberStatus,
+)
+
+_POLL_SECONDS: Final = 0.1
+_CATCH_UP_POLLS: Final = 20
+
+
+class Comparison(NamedTuple):
+    """The result of one comparison, as member ids. A member in neither set could not be compared."""
+
+    majority: frozenset[int] = frozenset()
+    """Members with identical data. Empty unless they are a majority of all voting members."""
+    outliers: frozenset[int] = frozenset()
+    """Members whose data differs from the majority's."""
+    disputed: bool = False
+    """Members differ, and no majority agrees."""
+    verified: frozenset[int] = frozenset()
+    """The members of the majority whose hash covered all their data and all the cluster's data."""
+
+
+def decide_by_majority(hashes: Mapping[int, KeyValueHash], voter_count: int) -> Comparison:
+    """Find the majority and the outliers. `hashes` has an entry for each voting member that responded."""
+    common, count = next(iter(Counter(hashes.values()).most_common(1)), (None, 0))
+    if common is None or count <= voter_count // 2:
+        scopes = [(one.revision, one.compact_revision) for one in set(hashes.values())]
+        return Comparison(disputed=len(set(scopes)) < len(scopes))
+    return Comparison(
+        majority=frozenset(member for member, one in hashes.items() if one == common),
+        outliers=frozenset(member for member, one in hashes.items() if _contradicts(one, common)),
+    )
+
+
+def _contradicts(one: KeyValueHash, common: KeyValueHash) -> bool:
+    if one.compact_revision == common.compact_revision:
+        return one.revision == common.revision and one.hash != common.hash
+    # A member may lag behind the majority's compaction, but it cannot stay ahead of it.
+    return one.compact_revision > common.compact_revision
+
+
+def voting(members: Sequence[MemberStatus]) -> list[MemberStatus]:
+    """Return the members that are not learners."""
+    return [member for member in members if not member.learner]
+
+
+async def compare_members(maintenance: Maintenance, members: Sequence[MemberStatus]) -> Comparison:
+    """Hash all voting members at one revision and evaluate the result. `members` is a recent status of all members."""
+    voter_count = len(voting(members))
+    before = _revisions(members)
+    if len(before) <= voter_count // 2:
+        return Comparison()
+    # Members apply a write at slightly different times. Choose a revision that a majority has reached after the
+    # first status, then wait for the rest.
+    await asyncio.sleep(_POLL_SECONDS)
+    members = await maintenance.statuses()
+    current = _revisions(members)
+    if len(current) <= voter_count // 2 or len(voting(members)) != voter_count:
+        return Comparison()
+    target = sorted(current.values(), reverse=True)[voter_count // 2]
+    for _ in range(_CATCH_UP_POLLS):
+        if min(current.values(), default=target) >= target:
+            break
+        await asyncio.sleep(_POLL_SECONDS)
+        current = _revisions(await maintenance.statuses())
+    addresses = {member.id: member.address for member in members if member.id in current}
+    caught_up = {member: at for member, at in addresses.items() if current[member] >= target}
+    # If the cluster is idle, `target` may be its compaction revision, which etcd hashes only as revision 0.
+    is_idle = all(before.get(member) == current[member] == target for member in caught_up)
+    result = decide_by_majority(
+        await _hashes(maintenance, caught_up, 0 if is_idle else target), voter_count
+    )
+    if result.majority and len(caught_up) < len(addresses):
+        # A damaged member may never catch up. An older revision can prove it damaged, but not intact.
+        older = decide_by_majority(
+            await _hashes(maintenance, addresses, min(current.values())), voter_count
+        )
+        result = result._replace(outliers=result.outliers | (older.outliers - result.majority))
+    covered = {member for member, revision in before.items() if revision <= target}
+    return result._replace(verified=result.majority & covered)
+
+
+def _revisions(members: Sequence[MemberStatus]) -> dict[int, int]:
+    return {member.id: member.revision for member in voting(members) if member.has_leader}
+
+
+async def _hashes(
+    maintenance: Maintenance, addresses: Mapping[int, str], revision: int
+) -> dict[int, KeyValueHash]:
+    """Ask all members at once, so that no compaction is likely to come between their hashes."""
+    hashes = {}
+
+    async def fetch(member: int) -> None:
+        with contextlib.suppress(MemberCallFailed):  # the member counts as not compared
+            hashes[member] = await maintenance.hash_kv(addresses[member], revision)
+
+    await asyncio.gather(*map(fetch, addresses))
+    return hashes

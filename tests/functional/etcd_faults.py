@@ -1,0 +1,96 @@
+"""Inspects and damages the etcd members of machines that `ostraka up` runs."""
+
+import json
+import subprocess
+from pathlib import Path
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from ops.local_cluster import etcd_binary
+from tests.functional.machines import PORT
+from tests.waiting import eventually
+
+ETCD_PORT = PORT + 14
+PAGE_SIZE = 4096
+LEAF_PAGE = b"\x02\x00"
+
+
+def etcdctl(machine, *words):
+    """Run etcdctl against one machine's member. Return its JSON output, or None if it failed."""
+    tls = machine.state / "tls"
+    command = [
+        str(Path(etcd_binary()).with_name("etcdctl")),
+        "--write-out=json",
+        "--command-timeout=3s",
+    ]
+    command += [f"--endpoints=https://{machine.address}:{ETCD_PORT}", f"--cacert={tls}/ca.crt"]
+    command += [f"--cert={tls}/tls.crt", f"--key={tls}/tls.key", *words]
+    done = subprocess.run(command, capture_output=True, check=False)
+    return (
+        None
+        if done.returncode
+        else json.loads(done.stdout if done.stdout[:1] in (b"{", b"[") else "{}")
+    )
+
+
+def voter_ids(machine):
+    """Return the ids of the voting members by name, as that machine's member lists them."""
+    members = (etcdctl(machine, "member", "list") or {}).get("members", [])
+    return {m["name"]: m["ID"] for m in members if "name" in m and not m.get("isLearner")}
+
+
+def await_replacement(machine, former_ids):
+    """Wait until the machine's member serves clients under a new id, and all others have kept theirs."""
+
+    def is_replaced():
+        ids = voter_ids(machine)
+        return ids.keys() == former_ids.keys() and ids != former_ids
+
+    eventually(is_replaced, 120)
+    ids = voter_ids(machine)
+    assert [name for name in ids if ids[name] != former_ids[name]] == [machine.name]
+
+
+def database_of(machine):
+    return machine.state / "etcd" / "member" / "snap" / "db"
+
+
+def flip_key(machine, key):
+    """Flip a bit in every copy of an object's name in the member's database, in place."""
+    content = database_of(machine).read_bytes()
+    assert key in content
+    with database_of(machine).open("r+b") as file:
+        offset = -1
+        while (offset := content.find(key, offset + 1)) >= 0:
+            file.seek(offset)
+            file.write(bytes([key[0] ^ 1]))
+
+
+def flip_page_header(machine, key):
+    """Flip a bit in the type of every leaf page that holds an object's name."""
+    content = bytearray(database_of(machine).read_bytes())
+    pages = [
+        start
+        for start in range(0, len(content), PAGE_SIZE)
+        if content[start + 8 : start + 10] == LEAF_PAGE
+        and key in content[start : start + PAGE_SIZE]
+    ]
+    assert pages
+    for start in pages:
+        content[start + 8] ^= 0x02
+    database_of(machine).write_bytes(content)
+
+
+def status_of(request, **arguments):
+    """Return the HTTP status of an S3 request, or 0 if there was no response."""
+    try:
+        return request(**arguments)["ResponseMetadata"]["HTTPStatusCode"]
+    except ClientError as error:
+        return error.response["ResponseMetadata"]["HTTPStatusCode"]
+    except BotoCoreError:
+        return 0
+
+
+def await_success(request, seconds, **arguments):
+    """Repeat an S3 request until it succeeds."""
+    eventually(lambda: status_of(request, **arguments) in (200, 204), seconds)

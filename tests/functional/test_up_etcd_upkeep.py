@@ -1,0 +1,187 @@
+"""`ostraka up` manages its etcd's space, versions and ports.
+
+The upgrade test needs NEWER_ETCD: an etcd that is one minor version newer than the one the other tests use.
+"""
+
+import json
+import os
+import re
+import socket
+import ssl
+import subprocess
+import urllib.request
+from contextlib import closing
+from http.client import HTTPSConnection
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from ops.local_cluster import etcd_binary
+from ops.machine.etcd_program import version_of
+from placement.metastore.etcd.versions import minor_of
+from tests.functional.etcd_faults import ETCD_PORT, await_success, etcdctl, status_of, voter_ids
+from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
+from tests.functional.test_cluster import NEEDS_ETCD
+from tests.unit.test_machine_commands import etcd_of
+from tests.waiting import eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(500), NEEDS_ETCD]
+PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"
+PADDING = {"padding": "x" * 1900}
+
+
+@pytest.fixture
+def machines(tmp_path):
+    with killed_at_the_end(new_machines(tmp_path, 3)) as made:
+        yield made
+
+
+def client(machines, number=0):
+    return machines[number].client(machines[0].state / "credentials.json")
+
+
+def restart(machine, *options):
+    machine.process.terminate()
+    machine.process.wait(120)
+    machine.up(*options).await_words("ready http://")
+    eventually(lambda: len(voter_ids(machine)) == 3, 120)
+
+
+def alarms(machine):
+    return [alarm["alarm"] for alarm in etcdctl(machine, "alarm", "list").get("alarms", [])]
+
+
+def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path):
+    first, second, _ = machines
+    first.up()
+    token = first.invite()
+    first.await_words("1 of 3 machines")
+
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with direct.open(f"http://{first.address}:{ETCD_PORT + 2}/metrics", timeout=30) as response:
+        assert b"etcd_server_has_leader 1" in response.read()
+
+    # A lost client port certificate is replaced.
+    (first.state / "tls" / "etcd.crt").unlink()
+    eventually(lambda: voter_ids(first), 60)
+
+    # A peer is accepted from a source address that its certificate does not name.
+    tls = first.state / "tls"
+    context = ssl.create_default_context(cafile=tls / "ca.crt")
+    context.load_cert_chain(tls / "tls.crt", tls / "tls.key")
+    with (
+        socket.create_connection((first.address, ETCD_PORT + 1), 30, (second.address, 0)) as plain,
+        context.wrap_socket(plain, server_hostname=first.address) as peer,
+    ):
+        peer.sendall(b"GET /version HTTP/1.0\r\n\r\n")
+        assert b" 200 " in peer.recv(100)
+
+    # A machine with the wrong etcd is refused, and neither a member nor a used token is left behind.
+    words = second.command("--join", token)
+    words[words.index("--etcd-program") + 1] = etcd_of(tmp_path, "3.9.0")
+    second.command = lambda: words
+    assert second.up().process.wait(60) == 2
+    assert "has etcd 3.9.0, which cannot join a cluster that runs etcd 3." in second.output
+    assert "sha256sum --check" in second.output
+    machines[2].up("--join", token)
+    first.await_words("2 of 3 machines")
+
+    # The commands in the documentation work as written.
+    setup, commands = re.findall(
+        r"```sh\n(.*?)```", PAGE.read_text().partition("## Use etcdctl")[2], re.S
+    )[:2]
+    environment = {
+        "PATH": f"{Path(etcd_binary()).parent}:{os.defpath}",
+        "OSTRAKA_DIR": str(first.state),
+    }
+    done = subprocess.run(
+        ["/bin/sh", "-ec", setup + commands],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    assert "m1" in done.stdout
+    assert second.address not in done.stdout
+
+
+@pytest.mark.soak
+def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines):
+    start_cluster(machines, "--scheme", "2+2", "--etcd-quota", "4MiB")
+    s3 = client(machines)
+    s3.create_bucket(Bucket="full")
+
+    def put(number):
+        return status_of(s3.put_object, Bucket="full", Key=f"{number}", Body=b"x", Metadata=PADDING)
+
+    stored = []
+    for number in count():
+        assert number < 5000
+        if put(number) == 200:
+            stored.append(number)
+        elif "nearly at its quota" in machines[0].output:
+            break
+    for machine in machines:
+        restart(machine)
+    for number, key in enumerate(stored[:3]):
+        gateway = client(machines, number)
+        assert gateway.get_object(Bucket="full", Key=f"{key}")["Body"].read() == b"x"
+        assert status_of(gateway.delete_object, Bucket="full", Key=f"{key}") == 204
+    assert not alarms(machines[0])
+
+    # Deleting makes room, without any command.
+    for key in stored[3:]:
+        await_success(s3.delete_object, 90, Bucket="full", Key=f"{key}")
+    eventually(lambda: put("again") == 200, 400)
+
+
+@pytest.mark.soak
+def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
+    start_cluster(machines, "--scheme", "2+2", "--etcd-quota", "4MiB")
+    first = machines[0]
+    client(machines).create_bucket(Bucket="kept")
+    # Another client fills etcd with history, past the write limit.
+    while etcdctl(first, "put", "filler", "x" * 100_000):
+        pass
+    for machine in machines:
+        machine.kill()
+    for machine in machines:
+        machine.up()
+    eventually(lambda: any("NOSPACE alarm is cleared" in m.output for m in machines), 120)
+    s3 = client(machines)
+    eventually(lambda: status_of(s3.put_object, Bucket="kept", Key="new", Body=b"x") == 200, 120)
+
+
+@pytest.mark.soak
+@pytest.mark.skipif("NEWER_ETCD" not in os.environ, reason="NEWER_ETCD is not set")
+def test_etcd_is_upgraded_one_machine_at_a_time(machines):
+    start_cluster(machines, "--scheme", "2+2")
+    client(machines).create_bucket(Bucket="kept")
+    for number, machine in enumerate(machines):
+        restart(machine, "--etcd-program", os.environ["NEWER_ETCD"], "--accept-faulty-etcd")
+        s3 = client(machines, number)
+        await_success(s3.put_object, 60, Bucket="kept", Key=machine.name)
+    assert [one["Key"] for one in s3.list_objects_v2(Bucket="kept")["Contents"]] == [
+        "m1",
+        "m2",
+        "m3",
+    ]
+
+    def has_upgraded(machine):
+        tls = machine.state / "tls"
+        context = ssl.create_default_context(cafile=tls / "ca.crt")
+        context.load_cert_chain(tls / "tls.crt", tls / "tls.key")
+        with closing(HTTPSConnection(machine.address, ETCD_PORT, context=context)) as connection:
+            connection.request("GET", "/version")
+            versions = json.load(connection.getresponse())
+        return minor_of(versions["etcdcluster"]) == minor_of(version_of(os.environ["NEWER_ETCD"]))
+
+    eventually(lambda: all(map(has_upgraded, machines)), 60)
+
+    # A machine that goes back to the old version is told what to install, and keeps its data.
+    last, ids = machines[2], voter_ids(machines[0])
+    last.kill()
+    last.up("--etcd-program", etcd_binary()).await_words("cannot join a cluster that runs")
+    assert voter_ids(machines[0]) == ids
