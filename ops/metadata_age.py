@@ -7,7 +7,8 @@ holds back garbage and sweep until an operator confirms (`keys.REBUILT`), in one
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
@@ -15,8 +16,18 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
+from ops.drive_age import (
+    exceeds_tolerance,
+    find_restored,
+    forget_restored,
+    publish_marks,
+    report_restored,
+)
+from ops.drive_probe import run_on_drives
+from ops.map_store import MapStore
 from placement.clock import Clock
 from placement.errors import MetastoreUnavailable
+from placement.ids import DriveId
 from placement.membership import CLUSTER, ClusterRecord
 from placement.membership import decode as decode_membership
 from placement.membership import encode as encode_membership
@@ -29,6 +40,9 @@ from storage_node.port import DriveReport
 RACES_MAX = 8
 LOOK_SECONDS = 5.0
 """How often a node asks etcd how new it is."""
+PUBLISH_SECONDS = 30.0
+"""How often a node records in etcd how new its drives are."""
+CLOSE_SECONDS = 2.0
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -108,16 +122,37 @@ async def hold(metastore: Metastore) -> None:
     raise MetastoreUnavailable("the cluster's record comes and goes")
 
 
-async def _begin_life(metastore: Metastore, now: Present, incarnation: int) -> bool:
-    """With all deleting held back; False when another process was faster."""
-    held = RebuiltRecord(
+async def supersede(metastore: Metastore, seen: int) -> int:
+    """Begin an incarnation above `seen` in the metadata of `serve`, hold all deletion, and return the incarnation.
+
+    The log, the marks and the metadata copies of lower incarnations no longer count, whichever drives they are on.
+    Raises MetastoreUnavailable.
+    """
+    now = await present(metastore)
+    assert now is not None
+    incarnation = max(seen, now.record.incarnation) + 1
+    held = now.rebuilt or msgspec.structs.replace(_hold_at(now), behind=False)
+    is_done = await _begin_life(metastore, now, incarnation, held)
+    assert is_done, "nobody else writes before the storage process is ready"
+    return incarnation
+
+
+def _hold_at(now: Present) -> RebuiltRecord:
+    return RebuiltRecord(
         running=False,
-        incarnation=incarnation,
+        incarnation=now.record.incarnation,
         number=now.mark.snapshot,
         revision=now.mark.revision,
         as_of_ms=now.as_of_ms,
         behind=True,
     )
+
+
+async def _begin_life(
+    metastore: Metastore, now: Present, incarnation: int, held: RebuiltRecord | None = None
+) -> bool:
+    """With all deleting held back; False when another process was faster."""
+    held = msgspec.structs.replace(held or _hold_at(now), incarnation=incarnation)
     raised = msgspec.structs.replace(now.record, incarnation=incarnation)
     done = await metastore.txn(
         Txn(
@@ -132,22 +167,61 @@ async def _begin_life(metastore: Metastore, now: Present, incarnation: int) -> b
 
 
 class MetadataAge:
-    """A node's part: its drives remember how new the metadata is, and it holds back what is older."""
+    """A node's part: compares the age of its drives and of etcd in both directions, and writes the drives' marks."""
 
-    def __init__(self, metastore: Metastore, cluster_id: bytes, paths: Sequence[str]) -> None:
+    def __init__(
+        self,
+        metastore: Metastore,
+        cluster_id: bytes,
+        reports: Callable[[], Sequence[DriveReport]],
+        is_in_place: Callable[[DriveId], bool],
+        clock: Clock,
+    ) -> None:
         self._metastore = metastore
         self._cluster_id = cluster_id
-        self._paths = paths
-        self._memory = MetadataMemory(RealFiles())
+        self._reports = reports
+        self._clock = clock
+        self._memory = MetadataMemory(RealFiles(), is_in_place)
         self._newest: MetadataMark | None = None
+        self._checked: dict[str, DriveId] = {}
+        """The drives in use whose marks were compared, and may therefore be overwritten."""
         self._task: asyncio.Task[None] | None = None
 
     async def check(self) -> None:
-        """Before the node is registered. Raises MetastoreUnavailable."""
-        self._newest = await asyncio.to_thread(
-            newest_mark, RealFiles(), self._paths, self._cluster_id
-        )
+        """Compare etcd with the drives that came into use since the last call. Raises MetastoreUnavailable."""
+        in_use = roots_of(self._reports())
+        self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
+        read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
+        found = await asyncio.to_thread(read) if in_use != self._checked else {}
+        marks = {path: mark for path, mark in found.items() if mark is not None}
+        self._newest = max(filter(None, [self._newest, *marks.values()]), default=None)
         await self._look()
+        if marks:
+            await self._hold_if_restored({in_use[path]: mark for path, mark in marks.items()})
+        self._checked |= {path: in_use[path] for path in found}
+
+    def _read_mark(self, path: str) -> MetadataMark | None:
+        return newest_mark(RealFiles(), [path], self._cluster_id)
+
+    async def _hold_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
+        metastore = self._metastore
+        own = await find_restored(metastore, marks)
+        if not own:
+            return
+        names = ", ".join(report.path for report in self._reports() if report.drive in own)
+        log.warning("drives hold less than they once did, as after restoring a snapshot: %s", names)
+        restored = await report_restored(metastore, set(own), self._clock.now_ns() // 1_000_000)
+        cluster, _ = await MapStore(metastore).current()
+        if cluster is not None and await asyncio.to_thread(exceeds_tolerance, cluster, restored):
+            await hold(metastore)
+            await forget_restored(metastore)
+            log.error(
+                "%d drives are older than the metadata, more than scheme %s tolerates: nothing is deleted. Go"
+                " back to the drives' state with `ostraka admin rebuild cluster`, or keep the metadata with"
+                " `ostraka admin rebuild confirm`",
+                len(restored),
+                cluster.scheme,
+            )
 
     async def _look(self) -> None:
         await hold_if_older(self._metastore, self._newest)
@@ -155,23 +229,39 @@ class MetadataAge:
         if now is not None and now.mark.cluster_id == self._cluster_id:
             self._newest = now.mark
 
-    def start(self, reports: Callable[[], Sequence[DriveReport]], clock: Clock) -> None:
-        """From now on every few seconds."""
+    def start(self) -> None:
+        """Check, and write the drives' marks, every few seconds from now on."""
 
         async def go_on() -> None:
+            publish_at = self._clock.monotonic() + PUBLISH_SECONDS
             while True:
                 with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
-                    await self._look()
+                    await self.check()
                     if self._newest is not None:
-                        self._memory.remember(self._newest, roots_of(reports()))
-                await clock.sleep(LOOK_SECONDS)
+                        self._memory.remember(self._newest, self._checked)
+                    if self._clock.monotonic() >= publish_at:
+                        await self._publish()
+                        publish_at = self._clock.monotonic() + PUBLISH_SECONDS
+                await self._clock.sleep(LOOK_SECONDS)
 
-        self._task = supervised(go_on, clock, "looking at the metadata's age")
+        self._task = supervised(go_on, self._clock, "looking at the metadata's age")
+
+    async def _publish(self) -> None:
+        flushed = self._memory.flushed.copy()
+        if marks := {drive: flushed[drive] for drive in self._checked.values() if drive in flushed}:
+            await publish_marks(self._metastore, marks)
 
     async def close(self) -> None:
-        """The drives know what was seen last."""
-        if self._task is not None:
-            await end(self._task)
+        """Write and publish the last marks, unless etcd does not answer."""
+        if self._task is None:
+            return
+        await end(self._task)
+        with contextlib.suppress(MetastoreUnavailable, TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await self.check()
+                if self._newest is not None:
+                    await asyncio.to_thread(self._memory.finish, self._newest, self._checked)
+                await self._publish()
 
 
 class MetadataGuard:

@@ -21,10 +21,12 @@ from gateway.metadata.records import MapCurrent, Record, decode, encode
 from gateway.metadata.snapshots import is_copied
 from ops.cluster_settings import open_cluster_store
 from ops.errors import Refused
+from ops.history_choice import rejection_reason
 from ops.map_store import MapStore
 from ops.process_settings import ClusterSettings
 from ops.rebuild.restore import BATCH_KEYS, BATCH_SIZE_BYTES, Tell, empty
 from ops.store_directory import Directory, DirectoryRefused, Stage, open_moving
+from ops.store_survey import survey_directory
 from placement.clock import Clock, SystemClock, SystemRandomness
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreDenied, MetastoreUnavailable
@@ -201,8 +203,15 @@ def _owner(directory: Directory, clock: Clock) -> SqliteOwner:
     file = directory.metadata / "metadata.sqlite"
     if not file.exists():
         raise Refused(f"there is no metadata in {directory.metadata}")
-    if directory.stage is Stage.SERVED and _is_behind(directory, file):
-        raise Refused(f"{directory.path} did not stop in order: start `serve` once, and stop it")
+    if directory.stage is Stage.SERVED:
+        survey = survey_directory(directory)
+        survey.files.release()
+        for drive in survey.rejected:  # a node would take it for one of the store's own
+            raise Refused(f"drive {drive.path} cannot be used: {rejection_reason(directory.path)}")
+        if _is_behind(directory, file):
+            raise Refused(
+                f"{directory.path} did not stop in order: start `serve` once, and stop it"
+            )
     try:
         return SqliteOwner(str(file), clock, cluster_id=directory.cluster_id)
     except MetastoreUnavailable as error:

@@ -21,6 +21,8 @@ class DriveEntry(msgspec.Struct, frozen=True):
     may_adopt: bool
     slot: int
     is_gone: bool = False
+    is_withheld: bool = False
+    """The start must not read this drive: it hangs, or belongs to another history. See `ops.store_survey`."""
 
 
 def drive_entries(drives: Iterable[DriveSetting]) -> list[DriveEntry]:

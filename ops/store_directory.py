@@ -39,6 +39,7 @@ from ops.serve_config import (
 )
 from placement.clock import Randomness
 from storage_node.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.drive_lock import in_use_message, is_in_use
 from storage_node.files import RealFiles
 from storage_node.identity import EMPTY_NAMES, IDENTITY_NAME, DriveRefused, read_identity
 
@@ -181,7 +182,7 @@ def open_directory(
         except OSError as error:
             raise DirectoryRefused(f"{path} cannot be used: {error.strerror}") from error
         had_lock_file = (path / "run" / "lock").exists()
-        lock = _lock(path)
+        lock = lock_directory(path)
         undo.callback(os.close, lock)
         if not had_lock_file:
             undo.callback((path / "run" / "lock").unlink)
@@ -265,12 +266,7 @@ def _restored(
     Raises DirectoryRefused and DriveMismatch.
     """
     responsive = [drive for drive in given if probes[drive.path].is_responsive]
-    for drive, is_used in run_on_drives(_is_in_use, [d.path for d in responsive]).items():
-        if is_used:
-            raise DirectoryRefused(
-                f"drive {drive} is in use by another ostraka process: name empty drives for a new store, or"
-                " the folder of the store that has this one"
-            )
+    _require_unused([drive.path for drive in responsive])
     cluster_id = find_cluster_id(list(probes), probes)
     if cluster_id is None:
         return None
@@ -312,14 +308,11 @@ def _unresponsive(probes: Mapping[str, Probe]) -> frozenset[str]:
     return frozenset(path for path, probe in probes.items() if not probe.is_responsive)
 
 
-def _is_in_use(drive: str) -> bool:
-    """Whether a running store or node holds the drive's lock."""
-    files = RealFiles()
-    try:
-        files.close(files.lock(f"{drive}/{IDENTITY_NAME}"))
-    except OSError as error:
-        return error.errno == errno.EBUSY
-    return False
+def _require_unused(paths: Sequence[str]) -> None:
+    """Raise DirectoryRefused if another process holds the lock of one of these drives."""
+    for path, is_used in run_on_drives(is_in_use, paths).items():
+        if is_used:
+            raise DirectoryRefused(in_use_message(path))
 
 
 def keep_secrets_on_drives(directory: Directory, *, wanted: bool) -> list[str]:
@@ -411,11 +404,11 @@ def open_moving(path: Path) -> Directory:
     for stage in Stage:
         marker = path / stage.value
         if marker.exists():
-            lock = _lock(path)
+            lock = lock_directory(path)
             root = path.absolute()
             try:
-                opened = _open_existing(root, _read_marker(root, marker), (), lock)
-            except DriveMismatch as error:
+                opened = _open_existing(root, _read_marker(root, marker), (), lock, stage=stage)
+            except (DriveMismatch, DirectoryRefused) as error:
                 os.close(lock)
                 raise DirectoryRefused(str(error)) from error
             return replace(opened, stage=stage)
@@ -433,7 +426,7 @@ def lock_store(path: Path) -> tuple[int, bytes | None]:
         with contextlib.suppress(MarkerDamaged):
             cluster_id = _read_marker(path, marker).cluster_id
     (path / "run").mkdir(mode=0o700, exist_ok=True)
-    return _lock(path), cluster_id
+    return lock_directory(path), cluster_id
 
 
 def key_remedy(path: Path | str) -> str:
@@ -509,7 +502,8 @@ def _stored_path(root: Path, drive: DriveSetting) -> str:
     return os.path.relpath(drive.path, root) if drive.may_adopt or is_inside else drive.path
 
 
-def _lock(path: Path) -> int:
+def lock_directory(path: Path) -> int:
+    """Lock DIR and return the lock's descriptor. Raises DirectoryRefused and OSError."""
     descriptor = os.open(path / "run" / "lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -549,10 +543,16 @@ def _open_existing(
     given: tuple[DriveSetting, ...],
     lock: int,
     last_check: LastCheck = lambda _: None,
+    stage: Stage = Stage.SERVED,
 ) -> Directory:
     """Find the recorded drives, wherever they are now. Raises DirectoryRefused, DriveMismatch and ConfigError."""
     probes = probe_drives(d.path for d in (*store.drives, *store.removed, *given) if d.path)
     match = match_drives(store, given, probes)
+    if stage is Stage.SERVED:  # later the drives belong to the cluster's nodes
+        found = {drive.path: probes[drive.path].identity for drive in match.drives}
+        _require_unused(
+            [d for d, one in found.items() if one and one.cluster_id == store.cluster_id]
+        )
     _require_fit(match.new, probes)
     last_check(len(match.drives))
     _create_folders(match.new)

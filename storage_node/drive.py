@@ -225,6 +225,11 @@ class Drive:
             self.vanished(f"the folder is gone: {error}")
         return False
 
+    def is_in_place(self) -> bool:
+        """Return whether the drive's path still leads to it. Safe in any thread. Raises OSError."""
+        status = self.files.stat(self._identity_path)
+        return (status.st_dev, status.st_ino) == self._identity_place
+
     async def prove_apart(self) -> bool:
         """The same of a drive that may be stuck."""
         try:

@@ -141,8 +141,8 @@ def identity_told(
 
 
 def mend_identity(files: FileLayer, root: str, identity: DriveIdentity) -> bool:
-    """Write a drive's identity file anew if it is damaged, which it tells. In place, since the lock of a drive
-    in use is the file's. Raises OSError."""
+    """Write a drive's identity file anew if it is damaged, which it tells. In place, because a drive
+    in use fails when that file is replaced. Raises OSError."""
     fd = files.open(f"{root}/{IDENTITY_NAME}", os.O_RDWR)
     try:
         if not _is_damaged(files.pread(fd, IDENTITY_SIZE_BYTES_MAX, 0), root):

@@ -7,10 +7,9 @@ order, reported, and taken back when its folder is itself again.
 import asyncio
 import contextlib
 import logging
-from collections import Counter
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Protocol
 
 from placement.clock import Clock, Randomness
 from placement.errors import PlacementError
@@ -32,6 +31,8 @@ from storage_node.drive_identification import (
     mend_identity,
     mend_segment_header,
 )
+from storage_node.drive_lock import DriveLock
+from storage_node.drive_place import IDENTITY_MENDED, INDEX_MENDED, REOPEN_SECONDS_MIN, DrivePlace
 from storage_node.files import FileLayer, fsync_directory
 from storage_node.identity import (
     IDENTITY_NAME,
@@ -57,7 +58,6 @@ log = logging.getLogger(__name__)
 WRITE_BACK_TICK_SECONDS = 0.1
 TEND_TICKS = 10
 """Care of the drives' state every so many ticks: once a second."""
-REOPEN_SECONDS_MIN = 0.5
 REOPEN_SECONDS_MAX = 60.0
 SCARCE_SHARE = 0.1
 """Of a disk: with less free space, more is done to get some back."""
@@ -69,15 +69,27 @@ NAMES_SECONDS = 3600.0
 """How often what says whose a drive is gets looked at: longer than it stays in memory unread."""
 CALM_SECONDS = 120.0
 """A drive that was in use for so long and then fails is tried again soon."""
+OPEN_SECONDS = 10.0
+"""How long a start waits for a drive that it can do without."""
 ROUND_SECONDS = 10.0
 """How long a round of care waits for its drives; one that stalls goes on by itself."""
 
-_IDENTITY_MENDED = "its identity file was damaged or gone, and was written anew"
-_INDEX_MENDED = "its index was damaged, gone or in doubt, and was made anew"
-_INDEX_IN_WORK = "its index was damaged, gone or in doubt, and is being made anew"
+NOT_RESPONDING = "it has not responded since the start"
 
 OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
 """Told that the drive of a slot has a new identity in the place of an old one."""
+
+
+class Admission(Protocol):
+    """An additional check of each drive that is opened. Both methods block, and run while the drive is locked."""
+
+    def check(self, root: str, slot: Slot) -> None:
+        """Raise DriveRefused if the drive must not be used. Nothing on the drive has been changed yet."""
+        ...
+
+    def record(self, root: str) -> None:
+        """Note on the drive that it was admitted, before it takes any write. Raises OSError."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,43 +115,9 @@ class NodeConfig:
     """Of that so much is held by a file, and given up when the disk is full to the last byte."""
     segment_size_bytes: int = SEGMENT_SIZE_BYTES
     prewrite_size_bytes: int = PREWRITE_SIZE_BYTES
-
-
-@dataclass(slots=True)
-class _Place:
-    """A slot: its configuration, and the drive in use there, if any."""
-
-    config: DriveConfig
-    expected: DriveId | None
-    drive: Drive | None = None
-    condition: DriveCondition = DriveCondition.MISSING
-    reason: str = ""
-    capacity_bytes: int = 0
-    free_bytes: int = 0
-    errors: int = 0
-    written_bytes: int = 0
-    busy: float = 0.0
-    read_seconds: float = 0.0
-    measured_at: float = 0.0
-    reopen_at: float = 0.0
-    reopen_wait: float = REOPEN_SECONDS_MIN
-    opened_at: float = 0.0
-    try_room_at: float = 0.0
-    names_at: float = 0.0
-    index_damaged: bool = False
-    index_size_bytes: int = 0
-    """What an index that is being made anew may come to take."""
-    has_lost: bool = False
-    boot: str = ""
-    """As `name_boot` named the time and device of the drive that was last in use."""
-    used_before: bool = False
-    holds_reserve: bool = False
-    mended: Counter[str] = field(default_factory=Counter)
-    lock: int = -1
-    rebuild: "asyncio.Future[None] | None" = field(default=None)
-    count: ShardCount | None = None
-    counting: "asyncio.Future[None] | None" = field(default=None)
-    care: "asyncio.Task[None] | None" = field(default=None)
+    dispensable: int = 0
+    """How many drives the node may start without. It waits for a drive that hangs only if it needs that drive."""
+    admission: Admission | None = None
 
 
 class DriveSupervisor:
@@ -174,11 +152,15 @@ class DriveSupervisor:
         self._call_seconds = call_seconds
         self._on_adopted = on_adopted
         self._on_dropped = on_dropped
-        self._places = [_Place(drive, drive.expected) for drive in config.drives]
+        self._places = [self._new_place(drive) for drive in config.drives]
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
         self._squeezed: Drive | None = None
         self._write_backs: set[asyncio.Task[bool]] = set()
+
+    def _new_place(self, config: DriveConfig) -> DrivePlace:
+        lock = DriveLock(self._files, config.path)
+        return DrivePlace(config.slot, config.path, config.may_adopt, config.expected, lock)
 
     # -- the life of it -------------------------------------------------------------------------
 
@@ -186,28 +168,57 @@ class DriveSupervisor:
         """Open every drive that is there. Raises DriveRefused for one that must not be used. One whose
         identity is damaged stays out, as does one that the map names where something else lies, unless
         that is all there is."""
-        opening = [self._open_place(place, first=True) for place in self._places]
+        openings = [asyncio.ensure_future(self._open_place(p, first=True)) for p in self._places]
+        for place, opening in zip(self._places, openings, strict=True):
+            place.care = opening
+        await self._await_openings()
         out: list[DriveRefused] = []
-        for place, error in zip(
-            self._places, await asyncio.gather(*opening, return_exceptions=True), strict=True
-        ):
+        for place, opening in zip(self._places, openings, strict=True):
+            if not opening.done():
+                log.warning("drive %s does not respond: it is used as soon as it does", place.path)
+                place.condition, place.reason = DriveCondition.FAILED, NOT_RESPONDING
+                place.care = asyncio.ensure_future(self._finish_opening(place, opening))
+                place.care.add_done_callback(_log_the_end)
+                continue
+            place.care, error = None, opening.exception()
             if isinstance(error, IdentityDamaged) or (
                 isinstance(error, ForeignContent) and place.expected is not None
             ):
-                log.warning("drive %s stays out: %s", place.config.path, error)
+                log.warning("drive %s stays out: %s", place.path, error)
                 self._stays_out(place, DriveCondition.FAILED, str(error))
                 out.append(error)
             elif error is not None:
                 raise error
             elif place.drive is None and place.condition is DriveCondition.MISSING:
-                log.warning("drive %s is missing: %s", place.config.path, place.reason)
+                log.warning("drive %s is missing: %s", place.path, place.reason)
         doubtful = [error for error in out if isinstance(error, IdentityDoubtful)]
         if out and (len(out) == len(self._places) or 2 * len(doubtful) >= len(self._places)):
             raise out[0]
 
+    async def _await_openings(self) -> None:
+        """Wait until all drives are open, or until the node can do without those that take too long."""
+        timeout = OPEN_SECONDS if self._config.dispensable else None
+        while pending := {p.care: p for p in self._places if p.care and not p.care.done()}:
+            _, late = await asyncio.wait(pending, timeout=timeout)
+            unusable = sum(place.drive is None for place in self._places)
+            # A new drive has no id yet, so nobody could be told that it is missing.
+            are_known = all(pending[opening].expected is not None for opening in late)
+            if not late or (are_known and unusable <= self._config.dispensable):
+                return
+            paths = ", ".join(sorted(pending[opening].path for opening in late))
+            log.warning("the start waits for drives that do not respond: %s", paths)
+
+    async def _finish_opening(self, place: DrivePlace, opening: "asyncio.Task[None]") -> None:
+        try:
+            await opening
+        except DriveRefused as error:
+            self._stays_out(place, DriveCondition.FAILED, str(error))
+        finally:
+            place.care = None
+
     async def take(self, config: DriveConfig) -> str:
         """One drive more, from now on; why it cannot be used, or ""."""
-        place = _Place(config, config.expected)
+        place = self._new_place(config)
         opening = asyncio.ensure_future(self._open_place(place, first=True))
         place.care = opening
         self._places.append(place)
@@ -226,7 +237,7 @@ class DriveSupervisor:
 
     async def release(self, slot: Slot) -> None:
         """Close the drive of that slot for good: it may be pulled out."""
-        for place in [place for place in self._places if place.config.slot == slot]:
+        for place in [place for place in self._places if place.slot == slot]:
             self._places.remove(place)
             if place.care is not None:
                 await asyncio.wait([place.care])
@@ -236,7 +247,7 @@ class DriveSupervisor:
     def slots(self) -> dict[Slot, DriveId | None]:
         """The drive of each slot, be it there or not; None: it was never made."""
         return {
-            place.config.slot: place.expected if place.drive is None else place.drive.id
+            place.slot: place.expected if place.drive is None else place.drive.id
             for place in self._places
         }
 
@@ -294,7 +305,7 @@ class DriveSupervisor:
                 place.care = asyncio.get_running_loop().create_task(self._tend_place(place))
                 place.care.add_done_callback(_log_the_end)
 
-    async def _tend_place(self, place: _Place) -> None:
+    async def _tend_place(self, place: DrivePlace) -> None:
         try:
             drive = place.drive
             if drive is not None and not drive.failed and await drive.prove_apart():
@@ -309,7 +320,7 @@ class DriveSupervisor:
         finally:
             place.care = None
 
-    async def _compact(self, place: _Place, drive: Drive) -> None:
+    async def _compact(self, place: DrivePlace, drive: Drive) -> None:
         """Where space is scarce also segments of which less is dead: else of a drive full of small shards nearly
         half could be deleted, and it would stay full. One drive at a time then, for several may lie on a disk,
         and what lives on is copied before anything is free."""
@@ -327,7 +338,7 @@ class DriveSupervisor:
             if self._squeezed is drive:
                 self._squeezed = None
 
-    async def _look_at_names(self, place: _Place, drive: Drive) -> None:
+    async def _look_at_names(self, place: DrivePlace, drive: Drive) -> None:
         now = self._clock.monotonic()
         if drive.failed or now < place.names_at:
             return
@@ -339,38 +350,23 @@ class DriveSupervisor:
         except OSError as error:  # whatever ails the drive, its own writes will meet it
             log.warning("drive %s: what names it cannot be looked at: %s", drive.root, error)
 
-    def _mend_names(self, place: _Place, identity: DriveIdentity) -> None:
+    def _mend_names(self, place: DrivePlace, identity: DriveIdentity) -> None:
         """What says whose a drive is only starts read: damage there would add up until nothing names it."""
-        root = place.config.path
+        root = place.path
         if mend_identity(self._files, root, identity):
-            place.mended[_IDENTITY_MENDED] += 1
+            place.mended[IDENTITY_MENDED] += 1
         self._mend_header(place, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
 
-    def _mend_header(self, place: _Place, identity: DriveIdentity, segments: list[int]) -> None:
-        if segments and mend_segment_header(
-            self._files, place.config.path, identity.drive, segments[-1]
-        ):
+    def _mend_header(self, place: DrivePlace, identity: DriveIdentity, segments: list[int]) -> None:
+        if segments and mend_segment_header(self._files, place.path, identity.drive, segments[-1]):
             place.mended["the header of a segment was damaged, and was written anew"] += 1
 
     # -- opening --------------------------------------------------------------------------------
 
-    async def _open_place(self, place: _Place, *, first: bool) -> None:
+    async def _open_place(self, place: DrivePlace, *, first: bool) -> None:
         """Try to bring a drive into use; leave its condition and reason in the place."""
         try:
-            identity = await self._offload(
-                lambda: identify(
-                    self._files,
-                    self._randomness,
-                    DriveFolder(
-                        place.config.path,
-                        place.config.slot,
-                        self._config.cluster_id,
-                        self._config.incarnation,
-                        place.expected,
-                        place.config.may_adopt,
-                    ),
-                )
-            )
+            identity = await self._offload(lambda: self._lock_and_identify(place))
             if identity is None:
                 self._stays_out(
                     place,
@@ -385,11 +381,13 @@ class DriveSupervisor:
         except DriveRefused as error:
             if first:
                 raise
+            if str(error) != place.reason:
+                log.warning("drive %s stays out: %s", place.path, error)
             self._stays_out(place, DriveCondition.FAILED, str(error))
             return
         except (OSError, IndexDamaged) as error:
             if not place.reason:
-                log.warning("drive %s cannot be opened: %s", place.config.path, error)
+                log.warning("drive %s cannot be opened: %s", place.path, error)
             # It may show only now: the next try makes the index anew.
             place.index_damaged |= isinstance(error, IndexDamaged)
             self._stays_out(place, DriveCondition.FAILED, str(error))
@@ -402,7 +400,7 @@ class DriveSupervisor:
         await self._measure(place, drive)
         if old is not None and old != identity.drive and self._on_adopted is not None:
             try:
-                await self._on_adopted(place.config.slot, old, identity.drive)
+                await self._on_adopted(place.slot, old, identity.drive)
             except PlacementError as error:
                 drive.fail(f"the cluster map could not be told of its new identity: {error}")
                 place.drive = drive  # the next round closes it and tries again
@@ -410,43 +408,62 @@ class DriveSupervisor:
         # Reported and in use from the same moment on: nothing may be awaited in between.
         place.expected, place.drive = identity.drive, drive
         self.drives[drive.id] = drive
-        log.info("drive %s is in use", place.config.path)
+        log.info("drive %s is in use", place.path)
         if rebuild:
             place.rebuild = asyncio.ensure_future(self._rebuild(place, drive, segments))
         if place.count is not None:
             place.counting = asyncio.ensure_future(self._count(place, drive, place.count))
 
-    def _stays_out(self, place: _Place, condition: DriveCondition, reason: str) -> None:
+    def _stays_out(self, place: DrivePlace, condition: DriveCondition, reason: str) -> None:
         place.condition, place.reason = condition, reason
         if condition is DriveCondition.FAILED:
             place.reopen_at = self._clock.monotonic() + place.reopen_wait
             place.reopen_wait = min(place.reopen_wait * 2, REOPEN_SECONDS_MAX)
 
-    def _take_drive(self, place: _Place, identity: DriveIdentity) -> tuple[Drive, list[int], bool]:
-        """Open it as the only process that does: two that write to a drive destroy what the other has
-        acknowledged. Raises OSError and IndexDamaged."""
-        path = place.config.path
-        place.lock = self._files.lock(f"{path}/{IDENTITY_NAME}")
+    def _lock_and_identify(self, place: DrivePlace) -> DriveIdentity | None:
+        """Return the drive's identity and keep its lock, or return None if the drive is missing.
+
+        The lock comes first because identifying a drive can rewrite its identity file, which would take the drive
+        away from a process that is using it. Raises DriveRefused and OSError.
+        """
+        config, identity = self._config, None
+        folder = DriveFolder(
+            place.path,
+            place.slot,
+            config.cluster_id,
+            config.incarnation,
+            place.expected,
+            place.may_adopt,
+        )
+        try:
+            place.lock.acquire()
+            if config.admission is not None:
+                config.admission.check(place.path, place.slot)
+            identity = identify(self._files, self._randomness, folder)
+        finally:
+            if identity is None:
+                place.lock.release()
+        return identity
+
+    def _take_drive(
+        self, place: DrivePlace, identity: DriveIdentity
+    ) -> tuple[Drive, list[int], bool]:
+        """Open a locked drive, and release the lock if that fails. Raises OSError and IndexDamaged."""
         try:
             if not identity.is_checked:
-                identity = rewrite_identity(self._files, path, identity)
-                fsync_directory(self._files, path)
-                # The lock is the file's, and this is another: nobody may come in between.
-                before, place.lock = place.lock, self._files.lock(f"{path}/{IDENTITY_NAME}")
-                self._files.close(before)
+                identity = rewrite_identity(self._files, place.path, identity)
+                fsync_directory(self._files, place.path)
+            place.lock.acquire()  # the identity file may be a new one
             return self._open_drive(place, identity)
         except BaseException:
-            self._release(place)
+            place.lock.release()
             raise
 
-    def _release(self, place: _Place) -> None:
-        lock, place.lock = place.lock, -1
-        if lock >= 0:
-            self._files.close(lock)
-
-    def _open_drive(self, place: _Place, identity: DriveIdentity) -> tuple[Drive, list[int], bool]:
+    def _open_drive(
+        self, place: DrivePlace, identity: DriveIdentity
+    ) -> tuple[Drive, list[int], bool]:
         """Open log and index (in a worker thread). Raises OSError and IndexDamaged."""
-        files, root, config = self._files, place.config.path, self._config
+        files, root, config = self._files, place.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
         place.holds_reserve = holds_reserve(files, root, config.reserve_file_size_bytes)
         if is_scarce(files.space(root).free_bytes, config.reserve_file_size_bytes):
@@ -455,11 +472,13 @@ class DriveSupervisor:
         empty_tmp(files, root)
         if place.holds_reserve and not has_room(files, root):
             self._release_reserve(place)
+        if config.admission is not None:
+            config.admission.record(root)
         if place.used_before:  # else it would hold up writes once more
             try_drive(files, root)
         segments = list_segments(files, f"{root}/{SEGMENTS}")
         if identity.is_restored:
-            place.mended[_IDENTITY_MENDED] += 1
+            place.mended[IDENTITY_MENDED] += 1
         self._mend_header(place, identity, segments)
         boot = name_boot(self._boot_id, files.stat(root))
         place.index_size_bytes = max(
@@ -479,7 +498,7 @@ class DriveSupervisor:
             continue_segment=not place.used_before,
         )
         if opened.was_damaged:
-            place.mended[_INDEX_MENDED] += 1
+            place.mended[INDEX_MENDED] += 1
         is_whole = opened.trust is not Trust.EARLIER
         place.count = None if is_whole and opened.index.is_counted else ShardCount(opened.index)
         segment_log = SegmentLog(
@@ -516,7 +535,7 @@ class DriveSupervisor:
         place.boot = boot
         return drive, segments, drive.recovering
 
-    async def _count(self, place: _Place, drive: Drive, count: ShardCount) -> None:
+    async def _count(self, place: DrivePlace, drive: Drive, count: ShardCount) -> None:
         try:
             difference = await count.run(self._offload, self._clock)
             if difference is not None:
@@ -528,7 +547,7 @@ class DriveSupervisor:
         finally:
             place.count = place.counting = None
 
-    async def _rebuild(self, place: _Place, drive: Drive, segments: list[int]) -> None:
+    async def _rebuild(self, place: DrivePlace, drive: Drive, segments: list[int]) -> None:
         log.warning("the index of %s is being rebuilt from %d segments", drive.root, len(segments))
         try:
             found = await self._offload(
@@ -551,7 +570,7 @@ class DriveSupervisor:
 
     # -- watching -------------------------------------------------------------------------------
 
-    async def _measure(self, place: _Place, drive: Drive) -> None:
+    async def _measure(self, place: DrivePlace, drive: Drive) -> None:
         now, read_seconds = self._clock.monotonic(), drive.counters.get_seconds
         # Time spent by reads, a second: the mean number of those under way (Little's law).
         since, before = place.measured_at, min(place.read_seconds, read_seconds)
@@ -576,11 +595,11 @@ class DriveSupervisor:
             await self._try_room(place, drive)
         await self._keep_reserve(place, drive)
 
-    def _has_enough(self, place: _Place) -> bool:
+    def _has_enough(self, place: DrivePlace) -> bool:
         """Only well above the reserve a drive takes shards again, else its state would flicker."""
         return place.free_bytes >= self._config.reserve_bytes * 5 // 4
 
-    async def _try_room(self, place: _Place, drive: Drive) -> None:
+    async def _try_room(self, place: DrivePlace, drive: Drive) -> None:
         """Take shards again if there is room for more than the reserve. Of a quota that is used up, and
         of inodes, the free space says nothing."""
         files, size = self._files, self._config.reserve_file_size_bytes
@@ -593,7 +612,7 @@ class DriveSupervisor:
         except OSError as error:
             drive.failed_by(error)
 
-    async def _keep_reserve(self, place: _Place, drive: Drive) -> None:
+    async def _keep_reserve(self, place: DrivePlace, drive: Drive) -> None:
         """Give the reserve up when it is needed, and make it once there is space for it."""
         size, free_bytes = self._config.reserve_file_size_bytes, place.free_bytes
         try:
@@ -608,15 +627,15 @@ class DriveSupervisor:
         except OSError as error:
             drive.failed_by(error)
 
-    def _release_reserve(self, place: _Place) -> None:
+    def _release_reserve(self, place: DrivePlace) -> None:
         if place.holds_reserve:
-            log.warning("drive %s has no free byte: its reserve is given up", place.config.path)
-        release_reserve(self._files, place.config.path)
+            log.warning("drive %s has no free byte: its reserve is given up", place.path)
+        release_reserve(self._files, place.path)
         place.holds_reserve = False
 
-    def _hold_little(self, place: _Place) -> None:
+    def _hold_little(self, place: DrivePlace) -> None:
         """Before the drive is closed: what is free now others may take before the next start."""
-        root, size = place.config.path, self._config.reserve_file_size_bytes
+        root, size = place.path, self._config.reserve_file_size_bytes
         if not place.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
             make_reserve(self._files, root, size)
             place.holds_reserve = True
@@ -626,7 +645,7 @@ class DriveSupervisor:
             del self.drives[drive.id]
         self._on_dropped(drive)
 
-    async def _close_place(self, place: _Place) -> None:
+    async def _close_place(self, place: DrivePlace) -> None:
         drive, place.drive = place.drive, None
         if drive is None:
             return
@@ -650,37 +669,11 @@ class DriveSupervisor:
             # Only now: a write-back that was under way may have found it out last.
             place.index_damaged = place.index_damaged or drive.index_damaged
             place.has_lost = place.has_lost or drive.has_lost
-            await self._offload(lambda: self._release(place))
+            await self._offload(place.lock.release)
 
     def reports(self) -> tuple[DriveReport, ...]:
         """Of every drive the node knows, those not in use too."""
-        return tuple(self._report(place) for place in self._places)
-
-    @staticmethod
-    def _report(place: _Place) -> DriveReport:
-        drive = place.drive
-        mended = _mended_text(place.mended)
-        if drive is not None and drive.recovering:
-            mended = mended.replace(_INDEX_MENDED, _INDEX_IN_WORK)
-        return DriveReport(
-            drive=drive.id if drive is not None else place.expected or DriveId(bytes(16)),
-            path=place.config.path,
-            condition=drive.condition if drive is not None else place.condition,
-            capacity_bytes=place.capacity_bytes,
-            free_bytes=place.free_bytes,
-            shards=drive.index.count if drive is not None else 0,
-            quarantined=len(drive.index.damaged) if drive is not None else 0,
-            errors=place.errors + (drive.counters.errors if drive is not None else 0),
-            reason=drive.reason if drive is not None else place.reason,
-            busy=place.busy if drive is not None else 0.0,
-            mended=mended,
-            device=drive.device if drive is not None else 0,
-        )
-
-
-def _mended_text(mended: Counter[str]) -> str:
-    times = [f"{what} ({count} times)" if count > 1 else what for what, count in [*mended.items()]]
-    return "; ".join(times)
+        return tuple(place.report() for place in self._places)
 
 
 def _log_the_end(task: "asyncio.Task[Any]") -> None:

@@ -65,7 +65,7 @@ class FileLayer(Protocol):
         ...
 
     def lock(self, path: str) -> int:
-        """Open a file that nobody else may lock until the descriptor is closed."""
+        """Open a file or a directory that nobody else may lock until the descriptor is closed."""
         ...
 
     def pread(self, fd: int, length: int, offset: int) -> bytes:
@@ -139,7 +139,10 @@ class RealFiles:
 
     def lock(self, path: str) -> int:
         """See FileLayer."""
-        fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        try:
+            fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)  # NFS locks only what is open for writing
+        except IsADirectoryError:
+            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:

@@ -133,6 +133,8 @@ class MetadataLog:
         self._secret = secret
         self._turn = 0
         self._members: list[Slot] = []
+        self.flushed: dict[int, int] = {}
+        """By slot, the revision of the last record that the drive has flushed."""
 
     @property
     def drives(self) -> int:
@@ -157,9 +159,13 @@ class MetadataLog:
                 # Recovery trusts the members in the last record it finds, so every drive must learn of new ones.
                 everywhere |= bool(self._members) and not set(members) <= set(self._members)
                 self._members = members
-            record = msgspec.structs.replace(record, drives=self.all_drives, members=members)
+            record = msgspec.structs.replace(
+                record, drives=self.all_drives, members=members, flushed=self.flushed
+            )
         self._turn += 1
-        one = _Append(self._node, self._secret, record, cargo, done, target)
+        # A record that is sent again is older than what its drive may hold already.
+        flushed = {} if is_late else self.flushed
+        one = _Append(self._node, self._secret, record, cargo, done, target, flushed)
         one.begin(None if everywhere else self._turn)
 
 
@@ -174,7 +180,10 @@ class _Append:
         cargo: Sequence[Cargo],
         done: Callable[[bool], None],
         target: tuple[int, int],
+        flushed: dict[int, int],
     ) -> None:
+        """Each drive that stores the record is entered in `flushed`, by its slot."""
+        self._flushed = flushed
         self._node = node
         self._target = target
         self._record = record
@@ -222,7 +231,7 @@ class _Append:
         for drive in drives:
             self._tried.add(drive.id)
             self._left += 1
-            ticket = Ticket(len(self._pieces), self._copied)
+            ticket = Ticket(len(self._pieces), partial(self._copied, drive.identity.slot))
             for position, (key, payload, checksum) in enumerate(self._pieces):
                 size, kind = record_size_bytes(0, len(payload)), RecordKind.LOG
                 parts.append(
@@ -240,8 +249,11 @@ class _Append:
                 )
         return parts
 
-    def _copied(self, outcomes: list[Outcome]) -> None:
-        self._holding += outcomes.count(Outcome.STORED) == len(outcomes)
+    def _copied(self, slot: int, outcomes: list[Outcome]) -> None:
+        if outcomes.count(Outcome.STORED) == len(outcomes):
+            assert self._record is not None
+            self._holding += 1
+            self._flushed[slot] = self._record.after
         self._ended_one()
 
     def _ended_one(self) -> None:
@@ -288,9 +300,12 @@ def read_tail(
     incarnation: int,
     revision: int,
     passed_over: Callable[[], None] = lambda: None,
+    *,
+    windows_max: int | None = None,
 ) -> list[LogRecord]:
     """The records at the end of a drive's log, back to one that begins at that revision or before. `passed_over`
-    is told of places that the disk cannot read. Raises OSError."""
+    is told of places that the disk cannot read. `windows_max` limits how far back the search goes. Raises
+    OSError."""
 
     def pread(fd: int, length: int, offset: int) -> bytes:
         try:
@@ -302,7 +317,7 @@ def read_tail(
 
     pieces: dict[bytes, dict[int, _Piece]] = {}
     records: list[LogRecord] = []
-    for window in _windows(files, root, pread):
+    for window in islice(_windows(files, root, pread), windows_max):
         is_enough = False
         for piece in _pieces_in(window, secret):
             own = pieces.setdefault(piece.key, {})

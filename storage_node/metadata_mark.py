@@ -14,7 +14,7 @@ import os
 import struct
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 import xxhash
@@ -93,12 +93,18 @@ class MetadataMemory:
     """Writes the marks of a node's drives. Each drive has a thread of its own, and one at a time: a
     stuck one holds up neither the others nor the loop."""
 
-    def __init__(self, files: FileLayer) -> None:
+    def __init__(
+        self, files: FileLayer, is_in_place: Callable[[DriveId], bool] = lambda _: True
+    ) -> None:
+        """`is_in_place` keeps marks off a snapshot or clone that has just taken a drive's path, and its id."""
+        self._is_in_place = is_in_place
         self._files = files
         self._writing: dict[str, threading.Thread] = {}
         self._written: dict[str, MetadataMark] = {}
         self._turn: dict[str, int] = {}
         self._flushed_at: dict[str, float] = {}
+        self.flushed: dict[DriveId, MetadataMark] = {}
+        """The newest mark on stable storage, by drive. The writing threads update it."""
 
     def remember(
         self, mark: MetadataMark, drives: Mapping[str, DriveId], *, last: bool = False
@@ -136,12 +142,15 @@ class MetadataMemory:
             if fd is None:
                 return
             try:
+                if not self._is_in_place(drive):
+                    return
                 turn = self._turn[root] = 1 - self._turn.get(root, 1)
                 self._files.pwritev(fd, [encode_mark(mark)], turn * _PLACE_SIZE_BYTES)
                 now = time.monotonic()
                 if last or now - self._flushed_at.get(root, 0.0) >= FLUSH_SECONDS:
                     self._files.fdatasync(fd)
                     self._flushed_at[root] = now
+                    self.flushed[drive] = mark
             finally:
                 self._files.close(fd)
             self._written[root] = mark
@@ -156,7 +165,7 @@ class MetadataMemory:
             return self._files.open(path, os.O_WRONLY)
         except FileNotFoundError:
             identity = read_identity(self._files, root)
-            if identity is None or identity.drive != drive:
+            if identity is None or identity.drive != drive or not self._is_in_place(drive):
                 return None
             fd = self._files.open(path, os.O_WRONLY | os.O_CREAT)
             fsync_directory(self._files, root)

@@ -176,6 +176,11 @@ class Node:
         """The drive of each slot, be it there or not; None: it was never made."""
         return self._care.slots
 
+    def is_in_place(self, drive_id: DriveId) -> bool:
+        """Return whether a drive is in use and its path still leads to it. Safe in any thread. Raises OSError."""
+        drive = self._drives.get(drive_id)
+        return drive is not None and drive.is_in_place()
+
     async def tend(self) -> None:
         """One round of care: vanished and returned drives, space, write-back, compaction."""
         await self._care.tend()

@@ -38,6 +38,9 @@ keys.
     m/window/<number 8>             write windows: how late the commit of a new blob may come
     m/reading/<group 16><lease 8>   a process reads the group for long: its size (leased)
     m/windowed                      there are write windows, or were
+    m/mark/<drive 16>               the newest mark that a drive of a cluster has flushed
+    m/restored/<drive 16>           when a drive was found older than that
+    m/lineage                       the starts of `serve` that led to this metadata
     m/migration                     how far the metadata of `serve` was copied into this etcd
     m/rebuilt                       this metadata was rebuilt from drives, and nobody confirmed it yet
     t/<name>                        destinations of event notifications
@@ -100,6 +103,9 @@ ACCOUNT_QUOTAS = b"z/q/a/"
 USAGE = b"z/u/"
 STORE_SETTINGS = b"z/s"
 GARBAGE_WAITING = b"z/g"
+DRIVE_MARKS = b"m/mark/"
+RESTORED_DRIVES = b"m/restored/"
+LINEAGE = b"m/lineage"
 MIGRATION = b"m/migration"
 WINDOWS = b"m/window/"
 WINDOWED = b"m/windowed"

@@ -35,6 +35,8 @@ _NOT_COPIED = (
     SERVED,
     LEADERS,
     PROGRESS,
+    keys.DRIVE_MARKS,
+    keys.RESTORED_DRIVES,
     keys.SCRUB,
     keys.SWEEP,
     keys.SET_ASIDE,

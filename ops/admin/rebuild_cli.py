@@ -14,7 +14,9 @@ import typer
 from ops.admin.cluster_cli import run, settings_of
 from ops.admin.options import Json
 from ops.admin.output import plain
+from ops.cluster_cli import refuse
 from ops.cluster_options import ClusterOptions
+from ops.errors import Refused
 from ops.folder_owner import act_as_owner
 from ops.option_groups import with_option_groups
 from ops.process_settings import ClusterSettings
@@ -70,6 +72,30 @@ def rebuild_directory(
 
     act_as_owner(directory)
     _show(run(lambda: work(directory.absolute(), missing, _tell)).shown(), as_json=as_json)
+
+
+@rebuild_app.command("keep")
+def keep(
+    directory: Annotated[Path, typer.Option("--dir", help="The folder of a stopped `serve`.")],
+    drive: Annotated[
+        Path | None,
+        typer.Option(metavar="PATH", help="Keep the state of this drive. Default: that of DIR."),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Choose the state to continue from when DIR and the drives come from different snapshots or clones."""
+    from ops.history_choice import record_choice
+
+    try:
+        record_choice(directory.absolute(), drive)
+    except (Refused, OSError) as error:
+        raise refuse(error, status=1) from None
+    chosen = str((drive or directory).absolute())
+    typer.echo(
+        json.dumps({"keep": chosen})
+        if as_json
+        else f"the next start of `ostraka serve` continues from the state of {chosen}"
+    )
 
 
 @rebuild_app.command("cluster")

@@ -176,6 +176,7 @@ class Duties:
         told["repair"]["damaged_records"] = self.repair.damaged_records.told()
         told["repair"]["rebuilt_shards"] = repair.rebuilt
         told["sweep"] |= {
+            "passes": sweep.passes,
             "corrected": sweep.corrected,
             "disputed": list(sweep.disputed),
             "set_aside_blobs": sweep.set_aside_blobs,

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.snapshots import RebuiltRecord, is_copied
@@ -29,6 +31,7 @@ from ops.processes.metadata_recovery import (
 )
 from ops.processes.store_drives import unneeded_slots
 from ops.store_directory import key_remedy
+from ops.store_survey import Survey
 from placement.clock import Clock, Randomness
 from placement.errors import MetastoreUnavailable
 from placement.membership import (
@@ -77,11 +80,15 @@ class _Older(NamedTuple):
     revision: int = 0
 
 
-async def open_metadata(settings: ProcessSettings, clock: Clock, randomness: Randomness) -> Opened:
-    """Raises Refused."""
+async def open_metadata(
+    settings: ProcessSettings, survey: Survey, clock: Clock, randomness: Randomness
+) -> Opened:
+    """Open the metadata of the history that the survey accepted. Raises Refused."""
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
     older = _Older()
-    if _is_gone(path) and identities(settings):
+    if survey.discards_metadata:
+        trouble = "is not that of the chosen drives"
+    elif _is_gone(path) and identities(settings):
         trouble = "is gone"
     elif await asyncio.to_thread(is_damaged, path):
         trouble = "is damaged"
@@ -89,7 +96,7 @@ async def open_metadata(settings: ProcessSettings, clock: Clock, randomness: Ran
         trouble, older = "is older than the log on the drives", lacking
     else:
         try:
-            opened, behind = await _open(settings, path, clock, randomness)
+            opened, behind = await _open(settings, survey.files, path, clock, randomness)
             if behind is None:
                 return opened
             await opened.owner.close()
@@ -98,9 +105,9 @@ async def open_metadata(settings: ProcessSettings, clock: Clock, randomness: Ran
             if not is_damage(error.__cause__):
                 raise Refused(str(error)) from error
             trouble = f"is damaged ({error})"
-    await _write_anew(settings, path, trouble, older)
+    await _write_anew(settings, survey, path, trouble, older)
     try:
-        opened, _ = await _open(settings, path, clock, randomness)
+        opened, _ = await _open(settings, survey.files, path, clock, randomness)
     except MetastoreUnavailable as error:
         raise Refused(str(error)) from error
     return opened
@@ -146,7 +153,7 @@ def _is_gone(path: str) -> bool:
 
 
 async def _open(
-    settings: ProcessSettings, path: str, clock: Clock, randomness: Randomness
+    settings: ProcessSettings, files: RealFiles, path: str, clock: Clock, randomness: Randomness
 ) -> tuple[Opened, _Older | None]:
     """What is there, and how old it is if the drives may know better. Raises Refused,
     MetastoreUnavailable."""
@@ -156,16 +163,15 @@ async def _open(
         with contextlib.suppress(TimeoutError):  # many keys are looked at later, beside clients
             async with asyncio.timeout(LOOK_SECONDS):
                 await owner.verify(share=1.0)
-        await mend_records(settings, owner)
+        await mend_records(settings, owner, files)
         record = await join_cluster(
             owner, settings.cluster_key, randomness, cluster_id=settings.cluster_id
         )
         if record.cluster_id != settings.cluster_id:
             raise Refused("the metadata belongs to another store")
         (current,) = await owner.get_many([keys.MAP_CURRENT])
-        remembered = newest_mark(
-            RealFiles(), [drive.path for drive in settings.drives], settings.cluster_id
-        )
+        readable = [drive.path for drive in settings.drives if not drive.is_withheld]
+        remembered = newest_mark(RealFiles(), readable, settings.cluster_id)
         if remembered is not None and remembered.incarnation > record.incarnation:
             return Opened(owner, record.incarnation, None), _Older(
                 record.incarnation, owner.revision
@@ -194,7 +200,9 @@ async def _open(
         raise
 
 
-async def _write_anew(settings: ProcessSettings, path: str, trouble: str, older: _Older) -> None:
+async def _write_anew(
+    settings: ProcessSettings, survey: Survey, path: str, trouble: str, older: _Older
+) -> None:
     """Let what the drives know take the place of the metadata, if that is newer. Raises Refused."""
     # Imported here: hardly any start needs it.
     from ops.rebuild.anew import fill_draft
@@ -209,11 +217,17 @@ async def _write_anew(settings: ProcessSettings, path: str, trouble: str, older:
         with contextlib.suppress(OSError):  # no map tells their places yet, as opening them needs
             mend_identity(RealFiles(), root, identity)
     remembered = newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
-    async with node_of(settings, drives) as (node, nodes):
+    # Drives that an operator takes over may hold shards that the chosen drives need to read their own copy.
+    taken_over = [replace(d, is_withheld=False) for d in survey.rejected if survey.is_chosen]
+    others = identities(replace(settings, drives=taken_over))
+    trusted = {identity.drive for _, identity in drives} if others else None
+    async with node_of(settings, [*drives, *others], survey.files) as (node, nodes):
         await settled(nodes, tell)
         reports = {report.path: report for report in node.reports()}
         try:
-            newest = await find_newest_of(next(iter(nodes)), node, nodes, settings.cluster_id, tell)
+            newest = await find_newest_of(
+                next(iter(nodes)), node, nodes, settings.cluster_id, tell, trusted
+            )
         except Refused as error:
             if await _write_from_log(settings, path, drives, remembered):
                 return

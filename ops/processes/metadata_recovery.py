@@ -41,7 +41,7 @@ REMEMBER_SECONDS = 1.0
 log = logging.getLogger("ostraka.metadata")
 
 
-async def mend_records(settings: ProcessSettings, owner: Metastore) -> None:
+async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealFiles) -> None:
     """Before anything is read of the metadata: mend what no start can do without. Raises Refused."""
     if await _is_sound(owner, settings.root_access_key):
         return
@@ -54,7 +54,7 @@ async def mend_records(settings: ProcessSettings, owner: Metastore) -> None:
 
     @asynccontextmanager
     async def nodes() -> AsyncIterator[Mapping[str, NodePort]]:
-        async with node_of(settings, drives) as (_, clients):
+        async with node_of(settings, drives, files) as (_, clients):
             yield clients
 
     await mend_vital(
@@ -94,6 +94,8 @@ def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
     tell whose it is."""
     found, files = [], RealFiles()
     for drive in settings.drives:
+        if drive.is_withheld:
+            continue
         try:
             try:
                 identity = read_identity(files, drive.path)
@@ -116,7 +118,7 @@ def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
 
 @asynccontextmanager
 async def node_of(
-    settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]]
+    settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: RealFiles
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodePort]]]:
     """The drives as their identities say, served for a moment: to read from them what the metadata does not
     tell. Raises Refused."""
@@ -133,7 +135,7 @@ async def node_of(
     try:
         # They hold the log of the metadata, which is yet to be read: nothing is moved there meanwhile.
         node = await Node.open(
-            config, RealFiles(), SystemClock(), SystemRandomness(), tended=False, keeps_log=True
+            config, files, SystemClock(), SystemRandomness(), tended=False, keeps_log=True
         )
     except DriveRefused as error:
         raise Refused(str(error)) from error
@@ -217,7 +219,7 @@ def refuse_without(
     gone = {drive.path for drive in settings.drives if drive.is_gone}
     awaited = [path for path in away if path not in gone]
     if not awaited:
-        log.error("%s; they are gone for good, as an operator said: %s", reason, ", ".join(away))
+        log.error("%s; an operator has given up their state: %s", reason, ", ".join(away))
         return
     command = f"ostraka admin drive out --dir {settings.directory} {' '.join(awaited)}"
     raise Refused(
@@ -238,7 +240,7 @@ class Memory:
         self._incarnation = incarnation
         self._owner = owner
         self._node = node
-        self._memory = MetadataMemory(RealFiles())
+        self._memory = MetadataMemory(RealFiles(), node.is_in_place)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:

@@ -108,7 +108,7 @@ async def _serve(
     server: RpcServer | None = None
     registrar: Registrar | None = None
     remembering: asyncio.Task[None] | None = None
-    age = MetadataAge(metastore, cluster.cluster_id, options.drives)
+    age: MetadataAge | None = None
     try:
         name = f"{options.host}:{options.listen_port}"
         before = await served_before(metastore, name, options.drives)
@@ -143,6 +143,7 @@ async def _serve(
             boot_id="" if options.wire_only else read_boot_id(),
         )
         health.node, health.name = node, record.name
+        age = MetadataAge(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
         await _patiently(age.check)
         registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True
@@ -150,13 +151,14 @@ async def _serve(
         remembering = supervised(
             partial(_remember, metastore, name, node, drives), clock, "remembering the drives"
         )
-        age.start(node.reports, clock)
+        age.start()
         await _tell_until(stop, registrar, record, node)
     finally:
         health.registered = False
         if remembering is not None:
             await end(remembering)
-        await age.close()
+        if age is not None:
+            await age.close()
         if registrar is not None:
             await registrar.close()
             await asyncio.sleep(LEAVE_SECONDS)
@@ -272,7 +274,9 @@ async def _open_node(
     randomness: SystemRandomness,
     on_adopted: OnAdopted,
 ) -> Node:
-    config = NodeConfig(cluster.cluster_id, cluster.incarnation, drives)
+    config = NodeConfig(
+        cluster.cluster_id, cluster.incarnation, drives, dispensable=len(drives) - 1
+    )
     try:
         return await Node.open(config, RealFiles(), clock, randomness, on_adopted=on_adopted)
     except DriveRefused as error:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from ops.drive_matching import DriveMismatch, require_distinct
-from ops.drive_probe import Probe, probe_drives
+from ops.drive_probe import Probe, probe_drives, run_on_drives
 from ops.errors import Refused
 from ops.map_store import MapStore
 from placement.cluster_map import ClusterMap
@@ -18,6 +18,7 @@ from placement.ids import DriveId, Slot
 from placement.map_changes import replace
 from placement.membership import DriveRecord, MembershipRefused
 from placement.metastore.port import Metastore
+from storage_node.drive_lock import in_use_message, is_in_use
 from storage_node.drive_supervisor import DriveConfig
 from storage_node.files import RealFiles
 from storage_node.identity import DriveIdentity, DriveRefused, IdentityDamaged, read_identity
@@ -95,6 +96,10 @@ async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveCo
     """The drives that are there, or are missed there. Raises Refused."""
     probes = await asyncio.to_thread(probe_drives, paths)
     _require_no_duplicates(probes)
+    responsive = [path for path, probe in probes.items() if probe.is_responsive]
+    for path, is_used in (await asyncio.to_thread(run_on_drives, is_in_use, responsive)).items():
+        if is_used:
+            raise Refused(in_use_message(path))
     identities: dict[str, DriveIdentity | None] = {}
     for path, probe in probes.items():
         try:

@@ -22,6 +22,7 @@ from ops.processes.metadata_opening import open_metadata
 from ops.processes.metadata_recovery import (
     Memory,
     bring_shards,
+    demand_drives,
     refuse_without,
 )
 from ops.processes.store_drives import (
@@ -35,7 +36,9 @@ from ops.processes.store_drives import (
     sizes_of,
     unneeded_slots,
 )
+from ops.processes.store_run import begin_run, finish_choice
 from ops.store_directory import DirectoryRefused, raise_format
+from ops.store_survey import survey_store
 from placement.clock import SystemClock, SystemRandomness
 from placement.cluster_map import ClusterMap, DriveState
 from placement.cpu_pressure import RunQueueDelay
@@ -48,7 +51,7 @@ from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite import SqliteOwner
 from placement.rpc.server import RpcServer
 from placement.schemes import Scheme
-from storage_node.drive_supervisor import DriveConfig, NodeConfig
+from storage_node.drive_supervisor import Admission, DriveConfig, NodeConfig
 from storage_node.files import RealFiles
 from storage_node.identity import DriveRefused
 from storage_node.metadata_log import MetadataLog, secret_of
@@ -66,14 +69,21 @@ async def run_storage(
     """The role's main."""
     clock, randomness = SystemClock(), SystemRandomness()
     listed, removed = listed_drives(settings)
-    settings = msgspec.structs.replace(settings, drives=listed)
-    owner, incarnation, held = await open_metadata(settings, clock, randomness)
+    directory = Path(settings.directory)
+    survey = await asyncio.to_thread(
+        survey_store, directory, settings.cluster_id, settings.cluster_key, listed
+    )
+    settings = msgspec.structs.replace(settings, drives=survey.drives)
+    demand_drives(survey.log, settings)
+    owner, incarnation, held = await open_metadata(settings, survey, clock, randomness)
     try:
         maps = MapKeeper(owner)
         now, _ = await maps.current()
         _refuse_unnamed(now, settings, removed)
         settings = msgspec.structs.replace(settings, drives=not_forgotten(settings, now))
-        node = await _open_node(settings, incarnation, now, maps, clock, randomness)
+        incarnation, admission = await begin_run(settings, survey, owner, incarnation, randomness)
+        node = await _open_node(settings, incarnation, now, maps, survey.files, admission)
+        survey.files.release()
         drives = StoreDrives(settings, owner, node, clock)
         memory = Memory(settings.cluster_id, incarnation, owner, node)
         try:
@@ -92,6 +102,8 @@ async def run_storage(
             drives.metadata_log = await _use_log(
                 settings, owner, node, new or now, Place(incarnation, clock.now_ns() // 1_000_000)
             )
+            admission.flushed = drives.metadata_log.flushed
+            finish_choice(settings, survey)
             watch = ProcessWatch("storage").start()
             told = {
                 PROCESS_VERB: watch.handler(
@@ -180,8 +192,8 @@ async def _open_node(
     incarnation: int,
     now: ClusterMap | None,
     maps: MapKeeper,
-    clock: SystemClock,
-    randomness: SystemRandomness,
+    files: RealFiles,
+    admission: Admission,
 ) -> Node:
     expected = {drive.slot: drive.drive_id for drive in now.drives} if now else {}
     config = NodeConfig(
@@ -196,13 +208,15 @@ async def _open_node(
             )
             for drive in settings.drives
         ),
+        dispensable=now.scheme.m + len(unneeded_slots(now)) if now else 0,
+        admission=admission,
     )
     try:
         return await Node.open(
             config,
-            RealFiles(),
-            clock,
-            randomness,
+            files,
+            SystemClock(),
+            SystemRandomness(),
             on_adopted=maps.adopted,
             keeps_log=True,
         )

@@ -1,7 +1,7 @@
 """Reads snapshot parts and blobs from drives without any metadata."""
 
 import logging
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Set
 from dataclasses import dataclass, field
 
 from gateway.domain.ranges import Geometry, steps_of
@@ -50,6 +50,19 @@ class FoundParts:
 
     parts: dict[bytes, SnapshotPart] = field(default_factory=dict)
     holders: dict[bytes, list[Holder]] = field(default_factory=dict)
+
+    def known_to(self, drives: Set[DriveId] | None) -> "FoundParts":
+        """Return the parts with a shard on one of `drives`, and their predecessors. None stands for all drives."""
+        if drives is None:
+            return self
+        known = FoundParts()
+        todo = [b for b, held in self.holders.items() if any(one.drive in drives for one in held)]
+        while todo:
+            blob = todo.pop()
+            if blob not in known.parts and (part := self.parts.get(blob)) is not None:
+                known.parts[blob], known.holders[blob] = part, self.holders[blob]
+                todo += [part.before, part.changes_before]
+        return known
 
 
 async def shards(

@@ -6,7 +6,7 @@ It may be begun again at any time: what an earlier attempt put is removed first,
 
 import contextlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Final
 
@@ -30,7 +30,7 @@ from ops.rebuild.drive_contents import (
 )
 from ops.rebuild.plan import Plan, plans
 from placement.cluster_map import ClusterMap
-from placement.ids import Epoch
+from placement.ids import DriveId, Epoch
 from placement.membership import (
     CLUSTER,
     DRIVES,
@@ -154,15 +154,20 @@ async def restore(
 
 
 async def find_newest_of(
-    name: str, node: Node, nodes: Mapping[str, NodePort], cluster_id: bytes, tell: Tell
+    name: str,
+    node: Node,
+    nodes: Mapping[str, NodePort],
+    cluster_id: bytes,
+    tell: Tell,
+    trusted: Set[DriveId] | None = None,
 ) -> Newest:
     """The same of a node of this process, without a look at every shard where the parts' ids tell what they
-    are. Raises Refused."""
-    marked = await find_marked_parts(name, node, cluster_id)
+    are. With `trusted`, only a copy that reached one of those drives counts. Raises Refused."""
+    marked = (await find_marked_parts(name, node, cluster_id)).known_to(trusted)
     if marked.parts:
         with contextlib.suppress(Refused):
             return Newest(marked, *await _readable_plan(marked, nodes, tell))
-    found = await find_parts(nodes, cluster_id, lambda _: None)
+    found = (await find_parts(nodes, cluster_id, lambda _: None)).known_to(trusted)
     return Newest(found, *await _readable_plan(found, nodes, tell))
 
 

@@ -22,6 +22,7 @@ from ops.store_directory import (
     open_directory,
     write_marker,
 )
+from ops.store_survey import Survey, survey_directory
 from placement.clock import SystemClock, SystemRandomness
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership_view import LiveView
@@ -47,13 +48,19 @@ async def rebuild_directory(path: Path, missing: int, tell: Tell) -> Restored:
     except DirectoryRefused as error:
         raise Refused(str(error)) from error
     try:
-        return await _rebuild_opened(directory, missing, tell)
+        survey = await asyncio.to_thread(survey_directory, directory)
+        try:
+            return await _rebuild_opened(directory, survey, missing, tell)
+        finally:
+            survey.files.release()
     finally:
         os.close(directory.lock)
 
 
-async def _rebuild_opened(directory: Directory, missing: int, tell: Tell) -> Restored:
-    drives = _drives_of(directory)
+async def _rebuild_opened(
+    directory: Directory, survey: Survey, missing: int, tell: Tell
+) -> Restored:
+    drives = _drives_of(directory, {drive.path for drive in survey.rejected})
     read = {path for path, _ in drives}
     _demand_all([drive.path for drive in directory.drives], read, missing)
     incarnation = max(identity.incarnation for _, identity in drives)
@@ -78,7 +85,7 @@ async def _rebuild_opened(directory: Directory, missing: int, tell: Tell) -> Res
         try:
             # Metadata that is put back instead needs the log on the drives.
             node = await Node.open(
-                config, RealFiles(), clock, SystemRandomness(), tended=False, keeps_log=True
+                config, survey.files, clock, SystemRandomness(), tended=False, keeps_log=True
             )
         except DriveRefused as error:
             raise Refused(str(error)) from error
@@ -103,10 +110,12 @@ def _without_others(directory: Directory, read: Set[str]) -> Directory:
     return replace(directory, drives=tuple(drives))
 
 
-def _drives_of(directory: Directory) -> list[tuple[str, DriveIdentity]]:
+def _drives_of(directory: Directory, rejected: Set[str]) -> list[tuple[str, DriveIdentity]]:
     """The drives of a store that are there, and this store's. Raises Refused."""
     found = []
     for drive in directory.drives:
+        if drive.path in rejected:
+            continue
         try:
             identity = read_identity(RealFiles(), drive.path)
         except DriveRefused as error:

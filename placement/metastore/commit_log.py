@@ -60,6 +60,9 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     members: Sequence[int] = ()
     """Slots of the drives that take part in the log: all but those that are out or draining. Empty in records of
     earlier versions."""
+    flushed: dict[int, int] = {}
+    """For each slot, the revision of the last record that its drive had flushed before this record was written. A
+    drive that holds less was restored from a snapshot."""
 
     @property
     def place(self) -> Place:

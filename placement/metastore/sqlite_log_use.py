@@ -24,8 +24,17 @@ from placement.metastore.commit_log import (
 )
 from placement.metastore.history import Change
 from placement.metastore.port import KeyValue
+from placement.metastore.sqlite_check import check_rows
 from placement.metastore.sqlite_file import is_cut
-from placement.metastore.sqlite_rows import PUT_ROW, RowDamaged, RowSums, read_names, row_of, seal
+from placement.metastore.sqlite_rows import (
+    PUT_ROW,
+    RowDamaged,
+    RowSums,
+    read_names,
+    refuse_text,
+    row_of,
+    seal,
+)
 from placement.metastore.sqlite_tables import (
     DELETE_ROW,
     LOG_SCHEMA,
@@ -72,6 +81,40 @@ def position_of(path: str) -> Position | None:
             return None
         place = LogUse(connection).place
         return Position(facts.revision, None if place == _NO_PLACE else place)
+
+
+class FileState(NamedTuple):
+    """A file's position, the revision up to which the drives have confirmed its log, and the value of one key."""
+
+    revision: int
+    place: Place
+    logged: int
+    value: bytes
+
+
+def peek(path: str, key: bytes, cluster_id: bytes, *, verifies: bool) -> FileState | None:
+    """Read a file that nobody has open, without changing it or its write-ahead log.
+
+    Returns None if the file has no log on the drives or belongs to another store. `verifies` checks all rows first,
+    which takes long. Raises sqlite3.Error, OSError and MetastoreUnavailable.
+    """
+    mode = "mode=ro"
+    if not Path(f"{path}-wal").exists():
+        mode += "&immutable=1"  # even a read-only connection would create that file
+    elif Path(f"{path}-shm").exists():
+        mode += "&readonly_shm=1"
+    with closing(sqlite3.connect(f"{Path(path).as_uri()}?{mode}", uri=True)) as connection:
+        connection.text_factory = refuse_text
+        read_names(connection)
+        facts, use = read_facts(connection), LogUse(connection)
+        if facts is None or facts.cluster_id != cluster_id or use.place == _NO_PLACE:
+            return None
+        if verifies:
+            check_rows(connection)
+        logged = next((record.before for record in use.kept()), facts.revision)
+        # Only the present format can hold the key.
+        found = None if facts.format_version == 1 else SqliteReader(connection).get(key)
+        return FileState(facts.revision, use.place, logged, b"" if found is None else found.value)
 
 
 def apply_records(

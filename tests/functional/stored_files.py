@@ -15,6 +15,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from storage_node.checked_fields import with_checksum
 from storage_node.files import RealFiles
 from storage_node.index import IndexDamaged, decode_entry
 from storage_node.layout import INDEX_NAME
@@ -131,6 +132,10 @@ def _left_keys(directory: Path) -> None:
     shutil.copy(directory / "credentials.json", directory / "drive1/ostraka.key")
 
 
+def _left_choice(directory: Path) -> None:
+    (directory / "run/keep.json").write_text(json.dumps(with_checksum({"path": str(directory)})))
+
+
 def _left_unshown(directory: Path) -> None:
     (directory / "run/root-key-unshown").touch()
 
@@ -164,6 +169,7 @@ KINDS = (
     Kind("credentials", r"credentials\.json", fields_of, refusal=r"credentials\.json"),
     Kind("cluster key", r"cluster\.key", refusal=r"cluster\.key is .*put your copy"),
     Kind("ports", r"run/ports\.json", fields_of),
+    Kind("operator's choice", r"run/keep\.json", all_of, left=_left_choice),
     Kind("lock of DIR", r"run/lock"),
     Kind("mark of keys not shown", r"run/root-key-unshown", left=_left_unshown),
     Kind("metadata", r"metadata/metadata\.sqlite", restarts=True, told="zeros|empty"),
@@ -179,6 +185,7 @@ KINDS = (
     ),
     Kind("identity", DRIVE + r"ostraka\.drive", fields_of, told="(?!bit in name checksum).*"),
     Kind("copy of the keys", DRIVE + r"ostraka\.key", left=_left_keys),
+    Kind("lineage", DRIVE + r"ostraka\.lineage"),
     Kind("age of the metadata", DRIVE + r"ostraka\.metadata"),
     Kind(
         "index",

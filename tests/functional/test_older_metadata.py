@@ -199,6 +199,7 @@ def test_the_drives_alone_are_enough(tmp_path: Path) -> None:
         status, said = store.run_to_end()
         assert status == 1
         assert "cluster.key with it" in said
+        store.directory.mkdir()
         (store.directory / "cluster.key").write_bytes(key)
         s3 = store.start().client()  # root has a new pair
         assert s3.get_object(Bucket="bucket", Key="a")["Body"].read() == b"a" * 999

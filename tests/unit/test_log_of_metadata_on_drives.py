@@ -114,7 +114,7 @@ def test_drives_that_are_read_to_write_the_metadata_anew_keep_its_log(store: Sto
                 log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), told.set_result)
                 assert await told
         assert store.revisions() == list(range(1, 9))
-        async with node_of(store.settings, identities(store.settings)) as (served, _):
+        async with node_of(store.settings, identities(store.settings), RealFiles()) as (served, _):
             for _ in range(3):
                 await served.tend()
         assert store.revisions() == list(range(1, 9))
@@ -284,10 +284,10 @@ def test_a_start_on_a_full_disk_writes_what_it_must(
     put = Txn((), (Put(b"k", b""),))
 
     async def scene() -> None:
-        opened, _ = await _open(store.settings, store.path, clock, randomness)
+        opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
         await opened.owner.close()
         monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: 0)
-        opened, _ = await _open(store.settings, store.path, clock, randomness)
+        opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
         await _have_repaired(opened.owner, now, {b"b" * 16})
         async with store.served() as log:
             await opened.owner.use_log(log, Place(1, 5))

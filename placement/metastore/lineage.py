@@ -1,0 +1,281 @@
+"""Decides which copies of a single-machine store belong to the same history. Pure.
+
+DIR and each drive are copies. Any of them can be restored from a snapshot, or come from a clone of the store that
+was started. Each start of the storage process is a *run* with a random id, and every copy keeps the list of runs
+that led to it. The lists show where two histories fork; clocks play no part. See decision 0063.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import NamedTuple
+
+import msgspec
+import xxhash
+
+from placement.metastore.commit_log import Place
+
+RUNS_MAX = 128
+"""A copy remembers this many runs."""
+_VERSION = b"\x01"
+_CHECKSUM_SIZE_BYTES = 8
+
+
+class Point(NamedTuple):
+    """A position in the history of the metadata. Later positions compare greater."""
+
+    incarnation: int
+    revision: int
+
+
+BEGINNING = Point(0, 0)
+
+
+class Run(msgspec.Struct, array_like=True, frozen=True):
+    """One start of the storage process.
+
+    `number` grows along a history. `start` is where the previous run ended. `merged` holds the last runs of other
+    histories whose drives an operator took over at this start.
+    """
+
+    id: bytes
+    number: int
+    start: Point
+    merged: tuple[bytes, ...] = ()
+
+
+Lineage = tuple[Run, ...]
+"""The runs that led to a copy, oldest first. Empty if an earlier release wrote the copy."""
+
+_decoder = msgspec.msgpack.Decoder(Lineage)
+
+
+def encode_lineage(runs: Lineage, cluster_id: bytes) -> bytes:
+    """Encode the runs with a checksum that also covers the store's id."""
+    data = _VERSION + msgspec.msgpack.encode(runs)
+    return data + xxhash.xxh3_64_digest(cluster_id + data)
+
+
+def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
+    """Return the runs, or no runs if the bytes are damaged, of another store or of a later format."""
+    data, checksum = stored[:-_CHECKSUM_SIZE_BYTES], stored[-_CHECKSUM_SIZE_BYTES:]
+    if data[:1] != _VERSION or xxhash.xxh3_64_digest(cluster_id + data) != checksum:
+        return ()
+    return _decoder.decode(data[1:])
+
+
+class TermSpan(NamedTuple):
+    """The newest term of a copy's log, and the first and last committed revisions that the copy shows in it."""
+
+    place: Place
+    first: int
+    last: int
+
+
+@dataclass(frozen=True, slots=True)
+class Copy:
+    """The history that DIR or one drive has stored. `slot` is None for DIR.
+
+    `committed` is a position that was certainly committed. `logged` is the newest position that the drive holds, or,
+    for DIR, that drives have confirmed. `witnessed` maps slots to a position that the drive there had flushed.
+    """
+
+    slot: int | None
+    runs: Lineage
+    committed: Point
+    logged: Point
+    term: TermSpan | None = None
+    witnessed: Mapping[int, Point] = field(default_factory=dict, compare=False)
+
+    @property
+    def is_drive(self) -> bool:
+        """Whether this is a drive rather than DIR."""
+        return self.slot is not None
+
+    @property
+    def age(self) -> tuple[int, Point, Point]:
+        """A key that sorts the copies of one history from oldest to newest."""
+        return self.runs[-1].number if self.runs else 0, self.logged, self.committed
+
+
+class Redundancy(NamedTuple):
+    """The slots whose drives take part in the log, and how many of them the store can do without."""
+
+    slots: frozenset[int]
+    tolerance: int
+
+
+@dataclass(frozen=True, slots=True)
+class Agreement:
+    """The store continues from the `accepted` copies. The `rejected` copies must not be read."""
+
+    accepted: tuple[Copy, ...]
+    rejected: tuple[Copy, ...] = ()
+
+    def next_lineage(self, run_id: bytes, start: Point, *, merges: bool) -> Lineage:
+        """Return the lineage of a new run. If it `merges`, rejected drives become part of its history."""
+        parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
+        others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
+        number = 1 + max((run.number for run in (*parent[-1:], *others)), default=0)
+        merged = tuple(sorted({run.id for run in others}))
+        return (*parent, Run(run_id, number, start, merged))[-RUNS_MAX:]
+
+
+class Trouble(Enum):
+    """Why the copies do not agree."""
+
+    FORKED = "forked"
+    """They come from different histories, and none has a quorum."""
+    ROLLED_BACK = "rolled back"
+    """More drives than the scheme tolerates have lost what they once held."""
+
+
+class Option(NamedTuple):
+    """A state that an operator can choose. `keep` is the copy to name, `holders` are all that hold the state."""
+
+    keep: Copy
+    holders: tuple[Copy, ...]
+    agreement: Agreement
+
+
+@dataclass(frozen=True, slots=True)
+class Dispute:
+    """An operator must choose. `rolled_back` are the drives that have lost data."""
+
+    trouble: Trouble
+    options: tuple[Option, ...]
+    rolled_back: tuple[Copy, ...] = ()
+
+    def option_of(self, copy: Copy) -> Option | None:
+        """Return the option that choosing this copy stands for, or None if that is ambiguous."""
+        named = [option for option in self.options if option.keep == copy]
+        held = named or [option for option in self.options if copy in option.holders]
+        return held[0] if len(held) == 1 else None
+
+
+def have_forked(one: Copy, other: Copy) -> bool:
+    """Return whether each copy holds committed changes that the other copy's history excludes."""
+    if not (one.runs and other.runs):
+        return _term_contradicts(one, other) or _term_contradicts(other, one)
+    return not (_leads_to(one, other) or _leads_to(other, one))
+
+
+def _leads_to(earlier: Copy, later: Copy) -> bool:
+    last = earlier.runs[-1]
+    if last.id == later.runs[-1].id or any(last.id in run.merged for run in later.runs):
+        return True
+    for run, following in zip(later.runs, later.runs[1:], strict=False):
+        if run.id == last.id:
+            return earlier.committed <= following.start
+    oldest = later.runs[0]  # the runs before this one are forgotten
+    return last.number < oldest.number and earlier.committed <= oldest.start
+
+
+def _term_contradicts(later: Copy, earlier: Copy) -> bool:
+    """Return whether a later term continues from a revision that an earlier term had already passed."""
+    if later.term is None or earlier.term is None:
+        return False
+    return (
+        later.term.place.incarnation == earlier.term.place.incarnation
+        and later.term.place > earlier.term.place
+        and later.term.first < earlier.term.last
+    )
+
+
+def decide(copies: Sequence[Copy], redundancy: Redundancy) -> Agreement | Dispute:
+    """Decide which copies the store continues from, or which choices an operator has.
+
+    A history wins if it has more copies than any other, DIR does not contradict it, and no more drives are missing,
+    rejected or rolled back than the scheme tolerates.
+    """
+    histories = _histories(copies)
+    if not histories:
+        return Agreement(())
+    best, *others = histories
+    if others:
+        has_directory = all(copy.is_drive or copy in best for copy in copies)
+        if not (has_directory and len(best) > len(others[0]) and _is_enough(best, redundancy)):
+            options = [
+                Option(_representative(history, histories), history, _agreement(copies, history))
+                for history in histories
+            ]
+            return Dispute(Trouble.FORKED, tuple(options))
+    rolled_back = _rolled_back(best, redundancy)
+    current = tuple(copy for copy in best if copy not in rolled_back)
+    if not rolled_back or _is_enough(current, redundancy):
+        return _agreement(copies, best)
+    # One drive that is ahead of DIR and all other drives does not overrule them.
+    for outlier in (copy for copy in current if copy.is_drive):
+        rest = tuple(copy for copy in best if copy is not outlier)
+        if len(rest) > 1 and _is_enough(rest, redundancy) and not _rolled_back(rest, redundancy):
+            return _agreement(copies, rest)
+    options = [Option(_representative(best, histories), current, _agreement(copies, best))]
+    restored = max(rolled_back, key=lambda copy: copy.age)
+    older = _as_old_as(restored, best)
+    if len(best) / 2 <= len(older) < len(best):
+        options.insert(0, Option(restored, older, _agreement(copies, older)))
+    return Dispute(Trouble.ROLLED_BACK, tuple(options), rolled_back)
+
+
+def _agreement(copies: Sequence[Copy], accepted: tuple[Copy, ...]) -> Agreement:
+    return Agreement(accepted, tuple(copy for copy in copies if copy not in accepted))
+
+
+def _histories(copies: Sequence[Copy]) -> list[tuple[Copy, ...]]:
+    """Group the copies by history, largest group first and each group's newest copy first.
+
+    A copy from before a fork belongs to both histories.
+    """
+    ordered = sorted(copies, key=lambda copy: copy.age, reverse=True)
+    histories: list[tuple[Copy, ...]] = []
+    for head in ordered:
+        if not any(head in history for history in histories):
+            members = [head]
+            for copy in ordered:
+                if copy is not head and not any(_exclude(copy, member, head) for member in members):
+                    members.append(copy)
+            histories.append(tuple(members))
+    return sorted(histories, key=len, reverse=True)
+
+
+def _exclude(copy: Copy, member: Copy, head: Copy) -> bool:
+    """Return whether two copies cannot both be in the history of `head`, which may have merged them."""
+    is_settled = member is not head and all(one.runs for one in (copy, member, head))
+    return not is_settled and have_forked(copy, member)
+
+
+def _is_enough(copies: Sequence[Copy], redundancy: Redundancy) -> bool:
+    return len(redundancy.slots - {copy.slot for copy in copies}) <= redundancy.tolerance
+
+
+def _rolled_back(history: Sequence[Copy], redundancy: Redundancy) -> tuple[Copy, ...]:
+    """Return the drives that hold less than they once did. A drive that was merely offline is not among them."""
+    drives = tuple(copy for copy in history if copy.is_drive)
+    # With too many drives missing, the records that DIR knows of may be on those drives.
+    if _is_enough(history, redundancy) and _is_directory_ahead(history):
+        return drives
+    return tuple(drive for drive in drives if any(_accuses(other, drive) for other in drives))
+
+
+def _is_directory_ahead(history: Sequence[Copy]) -> bool:
+    on_drives = [copy.logged for copy in history if copy.is_drive]
+    return bool(on_drives) and any(not c.is_drive and c.logged > max(on_drives) for c in history)
+
+
+def _accuses(witness: Copy, drive: Copy) -> bool:
+    return drive.slot is not None and witness.witnessed.get(drive.slot, BEGINNING) > drive.logged
+
+
+def _representative(history: tuple[Copy, ...], histories: Sequence[tuple[Copy, ...]]) -> Copy:
+    """Return the copy that names a history's newest state: DIR if it holds that state, otherwise a drive."""
+    for copy in history:
+        is_newest = all(copy.committed >= other.committed for other in history)
+        if not copy.is_drive and is_newest and sum(copy in one for one in histories) == 1:
+            return copy
+    return history[0]
+
+
+def _as_old_as(restored: Copy, history: Sequence[Copy]) -> tuple[Copy, ...]:
+    """Return the copies that remain when the store goes back to the state of a restored drive."""
+    older = tuple(copy for copy in history if not _accuses(copy, restored))
+    return tuple(copy for copy in older if copy.is_drive) if _is_directory_ahead(older) else older

@@ -1,0 +1,117 @@
+"""`serve` and a node start although one drive hangs, and use the drive once it responds."""
+
+import contextlib
+import fcntl
+import os
+import signal
+import subprocess
+
+import pytest
+
+from ops.local_cluster import LocalCluster
+from tests.functional.store_process import StoreProcess
+from tests.functional.store_states import DRIVES, drive_options
+from tests.functional.test_cluster import NEEDS_ETCD
+from tests.waiting import eventually
+
+IMPATIENT = {
+    "ops.drive_probe.TIMEOUT_SECONDS": 2.0,
+    "storage_node.drive_supervisor.OPEN_SECONDS": 1.0,
+}
+READY_SECONDS = 40
+"""Less than the 45 seconds after which the kernel takes a lease away."""
+
+
+@contextlib.contextmanager
+def leased(file):
+    """Make every attempt to open the file block."""
+    descriptor = os.open(file, os.O_RDWR)
+    try:
+        fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # the default, SIGIO, would end us
+        fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextlib.contextmanager
+def frozen(mount):
+    """Make every write to the filesystem block."""
+    subprocess.run(["fsfreeze", "--freeze", mount], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["fsfreeze", "--unfreeze", mount], check=True)
+
+
+def serves_despite(hang, root):
+    for name in DRIVES:
+        (root / name).mkdir(exist_ok=True)
+    store = StoreProcess(root / "dir", drive_options(root / name for name in DRIVES))
+    body = os.urandom(40_000)
+
+    def states():
+        return [drive["state"] for drive in store.admin("status")["drives"]]
+
+    try:
+        s3 = store.start().client()
+        s3.create_bucket(Bucket="pots")
+        s3.put_object(Bucket="pots", Key="before", Body=body)
+        store.stop()
+        store.constants = IMPATIENT
+        with hang():
+            s3 = store.start(READY_SECONDS).client()
+            assert f"drive {root / 'd3'} does not respond" in store.output
+            assert states() == ["up", "up", "failed", "up", "up", "up"]
+            s3.put_object(Bucket="pots", Key="meanwhile", Body=body)
+            for key in ("before", "meanwhile"):
+                assert s3.get_object(Bucket="pots", Key=key)["Body"].read() == body
+        eventually(lambda: set(states()) == {"up"}, 60)
+        assert store.stop() == 0
+    finally:
+        store.kill()
+
+
+@pytest.mark.parametrize(
+    "file", ["index.sqlite", pytest.param("ostraka.drive", marks=pytest.mark.soak)]
+)
+def test_serve_starts_without_a_drive_that_hangs(tmp_path, file):
+    serves_despite(lambda: leased(tmp_path / "d3" / file), tmp_path)
+
+
+@pytest.mark.soak
+def test_serve_starts_without_a_frozen_filesystem(tmp_path):
+    image, mount = tmp_path / "image", tmp_path / "d3"
+    mount.mkdir()
+    with image.open("wb") as file:
+        file.truncate(400 << 20)
+    script = 'mkfs.ext4 -q -F "$0" && mount -o loop "$0" "$1"'
+    if subprocess.run(["sh", "-c", script, image, mount], check=False).returncode:
+        pytest.skip("needs the right to mount a loop device")
+    try:
+        serves_despite(lambda: frozen(mount), tmp_path)
+    finally:
+        subprocess.run(["umount", "--lazy", mount], check=True)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(300)
+@NEEDS_ETCD
+def test_a_node_starts_without_a_drive_that_hangs(tmp_path):
+    cluster = LocalCluster(tmp_path, etcd_members=1, nodes=2, drives_per_node=3, gateways=1)
+
+    def states():
+        return sorted(drive["condition"] for drive in cluster.admin("drive", "list"))
+
+    try:
+        node = cluster.start().members["node1"]
+        node.stop()
+        cluster.members["gateway1"].stop()  # a file cannot be leased while it is open
+        with leased(tmp_path / "node1" / "drive2" / "index.sqlite"):
+            node.start()
+            node.await_words("ready", READY_SECONDS)
+            assert "drive2 does not respond" in node.output
+            eventually(lambda: states() == ["failed", *["up"] * 5], 20)
+        eventually(lambda: states() == ["up"] * 6, 60)
+    finally:
+        cluster.stop()

@@ -1,0 +1,61 @@
+"""DIR and drives of `serve` that were restored, cloned, swapped, moved or duplicated.
+
+Repeat one generated case, or run other seeds:
+
+    MISTAKES_SEED=17 MISTAKES_COUNT=1 .venv/bin/pytest -m soak -k generated tests/functional/test_operator_mistakes.py
+"""
+
+import os
+
+import pytest
+
+from tests.functional.operator_mistakes import Case, Mistake, generate, play
+from tests.functional.store_states import DIR, DRIVES, States
+
+pytestmark = pytest.mark.timeout(300)
+
+FIRST_SEED = int(os.environ.get("MISTAKES_SEED", "0"))
+COUNT = int(os.environ.get("MISTAKES_COUNT", "200"))
+
+
+@pytest.fixture(scope="module")
+def states(tmp_path_factory):
+    return States(tmp_path_factory.mktemp("mistakes"))
+
+
+def test_one_drive_from_a_started_clone_is_outvoted_and_left_unchanged(states):
+    case = Case("killed", (Mistake("restore", ("d3",), "idle clone"),))
+    assert play(states, case) == ["drive outvoted"]
+
+
+def test_a_copy_of_dir_is_refused_while_the_store_runs(states):
+    case = Case("running", (Mistake("start_copy", source="old"),), choice=1)
+    assert play(states, case) == ["second start refused"]
+
+
+@pytest.mark.parametrize(("choice", "step"), [(0, "kept a drive"), (1, "kept DIR")])
+def test_drives_older_than_dir_are_refused_and_both_ways_out_work(states, choice, step):
+    case = Case("stopped", (Mistake("restore", DRIVES, "old"),), choice)
+    assert play(states, case) == [step]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("choice", [0, 1])
+@pytest.mark.parametrize(
+    "more", [(), (Mistake("lose_metadata"),), (Mistake("restore", (DIR,), "old"),)]
+)
+def test_three_drives_against_three_are_refused_and_either_side_can_be_kept(states, more, choice):
+    case = Case("stopped", (Mistake("restore", DRIVES[:3], "hot clone"), *more), choice)
+    (step,) = play(states, case)
+    assert step.startswith("kept")
+
+
+@pytest.mark.parametrize("seed", [1000, 1001])
+def test_a_few_generated_mistakes(states, seed):
+    play(states, generate(seed))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(FIRST_SEED, FIRST_SEED + COUNT))
+def test_generated_mistakes(states, seed):
+    print(f"seed {seed}: {play(states, generate(seed)) or 'served'}")

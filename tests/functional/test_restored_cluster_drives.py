@@ -1,0 +1,93 @@
+"""The drives of a cluster are restored from a snapshot, and etcd is not."""
+
+import shutil
+import time
+
+import pytest
+from botocore.config import Config
+
+from ops.local_cluster import ClusterFailed, LocalCluster
+from ops.serve_config import SNAPSHOT_SECONDS
+from tests.aws_session import SESSION
+from tests.functional.store_states import copy_part
+from tests.functional.test_cluster import NEEDS_ETCD
+from tests.waiting import eventually
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(400), NEEDS_ETCD]
+
+NODES = ("node1", "node2", "node3")
+
+
+def copied_until_ms(cluster, file):
+    """Return how recent the copy of the metadata on the drives is."""
+    file.unlink(missing_ok=True)
+    try:
+        return cluster.admin("backup", "create", str(file), "--url", cluster.admin_urls[0])[
+            "as_of_ms"
+        ]
+    except ClusterFailed as error:
+        if "not copied to the drives yet" not in str(error):
+            raise
+        return 0
+
+
+def test_restored_drives_hold_deletion_and_the_cluster_can_go_back_to_them(tmp_path):
+    cluster = LocalCluster(
+        tmp_path / "cluster",
+        etcd_members=1,
+        nodes=len(NODES),
+        drives_per_node=2,
+        gateways=1,
+        environment={SNAPSHOT_SECONDS: "10"},
+    )
+
+    def restart(names, meanwhile):
+        for name in names:
+            cluster.members[name].stop()
+            meanwhile(name)
+        for name in names:
+            cluster.members[name].start()
+            cluster.members[name].await_words("ready")
+        eventually(lambda: {d["condition"] for d in cluster.admin("drive", "list")} == {"up"}, 60)
+
+    def take_snapshot(name):
+        copy_part(cluster.directory / name, tmp_path / name)
+
+    def restore(name):
+        shutil.rmtree(cluster.directory / name)
+        copy_part(tmp_path / name, cluster.directory / name)
+
+    def is_held():
+        return any("nothing is deleted" in cluster.members[name].output for name in NODES)
+
+    try:
+        access_key, secret_key = cluster.start().credentials
+        s3 = SESSION.client(
+            "s3",
+            endpoint_url=cluster.endpoints[0],
+            aws_access_key_id=access_key,
+            aws_secret_access_key=secret_key,
+            region_name="us-east-1",
+            config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 8}),
+        )
+        s3.create_bucket(Bucket="pots")
+        s3.put_object(Bucket="pots", Key="key", Body=b"old" * 20_000)
+        keeper = next(member for member in cluster.members.values() if member.kind == "keeper")
+        written_ms = time.time() * 1000
+        eventually(lambda: copied_until_ms(cluster, tmp_path / "backup") > written_ms, 90)
+        keeper.stop()
+        restart(NODES, take_snapshot)
+        s3.put_object(Bucket="pots", Key="key", Body=b"new" * 20_000)
+
+        restart(NODES[:1], restore)
+        assert "as after restoring a snapshot" in cluster.members["node1"].output
+        assert not is_held(), "scheme 4+2 does without the two drives of one machine"
+        restart(NODES[1:], restore)
+        assert is_held()
+
+        drive = str(cluster.directory / "node1" / "drive1")
+        cluster.admin("rebuild", "cluster", "--drive", drive, "--drives", "6")
+        assert s3.get_object(Bucket="pots", Key="key")["Body"].read() == b"old" * 20_000
+        cluster.admin("rebuild", "confirm")
+    finally:
+        cluster.stop()
