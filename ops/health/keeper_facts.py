@@ -42,6 +42,7 @@ def keeper_facts_of(duties: Mapping[str, Mapping[str, Any]]) -> KeeperFacts:
     counts = (repair.get("stored") or {}).get("by_tolerance", {})
     blobs = {-1 if left == "lost" else int(left): one["blobs"] for left, one in counts.items()}
     counted = min((left for left, count in blobs.items() if count), default=None)
+    unreadable = blobs.get(-1, 0) if counts else repair.get("unreadable", 0)
     return KeeperFacts(
         is_running=bool(repair),
         has_scanned=bool(repair.get("epoch")),
@@ -55,7 +56,7 @@ def keeper_facts_of(duties: Mapping[str, Mapping[str, Any]]) -> KeeperFacts:
         misplaced_shards=int(repair.get("misplaced_shards") or 0),
         scanned_tolerance=repair.get("tolerance"),
         counted_tolerance=counted if counts else repair.get("tolerance"),
-        unreadable_blobs=int(blobs.get(-1, 0) if counts else repair.get("unreadable", 0)),
+        unreadable_blobs=max(unreadable, repair.get("unrepairable", 0)),
         damaged_records=int(repair.get("damaged_records", {}).get("count", 0)),
         damaged_shards=int(duties.get("scrub", {}).get("damaged", 0)),
         is_deletion_held=bool(snapshot.get("behind") or snapshot.get("unconfirmed")),

@@ -3,6 +3,9 @@
 Three offline drives are harmless if no partition has shards on all three, so counting drives is not enough. Ranking
 all drives for all partitions is expensive, and is done once for each map. After that only the partitions with an
 offline drive are examined, once for each set of offline drives.
+
+For a very large map even one ranking is too slow for a status command. With so many partitions, the worst placement
+that the failure domains allow almost always occurs, so that is used unless it would mean unreadable data.
 """
 
 from array import array
@@ -19,6 +22,8 @@ from placement.schemes import Scheme, widest_that_fits
 _MAPS_CACHED = 12
 """The current map and up to eight open epochs, with room to spare."""
 _BLOCKS_KEPT = 4
+_RANKINGS_MAX = 1 << 20
+"""A map is very large if its number of drives times its number of partitions exceeds this."""
 
 
 class Margins(NamedTuple):
@@ -44,7 +49,37 @@ def margins_of(cluster: ClusterMap, offline: frozenset[DriveId]) -> Margins:
         widest_that_fits(scheme, len(drives)) or Scheme(1, len(drives) - 1)
         for scheme in (cluster.scheme, *(scheme for _, scheme in cluster.classes))
     )
+    if len(drives) * cluster.partition_count > _RANKINGS_MAX:
+        bound = weakest(worst_possible(drives, scheme, offline) for scheme in schemes)
+        if bound.drives >= 0:
+            return bound
     return _margins(_table_of(drives, cluster.partition_count, schemes), offline)
+
+
+def worst_possible(
+    drives: Sequence[MapDrive], scheme: Scheme, offline: frozenset[DriveId]
+) -> Margins:
+    """Return a lower bound of the margins. Placement spreads shards evenly over zones, and over a zone's machines."""
+    zones: dict[str, dict[str, list[DriveId]]] = {}
+    for drive in drives:
+        zones.setdefault(drive.zone, {}).setdefault(drive.host, []).append(drive.drive_id)
+    sizes = [sum(map(len, machines.values())) for machines in zones.values()]
+    zone_shares, machine_shares, lost = _largest_shares(sizes, scheme.width), [], 0
+    for machines, zone_share in zip(zones.values(), zone_shares, strict=True):
+        shares = _largest_shares([len(own) for own in machines.values()], zone_share)
+        lost_by_machine = [len(offline.intersection(own)) for own in machines.values()]
+        lost += min(zone_share, sum(map(min, shares, lost_by_machine)))
+        machine_shares += shares
+    spare = scheme.m - lost
+    return Margins(
+        spare, _losses_survived(machine_shares, spare), _losses_survived(zone_shares, spare)
+    )
+
+
+def _largest_shares(sizes: Sequence[int], shards: int) -> list[int]:
+    """Return the most shards that each domain can get when they are spread evenly over domains of these sizes."""
+    level = next(n for n in range(shards + 1) if sum(min(size, n) for size in sizes) >= shards)
+    return [min(size, level) for size in sizes]
 
 
 class _PartitionTable:
@@ -94,12 +129,16 @@ class _PartitionTable:
 
 def _domain_margin(domains: Sequence[Hashable], spare: int) -> int:
     """Return how many domains can fail, largest first, given the domain of each online shard."""
+    if spare >= 0 and len(set(domains)) == len(domains):
+        return spare
+    return _losses_survived(Counter(domains).values(), spare)
+
+
+def _losses_survived(shards_by_domain: Iterable[int], spare: int) -> int:
     if spare < 0:
         return -1
-    if len(set(domains)) == len(domains):
-        return spare
     lost = 0
-    for shards in sorted(Counter(domains).values(), reverse=True):
+    for shards in sorted(shards_by_domain, reverse=True):
         spare -= shards
         if spare < 0:
             break

@@ -177,6 +177,8 @@ class Repair:
         """Drives that took writes when the last whole inventory began."""
         self._relied_on_before: frozenset[DriveId] = frozenset()
         """And the one before."""
+        self.unrepairable: set[BlobId] = set()
+        """Blobs with a reported shard that have too few shards left. A failed read shows here before any inventory."""
         self.written_off: frozenset[DriveId] = frozenset()
         """Drives that were lost during all of the last complete inventory and have not come back since."""
 
@@ -532,12 +534,20 @@ class Repair:
             self._passed[name] = stuck if len(reported) > passed and stuck < PASSED_MAX else 0
             left += stuck
         self.progress.reported = left
+        if not left:
+            self.unrepairable.clear()
         return busy
 
     async def _settle(self, node: NodePort, drive: DriveId, shard: ShardId) -> None:
         envelope = await self._describe(shard.blob)
-        if envelope is not None:
+        if envelope is None:
+            self.unrepairable.discard(shard.blob)
+        else:
             (blob,) = await find([ref_of(envelope)], await self._nodes_told())
+            if blob.tolerance >= 0:
+                self.unrepairable.discard(shard.blob)
+            elif len(self.unrepairable) < PASSED_MAX:
+                self.unrepairable.add(shard.blob)
             if shard.index in blob.missing:
                 await self._rebuild(blob, shard.index, self._free_drive(blob, shard.index))
                 self.progress.rebuilt += 1

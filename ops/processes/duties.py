@@ -189,6 +189,7 @@ class Duties:
             "epoch": repair.epoch,
             "tolerance": repair.tolerance,
             "pending": repair.pending_with(self.view().live),
+            "unrepairable": len(self.repair.unrepairable),
             "covered_slots": self._slots_of(repair.covered),
             "written_off_slots": self._slots_of(self.repair.written_off),
         }

@@ -135,7 +135,7 @@ def test_objects_that_lost_their_shards_are_reported_while_all_drives_are_online
         shard.unlink()
     store.start()
     assert fails(store.client().get_object, Key="large")
-    status = wait_for(status_of(store), "state unavailable", seconds=120)
+    status = wait_for(status_of(store), "state unavailable", seconds=20)
     assert "Some objects cannot be read" in status
     listed = warm_start.run(printed_command(status, "ostraka")[1:], CLEAN_ENVIRONMENT, 60)
     assert "large" in listed.stdout

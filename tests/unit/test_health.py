@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import time
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from ops.console.language import languages, speak
 from ops.health.assess import assess
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
 from ops.health.keeper_facts import KeeperFacts, keeper_facts_of
+from ops.health.partitions import margins_of, worst_possible
 from ops.health.problems import KINDS, Code
 from ops.health.readiness import why_clock_is_unready
 from ops.health.result import Tolerance
@@ -118,6 +120,25 @@ def test_tolerance_equals_an_exhaustive_search():
                 if any(sum(getattr(d, domain) not in lost for d in row) < k for row in online)
             ]
             assert margin == (min(survived) - 1 if len(names) > 1 else None), (layout, domain)
+
+
+def test_the_bound_for_large_maps_never_promises_too_much():
+    chance = random.Random(65)
+    for _ in range(40):
+        sizes = [chance.randint(1, 6) for _ in range(chance.randint(6, 9))]
+        now = cluster(
+            " ".join("u" * n for n in sizes), zones=chance.randint(1, 4), partitions=32
+        ).map
+        offline = frozenset(d.drive_id for d in chance.sample(now.drives, chance.randint(0, 3)))
+        bound, exact = worst_possible(now.drives, now.scheme, offline), margins_of(now, offline)
+        assert all(map(int.__le__, bound, exact)), (sizes, bound, exact)
+
+
+def test_a_thousand_drives_are_assessed_quickly():
+    inputs = cluster(" ".join(["n" * 20] + ["u" * 20] * 49), zones=3, partitions=65536)
+    began = time.process_time()
+    assert assess(inputs).tolerance == Tolerance(drives=1, machines=1, zones=0, etcd_members=1)
+    assert time.process_time() - began < 2
 
 
 def test_three_drives_of_one_machine_may_be_harmless():
