@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -22,6 +23,8 @@ from storage_node.port import NodePort
 from storage_node.recovery import read_boot_id
 
 _CLOCKS_MAX_AGE_SECONDS: Final = 15.0
+_FAILED_READS_SECONDS: Final = 60.0
+_SAMPLES_MAX: Final = 256
 
 
 def etcd_of(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
@@ -95,6 +98,28 @@ def empty_directories_of(
         )
         for drive, path in found.items()
     }
+
+
+class FailedReads:
+    """Tracks how many client reads recently found too few intact shards although all drives were online.
+
+    The scrub may need weeks to reach such an object, so until then the failed read is the only evidence.
+    """
+
+    def __init__(self) -> None:
+        self._total = 0
+        self._were_drives_online = False  # the first sample is only a baseline
+        self._failures: deque[tuple[float, int]] = deque(maxlen=_SAMPLES_MAX)
+
+    def sample(self, total: int, now: float, *, are_drives_online: bool) -> None:
+        """Record the workers' running total. Failures during an outage of drives end with it, and are ignored."""
+        if total > self._total and are_drives_online and self._were_drives_online:
+            self._failures.append((now, total - self._total))
+        self._total, self._were_drives_online = max(total, self._total), are_drives_online
+
+    def recent(self, now: float) -> int:
+        """Return the number of failures in the last minute."""
+        return sum(count for at, count in self._failures if now - at < _FAILED_READS_SECONDS)
 
 
 class _NodeStats(msgspec.Struct):

@@ -34,7 +34,7 @@ from ops.admin.lost_objects import LostObjects
 from ops.admin.machine_drives import DriveMapOfMachine
 from ops.admin.metadata_copy import MetadataCopy
 from ops.admin.object_locate import ObjectShards
-from ops.admin.observations import empty_directories_of, last_seen_of
+from ops.admin.observations import FailedReads, empty_directories_of, last_seen_of
 from ops.admin.remotes import RemotesOfStore
 from ops.admin.request_sights import RequestSights
 from ops.admin.status import Status, status_document
@@ -108,6 +108,7 @@ class AdminBackend:
         self._empty_directories = EmptyDirectories()
         self.canary_result: Callable[[], CanaryResult] = CanaryResult
         """Set by a process that runs a canary."""
+        self._failed_reads = FailedReads()
         self._assessing = asyncio.Lock()
         self.history = History(clients.metastore, clients.clock)
         self.traffic_log = TrafficLog(
@@ -149,6 +150,7 @@ class AdminBackend:
             now_seconds=self._clients.clock.now_ns() / 1e9,
             canary=self.canary_result(),
             workers_respond=bool(workers) or not self._settings.workers,
+            failed_reads=self._failed_reads.recent(self._clients.clock.monotonic()),
             map=topology.map,
             earlier_maps=topology.earlier_maps,
         )
@@ -284,12 +286,19 @@ class AdminBackend:
         return self._requests.total(), processes
 
     async def _request_counts(self) -> RequestCounts:
-        """Only what the requests were."""
+        """Return the workers' request counters. The traffic log calls this every few seconds."""
         numbers = range(self._settings.workers)
         asked = [self._asked(number, COUNTS_VERB, RequestCounts) for number in numbers]
         for number, counts in enumerate(await asyncio.gather(*asked)):
             self._requests.take(number, counts)
-        return self._requests.total()
+        total, topology = self._requests.total(), self._clients.topology
+        in_use = {d.drive_id for d in topology.map.drives if d.state is not DriveState.OUT}
+        self._failed_reads.sample(
+            total.unreadable_reads,
+            self._clients.clock.monotonic(),
+            are_drives_online=in_use.isdisjoint(topology.away),
+        )
+        return total
 
     async def _asked(self, number: int, verb: int, kind: type[_Told]) -> _Told | None:
         """What a worker answers; None when it does not."""

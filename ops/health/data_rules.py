@@ -27,6 +27,8 @@ def readability_problems(
         )
     elif keeper.unreadable_blobs:
         yield problem(Code.OBJECTS_UNREADABLE, command=list_lost, count=keeper.unreadable_blobs)
+    elif inputs.failed_reads:
+        yield problem(Code.READS_FAILED, count=inputs.failed_reads)
     if keeper.damaged_records:
         yield problem(Code.RECORDS_DAMAGED, count=keeper.damaged_records)
     if (

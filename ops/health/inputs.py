@@ -98,6 +98,8 @@ class HealthInputs:
     canary: CanaryResult = field(default_factory=CanaryResult)
     workers_respond: bool = True
     """False if none of this gateway's worker processes responds. The canary does not pass through them."""
+    failed_reads: int = 0
+    """Client reads at this gateway in the last minute that found too few intact shards with all drives online."""
     last_seen: Mapping[DriveId, LastSeen] = field(default_factory=dict)
     empty_directories: Mapping[DriveId, EmptyDirectory] = field(default_factory=dict)
     self_created_paths: frozenset[str] = frozenset()

@@ -18,6 +18,7 @@ class Code(StrEnum):
     METADATA_DISK_FULL = auto()
     TOO_MANY_DRIVES_OFFLINE = auto()
     OBJECTS_UNREADABLE = auto()
+    READS_FAILED = auto()
     RECORDS_DAMAGED = auto()
     OUT_OF_SPACE = auto()
     TOO_FEW_WRITABLE_DRIVES = auto()
@@ -93,6 +94,7 @@ KINDS: Final[dict[str, Kind]] = {
     Code.METADATA_DISK_FULL: Kind(_CRITICAL, _WRITES, "space", "OstrakaMetadataFull"),
     Code.TOO_MANY_DRIVES_OFFLINE: Kind(_CRITICAL, _READS, "drives", "OstrakaDataUnreadable"),
     Code.OBJECTS_UNREADABLE: Kind(_CRITICAL, _READS, "drives", "OstrakaDataUnreadable"),
+    Code.READS_FAILED: Kind(_WARNING, _READS, "requests", "OstrakaReadsFail"),
     Code.RECORDS_DAMAGED: Kind(_WARNING, _READS, "drives", "OstrakaRecordsDamaged"),
     Code.OUT_OF_SPACE: Kind(_CRITICAL, _WRITES, "space", "OstrakaNoWriteQuorum"),
     Code.TOO_FEW_WRITABLE_DRIVES: Kind(_CRITICAL, _WRITES, "drives", "OstrakaNoWriteQuorum"),

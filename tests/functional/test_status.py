@@ -135,8 +135,9 @@ def test_objects_that_lost_their_shards_are_reported_while_all_drives_are_online
         shard.unlink()
     store.start()
     assert fails(store.client().get_object, Key="large")
-    status = wait_for(status_of(store), "state unavailable", seconds=20)
-    assert "Some objects cannot be read" in status
+    wait_for(status_of(store), "Some objects cannot be read", "state unavailable", seconds=20)
+    # Later the scrub finds the loss, and the keeper knows of it without a failed read.
+    status = wait_for(status_of(store), "too few shards", seconds=180)
     listed = warm_start.run(printed_command(status, "ostraka")[1:], CLEAN_ENVIRONMENT, 60)
     assert "large" in listed.stdout
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ops.admin.doctor import CHECKS, book_path
-from ops.admin.observations import etcd_of, last_seen_of
+from ops.admin.observations import FailedReads, etcd_of, last_seen_of
 from ops.admin.status_cli import show, with_target
 from ops.canary.result import CanaryResult, StepResult
 from ops.console.attention import summary_of
@@ -235,6 +235,16 @@ def test_an_old_record_does_not_say_when_a_drive_went_offline():
     record = {"00": Sighting("/early", 1, 1000), "01": Sighting("/late", 1, 9000)}
     seen = last_seen_of(record, is_current=False).values()
     assert [(one.path, one.at_seconds) for one in seen] == [("/early", 1.0), ("/late", None)]
+
+
+def test_failed_reads_count_for_a_minute_unless_drives_were_offline():
+    reads = FailedReads()
+    reads.sample(5, 0.0, are_drives_online=False)
+    reads.sample(7, 5.0, are_drives_online=True)
+    assert reads.recent(5.0) == 0
+    reads.sample(8, 10.0, are_drives_online=True)
+    assert (reads.recent(69.0), reads.recent(70.0)) == (1, 0)
+    assert assess(machine("uuuuuu", failed_reads=1)).state == "unavailable"
 
 
 def test_member_statuses_are_summarized():

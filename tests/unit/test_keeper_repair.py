@@ -624,6 +624,24 @@ def test_a_sweep_under_load_asks_for_many_new_shards_at_once() -> None:
     run(scenario)
 
 
+def test_a_reported_shard_shows_at_once_that_its_blob_is_unreadable():
+    async def scenario(cluster):
+        await cluster.repair.work()
+        ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
+        order = cluster.placement.write_order(BlobId(ref.blob))
+        lost = [(order[i].drive_id, ShardId(BlobId(ref.blob), i)) for i in (3, 4, 5)]
+        bodies = [cluster.node.drives[drive].shards.pop(shard) for drive, shard in lost]
+        cluster.node.reported = lost[:1]
+        await cluster.repair.work()
+        assert cluster.repair.unrepairable == {ref.blob}
+        cluster.node.drives[lost[2][0]].shards[lost[2][1]] = bodies[2]
+        for _ in range(2):
+            await cluster.repair.work()
+        assert not cluster.repair.unrepairable
+
+    run(scenario)
+
+
 def test_a_damaged_shard_is_rebuilt_while_only_a_copy_uses_it_and_its_group_is_queued() -> None:
     async def scenario(cluster: Cluster) -> None:
         ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
