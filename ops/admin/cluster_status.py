@@ -25,7 +25,7 @@ from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership import CLUSTER
 from placement.metastore.etcd import EtcdMetastore
 
-_PATIENCE_SECONDS: Final = 5.0
+_QUORUM_TIMEOUT_SECONDS: Final = 5.0
 """Long enough for etcd to elect a new leader."""
 _RETRY_SECONDS: Final = 0.5
 
@@ -69,7 +69,7 @@ def read_outage(settings: ClusterSettings) -> Status | None:
 async def _outage(settings: ClusterSettings) -> Status | None:
     clock = SystemClock()
     store = EtcdMetastore(etcd_options(settings), clock=clock, randomness=SystemRandomness())
-    deadline = clock.monotonic() + _PATIENCE_SECONDS
+    deadline = clock.monotonic() + _QUORUM_TIMEOUT_SECONDS
     try:
         while clock.monotonic() < deadline:
             try:

@@ -132,7 +132,7 @@ class _NodeStats(msgspec.Struct):
 
 
 class NodeSurvey(msgspec.Struct):
-    """What all nodes that responded said about themselves."""
+    """The clocks, builds and empty drive directories that the responding nodes reported."""
 
     clock_offsets: dict[str, float] = {}
     versions: dict[str, str] = {}
@@ -160,7 +160,7 @@ class NodeSurveyor:
         """Ask all registered nodes at once. Nodes that do not respond are left out."""
         assert self._clients.member is not None
         nodes, records = dict(self._clients.live_nodes), dict(self._clients.member.view.nodes)
-        responses = await asyncio.gather(*map(self._ask, nodes.values()))
+        responses = await asyncio.gather(*map(self._query, nodes.values()))
         survey, is_own_clock_listed = NodeSurvey(), False
         for name, response in zip(nodes, responses, strict=True):
             if response is None or name not in records:
@@ -187,7 +187,7 @@ class NodeSurveyor:
             self._refreshing.cancel()
             await asyncio.wait([self._refreshing])
 
-    async def _ask(self, node: NodePort) -> tuple[_NodeStats, float] | None:
+    async def _query(self, node: NodePort) -> tuple[_NodeStats, float] | None:
         """Return a node's statistics and how many seconds its clock is ahead of ours."""
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):

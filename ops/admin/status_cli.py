@@ -22,10 +22,13 @@ from ops.health.document import health_in
 from ops.health.problems import Code
 from ops.health.result import Health, Problem
 from ops.health.text import duration_text, headline_of, message_of, tolerance_text
+from ops.serve_config import DIRECTORY
 from placement.clock import SystemClock
 
 WATCH_SECONDS = 2.0
 _PROBLEMS_MAX = 20
+_GROUPS_WITH_TARGET = ("drive", "object")
+"""These commands accept `--url` and `--dir` for a cluster. The others find etcd through the environment."""
 _CLEAR = "\x1b[H\x1b[2J"
 
 
@@ -46,42 +49,44 @@ def register(admin: typer.Typer, ask: Ask) -> None:
         try:
             while True:
                 if cluster is None:
-                    answer = ask(url, directory, "GET", "/api/v1/status")
+                    document = ask(url, directory, "GET", "/api/v1/status")
                 else:  # this works without a gateway
-                    answer = read_status(cluster)
-                answer = with_target(answer, url, directory)
+                    document = read_status(cluster)
+                document = with_target(document, url, directory)
                 if as_json:
-                    typer.echo(json.dumps(answer))
+                    typer.echo(json.dumps(document))
                 else:
                     if watch and Console().is_terminal:
                         typer.echo(_CLEAR, nl=False)
-                    show(answer, SystemClock().now_ns() / 1e9)
+                    show(document, SystemClock().now_ns() / 1e9)
                 if not watch:
-                    raise typer.Exit(0 if answer["drives"] else 1)  # no drives: no metadata store
+                    raise typer.Exit(0 if document["drives"] else 1)  # no drives: no metadata store
                 time.sleep(WATCH_SECONDS)
         except KeyboardInterrupt:
             return
 
 
-def with_target(answer: Mapping[str, Any], url: str, directory: Path | None) -> Mapping[str, Any]:
+def with_target(document: Mapping[str, Any], url: str, directory: Path | None) -> Mapping[str, Any]:
     """Add this command's `--url` and `--dir` to the recommended commands, so that they reach the same cluster."""
-    if "health" not in answer:
-        return answer
+    if "health" not in document:
+        return document
 
     def targeted(problem: Problem) -> Problem:
         command = problem.command
-        # `rebuild` goes to etcd directly, and its --dir names a `serve` store.
-        if command[:2] != ("ostraka", "admin") or "--dir" in command or "rebuild" in command:
+        if command[:2] != ("ostraka", "admin") or "--dir" in command:
             return problem
-        if url != URL_DEFAULT and not problem.machine:
-            command += ("--url", url)
-        if directory is not None:
-            command += ("--dir", str(directory.absolute()))
+        if command[2] in _GROUPS_WITH_TARGET:
+            if url != URL_DEFAULT and not problem.machine:
+                command += ("--url", url)
+            if directory is not None:
+                command += ("--dir", str(directory.absolute()))
+        elif directory is not None:
+            command = ("env", f"{DIRECTORY}={directory.absolute()}", *command)
         return msgspec.structs.replace(problem, command=command)
 
-    health = health_in(answer)
+    health = health_in(document)
     health = msgspec.structs.replace(health, problems=tuple(map(targeted, health.problems)))
-    return {**answer, "health": msgspec.to_builtins(health)}
+    return {**document, "health": msgspec.to_builtins(health)}
 
 
 def problem_lines(health: Health) -> list[str]:
@@ -99,23 +104,23 @@ def problem_lines(health: Health) -> list[str]:
     return lines
 
 
-def show(answer: Mapping[str, Any], now_seconds: float) -> None:
+def show(document: Mapping[str, Any], now_seconds: float) -> None:
     """Print whether requests work, then the problems, then the details."""
     console = Console(highlight=False, soft_wrap=True, emoji=False)
-    health = health_in(answer)
+    health = health_in(document)
     headline = f"{headline_of(health)} {tolerance_text(health)}".rstrip()
     console.print(f"[bold]{escape(plain(headline))}[/bold]")
     for line in problem_lines(health):
         console.print(escape(plain(line)))
-    if not answer["drives"]:
-        console.print(f"\nstate {answer['state']}")
+    if not document["drives"]:
+        console.print(f"\nstate {document['state']}")
         return
-    if warning := shared_disk_warning(answer):
+    if warning := shared_disk_warning(document):
         console.print(escape(plain(warning)))
-    duties = answer["duties"]
+    duties = document["duties"]
     console.print(
-        f"\nstate {answer['state']}, tolerance {answer['tolerance']},"
-        f" repairs pending {answer['repairs_pending']}, orphan shards {answer['orphan_shards']}"
+        f"\nstate {document['state']}, tolerance {document['tolerance']},"
+        f" repairs pending {document['repairs_pending']}, orphan shards {document['orphan_shards']}"
     )
     repair = duties.get("repair", {})
     lines = []
@@ -135,8 +140,8 @@ def show(answer: Mapping[str, Any], now_seconds: float) -> None:
         lines.append(
             f"shards of {', '.join(disputed)} name different owners: none of them is deleted"
         )
-    if answer["moving"]:
-        lines.append(moving_line(answer["drives"], duties.get("moves", {}).get("waits_for", ())))
+    if document["moving"]:
+        lines.append(moving_line(document["drives"], duties.get("moves", {}).get("waits_for", ())))
     if scrub := duties.get("scrub"):
         lines.append(scrub_line(scrub))
     if snapshot := duties.get("snapshot"):
@@ -152,7 +157,7 @@ def show(answer: Mapping[str, Any], now_seconds: float) -> None:
         box=None,
         pad_edge=False,
     )
-    for drive in answer["drives"]:
+    for drive in document["drives"]:
         last_seen = "now" if drive["state"] in SERVED else "unknown"
         if seen := drive.get("last_seen_seconds"):
             last_seen = f"{duration_text(max(now_seconds - seen, 0))} ago"
@@ -165,7 +170,7 @@ def show(answer: Mapping[str, Any], now_seconds: float) -> None:
             drive["id"][:12],
         )
     console.print(table)
-    for drive in answer["drives"]:
+    for drive in document["drives"]:
         for told in (drive["reason"], drive.get("mended")):
             if told:
                 typer.echo(plain(f"{drive['path']}: {told}"))

@@ -7,7 +7,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeeperFacts:
-    """What the keeper knows about the stored data. The defaults describe a keeper that has found nothing wrong."""
+    """The keeper's findings about the stored data. The defaults describe a keeper that has found nothing wrong."""
 
     is_running: bool = True
     has_scanned: bool = True

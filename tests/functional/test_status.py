@@ -9,17 +9,20 @@ import sys
 import time
 import urllib.error
 import urllib.request
+from typing import Any
 
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from ops import warm_start
+from ops.dashboards.pages import ALERTS
 from ops.local_cluster import OSTRAKA, LocalCluster
 from tests.aws_session import SESSION
 from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_full_disk import fill, run
+from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -213,9 +216,15 @@ def cluster(tmp_path):
     running = []
 
     def start(**options):
-        usual = {"etcd_members": 1, "nodes": 3, "drives_per_node": 2, "etcd_options": NO_FSYNC}
-        made = Cluster(tmp_path, gateways=1, scheme="4+2", **(usual | options)).start()
+        usual: dict[str, Any] = {
+            "etcd_members": 1,
+            "nodes": 3,
+            "drives_per_node": 2,
+            "etcd_options": NO_FSYNC,
+        }
+        made = Cluster(tmp_path, gateways=1, scheme="4+2", **(usual | options))
         running.append(made)
+        made.start()
         made.client().create_bucket(Bucket="bucket")
         wait_for(made.status, "All is well")
         return made
@@ -292,6 +301,39 @@ def test_a_silent_node_is_not_critical_and_is_not_given_up(cluster):
     assert "critical" not in status
     running.members["node3"].signal(signal.SIGCONT)
     wait_for(running.status, "All is well", "One whole machine can fail")
+
+
+@soak
+@NEEDS_ETCD
+@pytest.mark.timeout(600)
+def test_restarting_one_machine_of_three_pages_nobody(cluster, tmp_path):
+    """A real Prometheus evaluates the rules with their real waiting times."""
+    try:
+        binary("prometheus")
+    except PrometheusMissing as reason:
+        pytest.skip(str(reason))
+    running = cluster(etcd_members=3)
+    s3 = running.client()
+    put_objects(s3, 20)
+    urls = [*running.admin_urls, running.keeper_url, *running.node_urls, *running.etcd_urls]
+    (tmp_path / "monitor").mkdir()
+    server = Prometheus(tmp_path / "monitor", [url.removeprefix("http://") for url in urls], ALERTS)
+    server.interval_seconds = 10.0  # also the scrape timeout
+    try:
+        server.start()
+        server.wait_until("min(ostraka_remaining_tolerance) == 2", seconds=60)
+        for name in ("node3", "etcd3"):
+            running.members[name].stop()
+        server.wait_for("OstrakaNodeDead", fires=True, seconds=240)
+        put_objects(s3, 10)
+        for name in ("etcd3", "node3"):
+            running.members[name].start()
+        wait_for(running.status, "All is well", seconds=120)
+        assert (
+            server.query('max_over_time(ALERTS{severity="critical",alertstate="firing"}[1h])') == []
+        )
+    finally:
+        server.stop()
 
 
 @soak

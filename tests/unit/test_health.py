@@ -219,6 +219,12 @@ def test_recommended_commands_reach_the_cluster_that_was_asked():
     answer = with_target(document(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
     (problem,) = answer["health"]["problems"]
     assert problem["command"][-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
+    held = document(cluster(THREE, keeper=KeeperFacts(is_deletion_held=True)))
+    (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1"))["health"]["problems"]
+    assert (
+        " ".join(problem["command"])
+        == "env OSTRAKA_DIR=/srv/m1 ostraka admin rebuild later --put-back"
+    )
 
 
 def test_the_machine_with_the_wrong_clock_is_named_and_not_ready():
