@@ -27,6 +27,7 @@ REQUEST_SIZE_BYTES_MAX = 128 << 10
 LOADED_LATE = (
     "caio.linux_aio",
     "ops.machine.etcd_runner",
+    "ops.machine.etcd_upkeep",
     "placement.balance_tuning",
     "placement.metastore.sqlite_log",
     "pydantic.v1",

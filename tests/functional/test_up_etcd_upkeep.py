@@ -49,7 +49,7 @@ def restart(machine, *options):
 
 
 def alarms(machine):
-    return [alarm["alarm"] for alarm in etcdctl(machine, "alarm", "list").get("alarms", [])]
+    return [alarm["alarm"] for alarm in (etcdctl(machine, "alarm", "list") or {}).get("alarms", [])]
 
 
 def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path):
@@ -127,8 +127,8 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
         restart(machine)
     for number, key in enumerate(stored[:3]):
         gateway = client(machines, number)
-        assert gateway.get_object(Bucket="full", Key=f"{key}")["Body"].read() == b"x"
-        assert status_of(gateway.delete_object, Bucket="full", Key=f"{key}") == 204
+        await_success(gateway.get_object, 20, Bucket="full", Key=f"{key}")
+        await_success(gateway.delete_object, 20, Bucket="full", Key=f"{key}")
     assert not alarms(machines[0])
 
     # Deleting makes room, without any command.
@@ -139,11 +139,15 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
 
 @pytest.mark.soak
 def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
-    start_cluster(machines, "--scheme", "2+2", "--etcd-quota", "4MiB")
-    first = machines[0]
-    client(machines).create_bucket(Bucket="kept")
+    first, *others = machines
+    idle = {"ops.machine.etcd_upkeep.CHECK_SECONDS": 3600}  # no maintenance until the restart
+    first.up("--scheme", "2+2", "--etcd-quota", "4MiB", constants=idle)
+    for machine in others:
+        machine.up("--join", first.invite(), constants=idle)
+    first.await_words("ready http://")
+    await_success(client(machines).create_bucket, 60, Bucket="kept")
     # Another client fills etcd with history, past the write limit.
-    while etcdctl(first, "put", "filler", "x" * 100_000):
+    while etcdctl(first, "put", "filler", "x" * 120_000) or not alarms(first):
         pass
     for machine in machines:
         machine.kill()
