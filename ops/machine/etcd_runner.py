@@ -37,8 +37,9 @@ _EXIT_SECONDS: Final = 20.0
 _HARMLESS: Final = re.compile(
     r"failed to update storage version.*missing (term|confstate) information"
     r"|Validation on configuration change failed.*too many learner members"
+    r"|rejecting promote learner: learner is not ready"
 )
-"""Errors of a healthy join: a new member has no Raft entries yet, or two machines join at once and one must wait."""
+"""Errors that etcd logs during a healthy join, while a member catches up or waits for its turn."""
 
 
 def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineState) -> int:

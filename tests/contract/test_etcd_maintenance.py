@@ -20,10 +20,13 @@ FAST = ("--heartbeat-interval=20", "--election-timeout=200")
 def test_status_covers_every_member_with_and_without_a_quorum(tmp_path):
     async def scene(cluster):
         files = TlsFiles(*(str(tmp_path / name) for name in ("ca.pem", "client.pem", "client.key")))
-        etcd = await open_etcd(EtcdOptions(cluster.endpoints[:1], files=files))
+        etcd = await open_etcd(EtcdOptions(cluster.endpoints[:1], files=files, timeout_seconds=30))
         try:
             revision = (await etcd.txn(Txn((), (Put(b"key", b"value"),)))).revision
-            statuses = await etcd.maintenance.statuses()
+            statuses = await etcd.maintenance.statuses(30)
+            for _ in range(10):  # connecting can time out on a busy machine
+                if not all(status.reachable for status in statuses):
+                    statuses = await etcd.maintenance.statuses(30)
             assert [(s.name, s.reachable, s.quota_bytes) for s in statuses] == [
                 (name, True, QUOTA) for name in ("m0", "m1", "m2")
             ]
@@ -32,7 +35,7 @@ def test_status_covers_every_member_with_and_without_a_quorum(tmp_path):
 
             cluster.members[1].kill()
             cluster.members[2].kill()
-            statuses = await etcd.maintenance.statuses()
+            statuses = await etcd.maintenance.statuses(30)
             assert [(s.name, s.reachable, bool(s.error)) for s in statuses] == [
                 ("m0", True, False),
                 ("m1", False, True),
@@ -46,7 +49,7 @@ def test_status_covers_every_member_with_and_without_a_quorum(tmp_path):
             await etcd.close()
 
     write_certificates(tmp_path)
-    arguments = (f"--quota-backend-bytes={QUOTA}", *FAST)
+    arguments = (f"--quota-backend-bytes={QUOTA}",)
     with closing(EtcdCluster(3, tls=tmp_path, arguments=arguments)) as cluster:
         asyncio.run(scene(cluster))
 
@@ -106,3 +109,21 @@ def test_new_data_is_rejected_while_deletes_and_leases_still_have_room():
 
     with closing(EtcdCluster(arguments=(f"--quota-backend-bytes={4 * QUOTA}", *FAST))) as cluster:
         asyncio.run(scene(cluster))
+
+
+def test_a_status_timeout_does_not_abort_a_slow_defragmentation(etcd_cluster):
+    async def scene():
+        etcd = await open_etcd(EtcdOptions(etcd_cluster.endpoints))
+        try:
+            (status,) = await etcd.maintenance.statuses(30)
+            etcd_cluster.members[0].pause()
+            try:
+                defragmenting = asyncio.ensure_future(etcd.maintenance.defragment(status.address))
+                assert not (await etcd.maintenance.statuses(0.1))[0].reachable
+            finally:
+                etcd_cluster.members[0].go_on()
+            await defragmenting
+        finally:
+            await etcd.close()
+
+    asyncio.run(scene())

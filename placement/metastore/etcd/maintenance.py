@@ -170,7 +170,7 @@ class Maintenance:
     ) -> KeyValueHash:
         """Return one member's hash at a revision, or at its newest for 0. Learners do not support this. Raises MemberCallFailed."""
         request = pb.HashKVRequest(revision=revision).SerializeToString()
-        raw = await self._call(address, _HASH_KV, request, timeout_seconds)
+        raw = await self._scan(address, _HASH_KV, request, timeout_seconds)
         response = pb.HashKVResponse.FromString(raw)
         return KeyValueHash(
             response.hash, revision or response.header.revision, response.compact_revision
@@ -181,7 +181,7 @@ class Maintenance:
 
         The member serves no requests in the meantime, and needs free disk space for a second copy of its data.
         """
-        await self._call(address, _DEFRAGMENT, b"", timeout_seconds)
+        await self._scan(address, _DEFRAGMENT, b"", timeout_seconds)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -268,7 +268,20 @@ class Maintenance:
     async def _call(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
         if address not in self._connections:
             self._connections[address] = Http2Calls(address, self._grpc_tls)
-        connection, metadata = self._connections[address], await self._token()
+        return await self._send(self._connections[address], path, request, timeout_seconds)
+
+    async def _scan(self, address: str, path: str, request: bytes, timeout_seconds: float) -> bytes:
+        """Send a slow request on its own connection: a status request that times out closes the shared one."""
+        connection = Http2Calls(address, self._grpc_tls)
+        try:
+            return await self._send(connection, path, request, timeout_seconds)
+        finally:
+            await connection.close()
+
+    async def _send(
+        self, connection: Http2Calls, path: str, request: bytes, timeout_seconds: float
+    ) -> bytes:
+        address, metadata = connection.address, await self._token()
         try:
             return await connection.call(
                 path, request, timeout_seconds=timeout_seconds, metadata=metadata
