@@ -7,6 +7,7 @@ in spare.json is used only for a file that fails verification. etcd's own files 
 
 import contextlib
 import hashlib
+import json
 import os
 import re
 from collections.abc import Callable
@@ -30,6 +31,7 @@ from ops.serve_config import ConfigError
 from ops.store_directory import write_durably
 from placement.clock import SystemClock
 from placement.rpc.handshake import KEY_SIZE_BYTES, parse_address
+from storage_node.checked_fields import has_checksum
 
 CHECK_SECONDS: Final = 1.0
 _URL: Final = re.compile(rb"https://[\w.:\[\]%-]+:\d{1,5}")
@@ -39,7 +41,7 @@ _COPY_FROM_PEER: Final = (
 
 Report = Callable[[str], None]
 Verify = Callable[[bytes], object]
-"""Raises ValueError if the content is damaged."""
+"""Raises ValueError if the content is damaged. For a JSON file it returns the decoded value."""
 
 
 class _Spare(msgspec.Struct, frozen=True):
@@ -128,7 +130,7 @@ class _Repair:
         self._repair_certificate(settings, authority)
         self._repair_endpoints(settings, state)
         self._repair_credentials()
-        self._save_copy(folder.spare, encode_checked(_Spare(self._intact)))
+        self._write_if_changed(folder.spare, encode_checked(_Spare(self._intact)))
 
     def _recover(self, path: Path, verify: Verify) -> bytes | None:
         """Return the file's intact content, after restoring it if necessary. Return None if no copy is intact."""
@@ -142,6 +144,9 @@ class _Repair:
             path.parent.mkdir(mode=0o700, exist_ok=True)
             write_durably(path, content)
         assert content is not None
+        if path.suffix == ".json" and not has_checksum(json.loads(content)):
+            content = encode_checked(verify(content))  # written by an earlier release, or by hand
+            self._write_if_changed(path, content)
         self._intact[name] = content
         return content
 
@@ -188,7 +193,7 @@ class _Repair:
             copy = decode_checked(_read(folder.endpoints_copy) or b"", EndpointsCopy)
         except ValueError:
             copy = EndpointsCopy(urls=listed or _all_endpoints(settings, state))
-            self._save_copy(folder.endpoints_copy, encode_checked(copy))
+            self._write_if_changed(folder.endpoints_copy, encode_checked(copy))
         if not listed or listed not in (copy.urls, copy.previous):
             self._report(f"{_describe(folder.endpoints)}: writing it again")
             folder.write_endpoints(copy.urls)
@@ -202,7 +207,7 @@ class _Repair:
         ):
             self._report(f"{path} is damaged. `ostraka root-keys` prints root's keys")
 
-    def _save_copy(self, path: Path, content: bytes) -> None:
+    def _write_if_changed(self, path: Path, content: bytes) -> None:
         if _read(path) != content:
             try:
                 write_durably(path, content)

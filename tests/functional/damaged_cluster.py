@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+import re
 import shutil
 import time
 
@@ -89,7 +90,7 @@ class DamagedCluster:
                 self._check_content(path, before)
         except AssertionError as error:
             failure = f"{error}\n{victim.output[-3000:]}"
-        reports = [line for line in output.splitlines() if "damaged" in line or "replac" in line]
+        reports = re.findall(r".*(?:is damaged|is missing|replacing).*", output)
         return name, Outcome("".join(reports[:1]), time.monotonic() - began, failure)
 
     def await_healthy(self):
@@ -204,8 +205,7 @@ class DamagedCluster:
     def _check_content(self, path, before):
         if path.name == "credentials.json" and not path.exists():
             return  # the operator may delete it
-        if path.suffix == ".json":  # a flipped bit in the word "checksum" changes no value
-            values = [list(json.loads(data).values())[:-1] for data in (before, path.read_bytes())]
-            assert values[0] == values[1]
+        if path.suffix == ".json":
+            assert json.loads(path.read_bytes()) == json.loads(before)
         else:
             assert path.read_bytes() == before

@@ -41,9 +41,9 @@ def flips(content):
 
 
 def meaning_of(name, content):
-    """Return what matters of a file: a flipped bit in white space or in the word "checksum" changes nothing."""
+    """Return what matters of a file: a flipped bit may turn white space into other white space."""
     if name.endswith(".json"):
-        return list(json.loads(content).items())[:-1]
+        return json.loads(content)
     return content.split() if name == "etcd.members" else content
 
 
@@ -108,6 +108,7 @@ def test_deliberate_changes_are_not_undone(folder):
     assert certificates.fingerprint(folder.authority.read_bytes()) == authority
     assert folder.endpoints.read_text() == "https://m2:9104\n"
     assert folder.settings() == changed
+    assert '"checksum"' in folder.settings_file.read_text()
     assert not folder.credentials.exists()
     assert "credentials" not in folder.spare.read_text()
 
