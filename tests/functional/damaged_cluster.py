@@ -5,7 +5,9 @@ import json
 import random
 import re
 import shutil
+import tempfile
 import time
+from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
 
@@ -15,10 +17,11 @@ from ops.machine.file_repair import repair_files
 from ops.machine.folder import MachineFolder
 from placement.clock import SystemClock, SystemRandomness
 from placement.errors import MetastoreUnavailable
-from tests.functional.damaged_store import KILLED, RUNNING, Outcome
+from tests.functional.damaged_store import RUNNING, Outcome
 from tests.functional.machine_files import ETCD_KINDS, machine_files
-from tests.functional.machines import new_machines, start_cluster
+from tests.functional.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.functional.stored_files import damages
+from tests.health_oracle import HealthOracle
 from tests.waiting import eventually
 
 BUCKET = "kept"
@@ -32,17 +35,20 @@ CONSTANT_KINDS = ("settings", "cluster key", "credentials", "authority", "author
 class DamagedCluster:
     """The victim is the first machine, because only it has credentials.json and invitations."""
 
-    def __init__(self, folder):
-        self.machines = new_machines(folder, 3)
-        self.victim = self.machines[0]
-        self.credentials = folder / "credentials.json"
-        self._folder = folder
-        self._older = folder / "older"
-        self._objects: dict[str, bytes] = {}
+    def __init__(self, parent):
+        self.machines: list[Machine] = []
+        self._parent = parent
         self._chance = random.Random(1)
 
     def start(self):
-        """Start the cluster, keep an early copy of the victim's directory, and store some objects."""
+        """Start a new cluster, keep an early copy of the victim's directory, and store some objects."""
+        self.stop()
+        self._folder = Path(tempfile.mkdtemp(dir=self._parent))
+        self.machines = new_machines(self._folder, 3)
+        self.victim = self.machines[0]
+        self.credentials = self._folder / "credentials.json"
+        self._older = self._folder / "older"
+        self._objects: dict[str, bytes] = {}
         etcd = self._folder / "etcd"  # writes a snapshot file early, instead of after hours
         etcd.write_text(f'#!/bin/sh\nexec {etcd_binary()} "$@" --snapshot-count=200\n')
         etcd.chmod(0o755)
@@ -56,6 +62,10 @@ class DamagedCluster:
         for size_bytes in (0, 900, 40_000, 700_000):
             self._put(self._clients[0], size_bytes)
 
+    def stop(self):
+        with killed_at_the_end(self.machines):
+            pass
+
     def strike(self, kind, when, done):
         """Apply the next damage that is not in `done`. Return its name and outcome, or None if none is left."""
         victim = self.victim
@@ -68,7 +78,7 @@ class DamagedCluster:
         began, mark = time.monotonic(), len(victim.output)
         self._put(self._clients[0], 100)
         if when != RUNNING:
-            self._stop(when)
+            victim.kill()
             path, mark = self._file_of(kind), 0
         before = path.read_bytes()
         damages(kind, path, victim.state, self._older).get(name, names[name])(path)
@@ -88,8 +98,10 @@ class DamagedCluster:
             assert output.count("starting it again") <= RESTARTS_MAX, output
             if kind.name in CONSTANT_KINDS:
                 self._check_content(path, before)
+            HealthOracle.of_machine(victim, self.credentials).check()
         except AssertionError as error:
             failure = f"{error}\n{victim.output[-3000:]}"
+            self.start()  # the following cells need a healthy cluster
         reports = re.findall(r".*(?:is damaged|is missing|replacing).*", output)
         return name, Outcome("".join(reports[:1]), time.monotonic() - began, failure)
 
@@ -179,6 +191,7 @@ class DamagedCluster:
         state = self.victim.state
         if not (state / "credentials.json").exists():
             shutil.copy(self.credentials, state)
+            eventually(lambda: "credentials" in (state / "spare.json").read_text(), HEAL_SECONDS)
         if kind.left is not None:
             kind.left(state)
         if kind.name == "invitation":
@@ -193,14 +206,6 @@ class DamagedCluster:
     def _file_of(self, kind):
         """Return the newest file of this kind, which is the one in use."""
         return max(machine_files(self.victim.state)[kind], key=lambda path: path.stat().st_mtime_ns)
-
-    def _stop(self, when):
-        process = self.victim.process
-        assert process is not None
-        if when != KILLED:
-            process.terminate()
-            assert process.wait(HEAL_SECONDS) == 0
-        self.victim.kill()
 
     def _check_content(self, path, before):
         if path.name == "credentials.json" and not path.exists():

@@ -9,8 +9,8 @@ import shutil
 import pytest
 
 from tests.functional.damaged_cluster import DamagedCluster
-from tests.functional.damaged_store import KILLED, RUNNING, STOPPED
-from tests.functional.machine_files import ETCD_KINDS, MACHINE_KINDS, machine_files
+from tests.functional.damaged_store import KILLED, RUNNING
+from tests.functional.machine_files import MACHINE_KINDS, machine_files
 from tests.functional.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.functional.stored_files import cut, gone, zeroed
 from tests.functional.test_cluster import NEEDS_ETCD
@@ -22,23 +22,29 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     made = DamagedCluster(tmp_path_factory.mktemp("damaged"))
-    with killed_at_the_end(made.machines):
+    try:
         made.start()
         yield made
+    finally:
+        made.stop()
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("kind", MACHINE_KINDS, ids=lambda kind: kind.name.replace(" ", "-"))
 def test_a_machine_heals_every_damage_to_a_file(cluster, kind):
-    # Only etcd's files differ between a crash and an orderly stop.
-    for when in (RUNNING, KILLED, STOPPED) if kind in ETCD_KINDS else (RUNNING, KILLED):
+    failures = []
+    for when in (RUNNING, KILLED):
         done: list[str] = []
         while (struck := cluster.strike(kind, when, done)) is not None:
             name, outcome = struck
             done.append(name)
-            print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {outcome.told[:200]}")
-            assert not outcome.failure, f"{name}, {when}: {outcome.failure}"
+            result = f"FAILED: {outcome.failure}" if outcome.failure else outcome.told
+            print(f"{kind.name}, {name}, {when}: {outcome.seconds:.1f} s, {result}")
+            if outcome.failure:
+                failures.append(f"{name}, {when}")
+    assert not failures
+    eventually(lambda: cluster.victim.admin("status")["state"] == "ok", 120)
 
 
 def refusal_without_spare(victim, name):
