@@ -112,9 +112,12 @@ def next_removal(
 
 
 def initial_cluster(own: MachineRecord, members: Sequence[EtcdMember]) -> str:
-    """The members as a new one is told them: those that never started have no name yet."""
-    return ",".join(
-        f"{own.name if own.etcd_peer_url == url else member.name or f'member-{member.id}'}={url}"
-        for member in members
-        for url in member.peer_urls
-    )
+    """Return the `--initial-cluster` value for a new member. etcd merges entries that have the same name."""
+
+    def name_of(member: EtcdMember) -> str:
+        if own.etcd_peer_url in member.peer_urls:
+            return own.name
+        # A member that never started has no name, and a lost one may have passed its name to this machine.
+        return f"member-{member.id}" if member.name in ("", own.name) else member.name
+
+    return ",".join(f"{name_of(member)}={url}" for member in members for url in member.peer_urls)

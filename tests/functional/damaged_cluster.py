@@ -110,7 +110,7 @@ class DamagedCluster:
         deadline = time.monotonic() + HEAL_SECONDS
         while problem := self._find_problem():
             assert time.monotonic() < deadline, problem
-            time.sleep(0.3)
+            time.sleep(1)
 
     def _find_problem(self):
         process = self.victim.process

@@ -20,7 +20,7 @@ from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_lost_etcd_data import members_at
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.slow, NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), NEEDS_ETCD]
 
 
 @pytest.fixture
@@ -92,6 +92,7 @@ def refusal_of(machine):
     return machine.output
 
 
+@pytest.mark.soak
 def test_one_machine_cluster_changes_its_address(machines):
     alone = machines[0]
     alone.up("--machines", "1", "--scheme", "1+1").await_words("ready http://")

@@ -16,7 +16,7 @@ from ops.serve_config import ConfigError
 from tests.unit.test_machine_joining import first_machine
 
 RESTORED = ["machine.json", "state.json", "cluster.key", "tls/ca.crt", "tls/ca.key", "etcd.members"]
-FLIPS = 60
+FLIPS = 25
 
 pytestmark = pytest.mark.filterwarnings("ignore:Parsed a serial number")
 

@@ -7,10 +7,12 @@ from types import SimpleNamespace
 from typer.testing import CliRunner
 
 from ops.admin.cli import admin
+from ops.machine.etcd_membership import initial_cluster
 from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings, MachineState
 from ops.machine.leaving import DrainProgress
 from ops.machine.moving import MemberChange, parse_peers, plan_member_changes, prepare_move
 from ops.machine.options import with_address
+from placement.membership import MachineRecord
 from placement.metastore.etcd import EtcdMember
 
 BEFORE = MachineSettings(name="m1", address="10.0.0.1", bind="10.0.0.1", drives=[])
@@ -38,6 +40,12 @@ def test_a_member_that_holds_the_new_url_is_moved_out_of_the_way_first():
 def test_a_learner_is_removed_instead_of_updated():
     for name in ("m1", ""):
         assert plan_member_changes(MOVED, [member(1, name, 1, learner=True)]) == [(1, "")]
+
+
+def test_a_replacement_does_not_share_its_name_with_the_lost_member():
+    own = MachineRecord(name="m1", address="", drives=1, etcd_peer_url="https://10.0.0.2:9105")
+    listed = initial_cluster(own, [member(1, "m1", 1), member(2, "", 2, learner=True)])
+    assert listed == "member-1=https://10.0.0.1:9105,m1=https://10.0.0.2:9105"
 
 
 def test_a_member_that_never_started_begins_at_the_new_address(tmp_path):
