@@ -14,6 +14,7 @@ import ops.keeper.write_windows
 from storage_node.identity import DriveRefused
 from tests.sim.buckets import check_all_versions
 from tests.sim.drive_life import Loss, live
+from tests.sim.health import HealthWatch
 from tests.sim.loop import VirtualLoop
 from tests.sim.model import Wrong
 from tests.sim.nemesis import Nemesis
@@ -70,7 +71,7 @@ def run_seed(
         world.quiet_seconds = QUIET_SECONDS if waits else BROKEN_QUIET_SECONDS
         if broken is not None:
             broken(world)
-        return _verdict(world, _live(world))
+        return _verdict(world, _live(world, checks_health=broken is None))
 
 
 def run_scenario(name: str, broken: Callable[[World], None] | None = None) -> Verdict:
@@ -135,8 +136,11 @@ def _shared() -> str | None:
     return "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 
-async def _live(world: World) -> None:
+async def _live(world: World, *, checks_health: bool) -> None:
     await world.start()
+    health = HealthWatch(world)
+    if checks_health:
+        await health.start()
     nemesis = Nemesis(world)
     striking = asyncio.ensure_future(nemesis.run())
     await world.work(check_history)
@@ -145,9 +149,12 @@ async def _live(world: World) -> None:
     await nemesis.mend()
     world.say("quiet")
     await asyncio.sleep(CALM_SECONDS)
+    await health.stop()
     await final_reads(world)
     check_history(world)
     await world.until("the cluster comes to rest", lambda: unfinished(world), world.quiet_seconds)
+    if checks_health:
+        await health.check_at_rest()
     await world.until("the drives tell the metadata", lambda: untold(world), world.quiet_seconds)
     await check_all_versions(world, Client(world, world.process("archivist")))
     await check_limits(world, Client(world, world.process("cellarer")))

@@ -205,6 +205,15 @@ PROMISES = (
         "what was stored on too few drives gets its full width back",
         ("nothing_ever_fits_again", "copies_stay_narrow"),
     ),
+    # Health
+    Promise(
+        "health claims only what is true",
+        (
+            "tolerance_ignores_offline_drives",
+            "reads_are_always_said_to_work",
+            "the_canary_is_ignored",
+        ),
+    ),
     # Quotas (ops/decisions/0024-quotas.md)
     Promise(
         "a quota is exceeded by what others wrote since the keeper last published, and no more",

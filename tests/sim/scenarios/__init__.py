@@ -3,6 +3,7 @@
 from tests.sim.scenarios import (
     buckets,
     groups,
+    health,
     identities,
     moves,
     outcomes,
@@ -19,6 +20,7 @@ __all__ = [
     "Scene",
     "buckets",
     "groups",
+    "health",
     "identities",
     "moves",
     "outcomes",

@@ -1,0 +1,177 @@
+"""Checks the health function against the simulator's ground truth while faults are injected.
+
+The first gateway runs a canary. Every few seconds its view of the cluster is assessed by the
+production health function. The claims are compared with requests to that gateway, and with the
+shards that are really on the drives.
+"""
+
+import asyncio
+import json
+from typing import TYPE_CHECKING
+
+from gateway.metadata.records import BlobRef
+from ops.admin.cluster import named_reports
+from ops.canary.canary import Canary
+from ops.health import assess
+from ops.health.inputs import Etcd, HealthInputs
+from ops.health.keeper_facts import keeper_facts_of
+from ops.health.result import Health, State
+from ops.keeper.drive_sightings import KEY as SIGHTINGS
+from ops.store_clients import Clients
+from placement.errors import MetastoreUnavailable
+from placement.membership import PROGRESS
+from placement.metastore.port import Range, prefix_end
+from storage_node.port import LOST
+from storage_node.segment_record import shard_key
+from tests.health_claims import Evidence, false_claims
+from tests.sim.client import Answer, Connection
+from tests.sim.members import GatewayLife
+
+if TYPE_CHECKING:
+    from tests.sim.world import World
+
+EVERY_SECONDS = 5.0
+SETTLE_SECONDS = 30.0
+"""A claim may be false for this long: the canary's interval and timeout, and a keeper's lease."""
+CHECKS_MIN = 4
+"""A claim must also be false in this many checks in a row, since one check can last a minute."""
+BUCKET = "/health-oracle"
+SIZE_BYTES = 20_000
+"""Large enough to be erasure-coded."""
+
+
+class HealthWatch:
+    """Records a problem in the world when a claim stays false."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        self._connection = Connection(world.process("health oracle"))
+        self._canary: tuple[GatewayLife, Canary] | None = None
+        self._false_since: dict[str, tuple[float, int]] = {}
+        self._is_stopping = False
+        self._task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Store the object that is read in every check, then check in the background."""
+        for path, body in ((BUCKET, b""), (f"{BUCKET}/kept", bytes(SIZE_BYTES))):
+            response = await self._connection.send(self._world.gateways[0], "PUT", path, body)
+            assert response.status == 200, response
+        self._task = asyncio.ensure_future(self._watch())
+
+    async def stop(self) -> None:
+        """End the checks, whose writes would keep the cluster from coming to rest. The canary goes on."""
+        self._is_stopping = True
+        if self._task is not None:
+            await self._task
+
+    async def check_at_rest(self) -> None:
+        """A repaired cluster must be `ok` and claim exactly its scheme's tolerance. Raises Wrong."""
+
+        async def why_not() -> str | None:
+            health = await self._assess(self._world.gateways[0])
+            real = real_tolerance(self._world)
+            if health is not None and (health.state, health.tolerance.drives) == (State.OK, real):
+                return None
+            return f"the real tolerance is {real}, and health is {health}"
+
+        await self._world.until("health shows the repaired cluster", why_not, 2 * SETTLE_SECONDS)
+
+    async def _watch(self) -> None:
+        while not self._is_stopping:
+            await self._check(self._world.gateways[0])
+            await asyncio.sleep(EVERY_SECONDS)
+
+    async def _check(self, gateway: GatewayLife) -> None:
+        world = self._world
+        health = await self._assess(gateway)
+        if health is None:
+            self._false_since.clear()
+            return
+        tolerance, now = real_tolerance(world), world.loop.time()
+        read, write = await asyncio.gather(
+            self._connection.send(gateway, "GET", f"{BUCKET}/kept"),
+            self._connection.send(gateway, "PUT", f"{BUCKET}/new", bytes(SIZE_BYTES)),
+        )
+        evidence = Evidence(
+            read_error=_error_of(read), write_error=_error_of(write), tolerance=tolerance
+        )
+        found = false_claims(health, evidence)
+        problems = " ".join(problem.code for problem in health.problems)
+        world.say(f"health {health.state} {health.tolerance.drives}/{tolerance} {problems}")
+        before, self._false_since = self._false_since, {}
+        for claim, contradiction in found.items():
+            since, checks = before.get(claim, (now, 0))
+            self._false_since[claim] = since, checks + 1
+            if now - since >= SETTLE_SECONDS and checks + 1 >= CHECKS_MIN:
+                world.problems.append(f"from {since:.0f} s to {now:.0f} s {contradiction}")
+
+    async def _assess(self, gateway: GatewayLife) -> Health | None:
+        """Run the health function in the gateway's process. Return None if that does not respond."""
+        clients = gateway.clients
+        if clients is None or not gateway.process.alive:
+            return None
+
+        async def assess_there() -> Health:
+            if self._canary is None or self._canary[0] is not gateway:
+                self._canary = gateway, Canary(clients)
+                self._canary[1].start()
+            return assess.assess(await _observe(clients, self._canary[1]))
+
+        task = gateway.process.start(assess_there())
+        await asyncio.wait([task], timeout=SETTLE_SECONDS)
+        return task.result() if task.done() and not task.cancelled() else None
+
+
+async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
+    """Collect what `ClusterBackend` collects, except for etcd's members, clocks and versions."""
+    assert clients.member is not None
+    try:
+        published = await clients.metastore.range(Range(PROGRESS, prefix_end(PROGRESS)))
+    except MetastoreUnavailable:
+        return HealthInputs(metadata=Etcd(responds=False), canary=canary.result())
+    duties = {
+        kv.key[len(PROGRESS) :].decode(): json.loads(kv.value)
+        for kv in published.kvs
+        if kv.key != SIGHTINGS
+    }
+    reports = await named_reports(clients)
+    return HealthInputs(
+        metadata=Etcd(),
+        map=clients.topology.map,
+        earlier_maps=clients.topology.earlier_maps,
+        reports=reports,
+        keeper=keeper_facts_of(duties),
+        registered_nodes=frozenset(clients.member.view.nodes),
+        canary=canary.result(),
+    )
+
+
+def real_tolerance(world: "World") -> int | None:
+    """Return how many more drives the weakest blob in use can lose, by looking at the drives.
+
+    A shard with a flipped bit counts until its node has noticed: nobody could know earlier.
+    """
+    drives = [
+        life.node._drives[report.drive]
+        for life in world.nodes.values()
+        if life.node is not None and life.process.alive
+        for report in life.node.reports()
+        if report.condition not in LOST
+    ]
+
+    def tolerance_of(ref: BlobRef) -> int:
+        held = [
+            (index, drive.id)
+            for index in range(ref.k + ref.m)
+            for drive in drives
+            if drive.find(shard_key(ref.blob, index)) is not None
+        ]
+        return min(len({index for index, _ in held}), len({drive for _, drive in held})) - ref.k
+
+    return min(map(tolerance_of, world.ledger.named().values()), default=None)
+
+
+def _error_of(response: Answer) -> str | None:
+    if response.status == 0:
+        return None  # the gateway was killed or paused, and cannot report its health either
+    return "" if response.status == 200 else f"{response.status} {response.code}"

@@ -1,0 +1,46 @@
+"""Scenarios: faults that last long enough for a false claim of the health function to count."""
+
+from gateway.metadata import keys
+from placement.errors import MetastoreUnavailable
+from placement.metastore.port import Put
+from tests.sim.etcd import writes_of
+from tests.sim.health import SETTLE_SECONDS, HealthWatch
+from tests.sim.scenarios.scene import Scene, scenario
+
+
+@scenario("tolerance_ignores_offline_drives", "reads_are_always_said_to_work", nodes=3)
+async def nodes_go_offline_one_by_one(scene: Scene) -> None:
+    """With 2+1, the first node takes the redundancy with it, and the second one the objects."""
+    world = scene.world
+    watch = HealthWatch(world)
+    await watch.start()
+    hosts = list(world.nodes)[:2]
+    world.ledger.may_go_out.update(scene.faults.of_host(hosts[0]))
+    for host in hosts:
+        world.nodes[host].die(power=False)
+        await scene.pause(SETTLE_SECONDS + 15)
+    for host in hosts:
+        await scene.nemesis.restart(host, at_once=True)
+    await watch.stop()
+    await watch.check_at_rest()
+
+
+@scenario("the_canary_is_ignored", nodes=3)
+async def commits_fail_while_every_report_is_good(scene: Scene) -> None:
+    """One gateway reads the metadata and reaches all nodes, but cannot commit an object."""
+    watch = HealthWatch(scene.world)
+    await watch.start()
+    metastore = scene.metadata(0).metastore
+    commit = metastore.txn
+
+    async def reject_objects(txn):
+        for write in writes_of(txn):
+            if isinstance(write, Put) and write.key.startswith((keys.OBJECTS, keys.CANARY)):
+                raise MetastoreUnavailable("the request was rejected")
+        return await commit(txn)
+
+    metastore.txn = reject_objects  # type: ignore[method-assign]
+    await scene.pause(SETTLE_SECONDS + 15)
+    metastore.txn = commit  # type: ignore[method-assign]
+    await watch.stop()
+    await watch.check_at_rest()
