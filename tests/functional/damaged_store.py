@@ -20,6 +20,7 @@ from tests.functional.every_kind import MIB, bytes_of
 from tests.functional.store_contents import contents, differences, fill
 from tests.functional.store_process import StoreProcess
 from tests.functional.stored_files import Kind, damages, fields_of, files_of, kind_of
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 SOON = {
@@ -304,6 +305,7 @@ class DamagedStore:
                 except (AssertionError, ClientError) as error:  # the metadata is opened again
                     low = {str(error): 0}
                 if not low:
+                    check_health(self.store)
                     return
                 reason = f"less than tolerated: {low}"
             assert time.monotonic() < end, f"not whole: {reason}; {json.dumps(status)[:1500]}"

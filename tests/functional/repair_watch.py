@@ -6,6 +6,7 @@ from typing import Any
 
 from tests.functional.damaged_store import TOLERANCE, status_of
 from tests.functional.store_process import StoreProcess
+from tests.health_oracle import check_health
 
 PASSES = 2
 """So many must end after the last damage was found: the first may have begun before it was done."""
@@ -46,3 +47,4 @@ def wait_repaired(store: StoreProcess, seconds: float) -> None:
     while lacking := watch.lacking(status := status_of(store)):
         assert time.monotonic() < end, f"not repaired after {seconds:.0f} s: {lacking}; {status}"
         time.sleep(0.2)
+    check_health(store)

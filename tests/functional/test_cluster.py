@@ -39,6 +39,7 @@ from tests.aws_session import SESSION
 from tests.functional.conftest import error_of
 from tests.functional.console_server import console_at
 from tests.functional.store_process import CLEAN_ENVIRONMENT
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 T = TypeVar("T")
@@ -281,6 +282,7 @@ def test_a_node_is_killed_and_comes_back_while_clients_go_on(
         node.kill()
         time.sleep(3)
         clients.go_on()
+        assert check_health(cluster).state == "degraded"
         node.start()
         node.await_words("ready ")
         clients.go_on()
@@ -301,6 +303,7 @@ def test_a_node_that_stands_still_holds_nobody_up_for_long(cluster: LocalCluster
         clients.go_on()
         node.signal(signal.SIGCONT)
         clients.go_on()
+    check_health(cluster)
     assert clients.errors == []
     for key, digest in clients.acknowledged.items():
         check(s3, key, digest)
@@ -335,6 +338,7 @@ def test_without_etcd_requests_are_refused_and_nobody_is_put_out(
         return False
 
     eventually(writes, 30)
+    check_health(cluster)
     assert s3.get_object(Bucket=BUCKET, Key="etcd/before")["Body"].read() == body
     eventually(lambda: [n["state"] for n in admin(cluster, "node", "list")] == ["live"] * 4, 30)
     assert admin(cluster, "map", "show")["epoch"] == 1
@@ -484,6 +488,7 @@ def test_what_nodes_that_are_away_make_unreadable_is_listed_with_their_drives(
         return admin(cluster, "object", "lost", bucket, "--prefix", "kept/", *root)
 
     eventually(lambda: listed()["lost"] == 1, 30)
+    assert not check_health(cluster).reads_work
     told = listed()
     (lost,) = told["objects"]
     assert (told["examined"], lost["key"], lost["shards_needed"]) == (1, "kept/1", 4)

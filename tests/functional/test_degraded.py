@@ -13,6 +13,7 @@ import pytest
 
 from tests.functional.conftest import error_of
 from tests.functional.store_process import StoreProcess
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 PAIRS = [(1, 2), (2, 6)]
@@ -74,6 +75,7 @@ def wait_whole(store: StoreProcess, seconds: float = 90) -> None:
         return bool(status["state"] == "ok" and status["repairs_pending"] == 0)
 
     eventually(is_whole, seconds)
+    check_health(store)
 
 
 @pytest.mark.slow
@@ -91,6 +93,7 @@ def test_pairs_of_drives_may_go_and_come_back_empty(
             shutil.rmtree(store.directory / f"drive{number}")
         store.start()
         check(store.client(), "pairs", digests)
+        check_health(store)
         write = fill if seed == 1 else fill_singly
         more = write(store.client(), "pairs", seed)
         check(store.client(), "pairs", more)
@@ -152,6 +155,7 @@ def test_two_drives_vanish_under_load_and_no_request_fails(own_store: StoreProce
         for thread in threads:
             thread.join()
     assert not failures, failures[0]
+    check_health(store)
     for number in (2, 5):
         (store.directory / f"drive{number}").mkdir()
     wait_whole(store)
@@ -204,6 +208,7 @@ def test_more_drives_away_than_tolerated_is_a_503_until_they_return(
             refused.append(error.response)
         assert s3.head_object(Bucket="away", Key=key)["ResponseMetadata"]["HTTPStatusCode"] == 200
     assert len(refused) >= 4
+    assert not check_health(store).reads_work
     for answer in refused:
         assert answer["Error"]["Code"] == "ServiceUnavailable"
         assert answer["ResponseMetadata"]["HTTPStatusCode"] == 503

@@ -13,6 +13,7 @@ from ops.store_directory import load_directory, write_marker
 from ops.store_drive_list import without_drives
 from placement.ids import Slot
 from tests.functional.store_process import StoreProcess
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 SIZES = (1_000, 40_000, 700_000)
@@ -44,6 +45,7 @@ def has_fewer(store: StoreProcess, drive: str, before: int) -> bool:
 
 def settle(store: StoreProcess) -> None:
     eventually(lambda: not store.admin("status")["moving"], 60)
+    check_health(store)
 
 
 def drain(store: StoreProcess, drive: str, stored: dict[str, bytes], kills: int) -> None:

@@ -9,6 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.functional.store_process import StoreProcess
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -90,6 +91,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
                     s3.put_object(Bucket=BUCKET, Key="more", Body=body)
                 assert refused.value.response["ResponseMetadata"]["HTTPStatusCode"] == 503
                 assert "The store is full" in str(refused.value)
+            assert not check_health(store).writes_work
             s3.close()
             ending()
         store.start()
@@ -111,6 +113,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
             return True
 
         eventually(writes, 60)
+        assert check_health(store).writes_work
         assert s3.get_object(Bucket=BUCKET, Key="more")["Body"].read() == large
         assert s3.get_object(Bucket=BUCKET, Key="small1")["Body"].read() == small
         s3.close()

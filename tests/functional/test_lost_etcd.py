@@ -26,6 +26,7 @@ from placement.metastore.port import Put, Txn
 from tests.functional.machines import PORT, Machine, killed_at_the_end, new_machines, start_cluster
 from tests.functional.store_process import CLEAN_ENVIRONMENT
 from tests.functional.test_cluster import NEEDS_ETCD
+from tests.health_oracle import HealthOracle
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
@@ -94,6 +95,7 @@ def test_a_cluster_comes_back_from_a_backup_or_its_key(
     read = second.client(credentials).get_object(Bucket="kept", Key="key")["Body"].read()
     assert read == b"object" * 1000
     assert first.admin("rebuild", "confirm") == {"incarnation": 2}
+    HealthOracle.of_machine(second, credentials).check()
 
 
 class Members:

@@ -17,6 +17,7 @@ from placement.clock import SystemClock, SystemRandomness
 from placement.metastore.etcd import EtcdMember
 from tests.functional.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.functional.test_cluster import NEEDS_ETCD
+from tests.health_oracle import HealthOracle
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, NEEDS_ETCD]
@@ -73,6 +74,7 @@ def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> Non
         return False
 
     eventually(is_there, 60)
+    assert HealthOracle.of_machine(first, first.state / "credentials.json").check().state != "ok"
 
 
 def test_a_machine_alone_that_has_lost_etcds_data_says_what_to_do(machines: list[Machine]) -> None:

@@ -8,6 +8,7 @@ from types import TracebackType
 
 from ops.local_cluster import LocalCluster, Member
 from tests.functional.test_cluster import answers
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 READY_SECONDS = 60.0
@@ -68,6 +69,8 @@ class Killer:
         self._thread.join()
         if error is None and self._failure is not None:
             raise self._failure
+        if error is None:
+            check_health(self._cluster)
 
     def _work(self) -> None:
         try:

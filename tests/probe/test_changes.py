@@ -30,6 +30,7 @@ from tests.functional.test_cluster import (
     look,
     metric,
 )
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 OBJECTS = int(os.environ.get("CHANGES_OBJECTS", "90"))
@@ -89,10 +90,13 @@ def whole(cluster: LocalCluster, keys: Sequence[str]) -> bool:
 
 
 def settled(cluster: LocalCluster) -> bool:
-    """No shard is missing and none has to move."""
+    """No shard is missing and none has to move. Then status must also be truthful."""
     if metric(cluster, "ostraka_repairs_pending"):
         return False
-    return not look(cluster)[0].open_epochs
+    if look(cluster)[0].open_epochs:
+        return False
+    check_health(cluster)
+    return True
 
 
 def moved_bytes(cluster: LocalCluster) -> int:

@@ -12,6 +12,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.functional.store_process import StoreProcess
+from tests.health_oracle import check_health
 
 WRITERS = 64
 KILLS = int(os.environ.get("KILLS", "10"))
@@ -86,6 +87,7 @@ def test_acknowledged_objects_survive_kills_of_the_process_group(
                 possible[key] = digests | ({expected[key]} if key in expected else set())
             store.start()
             _check(store, expected, possible)
+            check_health(store)
             store.stop()
             store.start()
         _check_no_orphans(store)

@@ -25,6 +25,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from ops.local_cluster import LocalCluster
 from tests.aws_session import SESSION
 from tests.functional.test_cluster import NEEDS_ETCD
+from tests.health_oracle import check_health
 from tests.probe.faults import start_again
 from tests.waiting import eventually
 
@@ -162,6 +163,7 @@ def test_writes_go_on_after_the_leader_of_etcd_is_killed_and_none_is_lost(
             written = len(writers.acknowledged_at)
             eventually(lambda at=written: len(writers.acknowledged_at) > at + 20, 60)  # type: ignore[misc]
             gaps.append(writers.gap_seconds(killed_at))
+            assert check_health(cluster).state == "degraded"
             start_again(cluster, member)
     lost = writers.lost()
     print(
