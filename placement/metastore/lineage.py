@@ -210,8 +210,12 @@ def decide(copies: Sequence[Copy], redundancy: Redundancy) -> Agreement | Disput
         if len(rest) > 1 and _is_enough(rest, redundancy) and not _rolled_back(rest, redundancy):
             return _agreement(copies, rest)
     options = [Option(_representative(best, histories), current, _agreement(copies, best))]
-    restored = max(rolled_back, key=lambda copy: copy.age)
-    older = _as_old_as(restored, best)
+    # Go back no further than to the newest state that the drives hold completely.
+    for restored in sorted(rolled_back, key=lambda copy: copy.age, reverse=True):
+        older = _as_old_as(restored, best)
+        lacking = _rolled_back(older, redundancy)
+        if not lacking or _is_enough([copy for copy in older if copy not in lacking], redundancy):
+            break
     if len(best) / 2 <= len(older) < len(best):
         options.insert(0, Option(restored, older, _agreement(copies, older)))
     return Dispute(Trouble.ROLLED_BACK, tuple(options), rolled_back)

@@ -106,7 +106,8 @@ def test_a_node_starts_without_a_drive_that_hangs(tmp_path):
     try:
         node = cluster.start().members["node1"]
         node.stop()
-        cluster.members["gateway1"].stop()  # a file cannot be leased while it is open
+        for reader in ("gateway1", "keeper"):  # a file cannot be leased while it is open
+            cluster.members[reader].stop()
         with leased(tmp_path / "node1" / "drive2" / "index.sqlite"):
             node.start()
             node.await_words("ready", READY_SECONDS)

@@ -92,6 +92,12 @@ def test_drives_that_are_older_than_dir_need_an_operator():
     assert rejected(decide(copies(SNAPSHOT, *[STORE] * 6), SIX)) == set()
 
 
+def test_going_back_skips_a_state_that_only_one_drive_holds():
+    almost_current = (STORE[0], STORE[1] - 1)
+    verdict = decide(copies(STORE, almost_current, *[SNAPSHOT] * 5), SIX)
+    assert choices(verdict, Trouble.ROLLED_BACK) == [{None, 0}, set()]
+
+
 def test_drives_that_were_merely_offline_are_not_rolled_back():
     stayed = [copy(slot, STORE, in_use=range(3)) for slot in range(3)]
     returned = [copy(slot, SNAPSHOT) for slot in range(3, 6)]
