@@ -11,7 +11,7 @@ from ops.health.result import Health, State
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """What was found without asking the health function. None means that it was not tested."""
+    """The test observed these facts without the health function. None means not tested."""
 
     read_error: str | None = None
     """Why a stored object could not be read, or "" if all reads succeeded."""

@@ -12,6 +12,7 @@ from ops.local_cluster import LocalCluster
 from tests.functional.store_process import StoreProcess
 from tests.functional.store_states import DRIVES, drive_options
 from tests.functional.test_cluster import NEEDS_ETCD
+from tests.health_oracle import check_health
 from tests.waiting import eventually
 
 IMPATIENT = {
@@ -66,6 +67,7 @@ def serves_despite(hang, root):
             s3.put_object(Bucket="pots", Key="meanwhile", Body=body)
             for key in ("before", "meanwhile"):
                 assert s3.get_object(Bucket="pots", Key=key)["Body"].read() == body
+            assert check_health(store).state == "degraded"
         eventually(lambda: set(states()) == {"up"}, 60)
         assert store.stop() == 0
     finally:

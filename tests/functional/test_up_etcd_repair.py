@@ -19,6 +19,7 @@ from tests.functional.etcd_faults import (
 )
 from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
 from tests.functional.test_cluster import NEEDS_ETCD
+from tests.health_oracle import HealthOracle
 from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), NEEDS_ETCD]
@@ -63,6 +64,7 @@ def watch_replacement(machines, victim, former_ids):
 
     eventually(is_replaced, 120)
     await_replacement(victim, former_ids)
+    HealthOracle.of_machine(victim, machines[0].state / "credentials.json").check()
 
 
 def assert_overwrites_last(machines):

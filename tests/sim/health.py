@@ -59,7 +59,7 @@ class HealthWatch:
         self._task = asyncio.ensure_future(self._watch())
 
     async def stop(self) -> None:
-        """End the checks, whose writes would keep the cluster from coming to rest. The canary goes on."""
+        """End the checks, whose writes would keep the cluster from coming to rest. The canary continues."""
         self._is_stopping = True
         if self._task is not None:
             await self._task

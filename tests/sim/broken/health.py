@@ -22,7 +22,7 @@ def tolerance_ignores_offline_drives(world):
 
 
 @rule("reads are said to work only while every object can be read", "fair")
-def reads_are_always_said_to_work(world):
+def unreadable_objects_are_ignored(world):
     """Neither offline drives nor the keeper's count of unreadable objects are reported."""
     assess.readability_problems = lambda *_, **__: ()
 

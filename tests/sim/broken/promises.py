@@ -210,7 +210,7 @@ PROMISES = (
         "health claims only what is true",
         (
             "tolerance_ignores_offline_drives",
-            "reads_are_always_said_to_work",
+            "unreadable_objects_are_ignored",
             "the_canary_is_ignored",
         ),
     ),

@@ -8,7 +8,7 @@ from tests.sim.health import SETTLE_SECONDS, HealthWatch
 from tests.sim.scenarios.scene import Scene, scenario
 
 
-@scenario("tolerance_ignores_offline_drives", "reads_are_always_said_to_work", nodes=3)
+@scenario("tolerance_ignores_offline_drives", "unreadable_objects_are_ignored", nodes=3)
 async def nodes_go_offline_one_by_one(scene: Scene) -> None:
     """With 2+1, the first node takes the redundancy with it, and the second one the objects."""
     world = scene.world
