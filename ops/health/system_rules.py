@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from statistics import median_low
 from typing import Final
 
+from ops.build import EARLIER_RELEASE
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
@@ -91,6 +92,8 @@ def version_problems(
             for build in builds
         ]
         yield problem(Code.MIXED_VERSIONS, versions="; ".join(groups))
+    elif EARLIER_RELEASE in builds:
+        return  # the upgrade has not begun
     elif isinstance(metadata, Etcd) and metadata.responds and not metadata.has_checksums:
         command = ("ostraka", "admin", "metadata", "add-checksums")
         yield problem(Code.NO_RECORD_CHECKSUMS, command=command)

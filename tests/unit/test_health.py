@@ -11,6 +11,7 @@ import pytest
 from ops.admin.doctor import CHECKS, book_path
 from ops.admin.observations import FailedReads, etcd_of, last_seen_of
 from ops.admin.status_cli import show, with_target
+from ops.build import EARLIER_RELEASE
 from ops.canary.result import CanaryResult, StepResult
 from ops.console.attention import summary_of
 from ops.console.language import languages, speak
@@ -313,4 +314,5 @@ def test_checksums_are_recommended_only_when_no_earlier_release_runs():
     upgraded = cluster(THREE, metadata=etcd(has_checksums=False))
     assert problem_of(upgraded, "no_record_checksums").command[-1] == "add-checksums"
     assert not assess(replace(upgraded, versions={"a": "1", "b": "2"})).has("no_record_checksums")
+    assert not assess(replace(upgraded, versions={"a": EARLIER_RELEASE})).has("no_record_checksums")
     assert not assess(cluster(THREE)).has("no_record_checksums")
