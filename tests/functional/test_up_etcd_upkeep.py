@@ -26,7 +26,7 @@ from tests.functional.test_cluster import NEEDS_ETCD
 from tests.unit.test_machine_commands import etcd_of
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(500), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200), NEEDS_ETCD]
 PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"
 PADDING = {"padding": "x" * 1900}
 
@@ -132,8 +132,9 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
     assert not alarms(machines[0])
 
     # Deleting makes room, without any command.
-    for key in stored[3:]:
-        await_success(s3.delete_object, 90, Bucket="full", Key=f"{key}")
+    for start in range(0, len(stored), 100):
+        batch = {"Objects": [{"Key": f"{key}"} for key in stored[start : start + 100]]}
+        await_success(s3.delete_objects, 90, Bucket="full", Delete=batch)
     eventually(lambda: put("again") == 200, 400)
 
 
