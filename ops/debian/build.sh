@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds a Debian package for this machine's Python and architecture: build.sh DIR. Needs python3-venv, dpkg-deb.
-# The program with all it needs is in /opt/ostraka; the versions are those of requirements/run.txt.
+# The program is in /opt/ostraka, with the versions of requirements/all.txt. That includes the clients
+# of message brokers, because the package has no pip to add them with.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 out=$(realpath -m "${1:-dist}")
@@ -11,7 +12,7 @@ tree=$work/tree
 home=$tree/opt/ostraka
 /usr/bin/python3 -m venv "$home"
 pip=("$home/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-compile)
-"${pip[@]}" --require-hashes -r requirements/run.txt
+"${pip[@]}" --require-hashes -r requirements/all.txt
 "${pip[@]}" --no-deps --no-build-isolation .
 "$home/bin/python" -P -m ops.reference.man_page "$work/ostraka.1"
 install -D -m 0644 "$work/ostraka.1" "$tree/usr/share/man/man1/ostraka.1"
@@ -25,6 +26,7 @@ ln -s /opt/ostraka/bin/ostraka "$tree/usr/bin/ostraka"
 install -D -m 0644 -t "$tree/lib/systemd/system" ops/docs/systemd/ostraka*
 # Nothing starts by itself, also not when an image with this package boots for the first time.
 install -D -m 0644 ops/debian/ostraka.preset "$tree/lib/systemd/system-preset/50-ostraka.preset"
+install -D -m 0755 -t "$tree/usr/lib/ostraka" ops/debian/control-services
 install -D -m 0644 LICENSE "$tree/usr/share/doc/ostraka/copyright"
 
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
@@ -43,7 +45,6 @@ Installed-Size: $(du -sk "$tree" | cut -f1)
 Description: S3-compatible object store with erasure coding
  Runs as one command on one machine, or as a cluster over etcd.
 END
-install -m 0755 ops/debian/postinst "$tree/DEBIAN/postinst"
-install -m 0755 ops/debian/postrm "$tree/DEBIAN/postrm"
+install -m 0755 -t "$tree/DEBIAN" ops/debian/postinst ops/debian/prerm ops/debian/postrm
 chmod -R u=rwX,go=rX "$tree"
 dpkg-deb --root-owner-group -Zxz -z1 --build "$tree" "$out/ostraka_${version}_$architecture.deb"

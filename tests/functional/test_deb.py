@@ -33,9 +33,16 @@ def test_the_package_holds_a_program_that_serves(tmp_path: Path) -> None:
         "DEBIAN/postinst",
     ):
         assert (unpacked / path).is_file(), path
+    for path in ("DEBIAN/prerm", "usr/lib/ostraka/control-services"):
+        assert os.access(unpacked / path, os.X_OK), path
     assert os.readlink(unpacked / "usr/bin/ostraka") == "/opt/ostraka/bin/ostraka"
     program = unpacked / "opt/ostraka/bin/ostraka"
     assert program.read_text().startswith("#!/opt/ostraka/bin/python")
+    load_clients = (
+        "from ops.keeper.brokers.clients import client_of\n"
+        "for system in ('kafka', 'nats', 'amqp', 'redis', 'mqtt'): client_of(system)"
+    )
+    subprocess.run([program.with_name("python"), "-I", "-c", load_clients], check=True)
     command = [f"{program.parent}/python", str(program), "serve", f"{tmp_path}/store"]
     with subprocess.Popen(
         [*command, "--port", "0", "--admin-port", "0"],
