@@ -13,7 +13,9 @@ from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
+from ops.keeper.brokers.clients import REQUIREMENTS
 from tests.conftest import LONGEST_FIRST, TESTS
 
 ROOT = Path(__file__).parents[2]
@@ -30,7 +32,7 @@ CLOCKS = {
 }
 """Modules and names (None: all) through which time of day and chance come in."""
 CLOCK_DOOR = Path("placement/clock.py")
-BROUGHT_BY_FASTAPI = {"pydantic", "starlette"}
+BROUGHT_BY_FASTAPI = {"pydantic"}
 """Part of FastAPI's own interface: its versions fit them."""
 
 
@@ -205,6 +207,25 @@ def test_pinned_requirements_have_hashes_and_name_no_host(name: str) -> None:
     entries = re.split(r"^(?=\w)", text, flags=re.MULTILINE)[1:]
     assert len(entries) > 20
     assert all(re.match(r"[\w.-]+==\S", entry) and "--hash=sha256:" in entry for entry in entries)
+
+
+def test_the_pinned_versions_are_within_the_allowed_ranges() -> None:
+    declared = project()["project"]
+    assert isinstance(declared, dict)
+    groups = (declared["dependencies"], *declared["optional-dependencies"].values())
+    ranges = [Requirement(item) for group in groups for item in group]
+    for file in (ROOT / "requirements").iterdir():
+        for name, version in re.findall(r"^([\w.-]+)==(\S+)", file.read_text(), re.M):
+            for allowed in ranges:
+                if normal(allowed.name) == name:
+                    assert version in allowed.specifier, f"{file.name}: {name} {version}"
+
+
+def test_the_install_hints_for_broker_clients_match_the_extras() -> None:
+    declared = project()["project"]
+    assert isinstance(declared, dict)
+    extras = {name: declared["optional-dependencies"][name] for name in BROKERS}
+    assert {name: [hint] for name, hint in REQUIREMENTS.items()} == extras
 
 
 def test_every_dependency_is_pinned() -> None:
