@@ -54,6 +54,8 @@ class DamagedCluster:
         etcd.chmod(0o755)
         for machine in self.machines:
             machine.etcd_program = str(etcd)
+            # Only the periodic check finds damage to the database of a running member.
+            machine.constants = {"ops.machine.etcd_runner.CORRUPTION_CHECK_SECONDS": 10}
         start_cluster(self.machines)
         shutil.copy(self.victim.state / "credentials.json", self.credentials)
         self._clients = [machine.client(self.credentials) for machine in self.machines]

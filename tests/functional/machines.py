@@ -33,6 +33,7 @@ class Machine:
         self.log = folder / "output"
         self.process: warm_start.WarmProcess | None = None
         self.etcd_program = etcd_binary()
+        self.constants: dict[str, float] = {}
         self.environment: dict[str, str] = {}
         self.drives: tuple[Path, ...] = () if store else (folder / "d1", folder / "d2")
         for drive in self.drives:
@@ -62,7 +63,7 @@ class Machine:
                 CLEAN_ENVIRONMENT | self.environment,
                 number,
                 number,
-                constants,
+                {**self.constants, **(constants or {})},
             )
         return self
 
