@@ -132,7 +132,11 @@ class DamagedCluster:
         """Run the repair on a copy, to see whether the machine has left anything to repair."""
         copy = self._folder / "inspected"
         shutil.rmtree(copy, ignore_errors=True)
-        shutil.copytree(self.victim.state, copy, ignore=shutil.ignore_patterns("etcd", "*.tmp"))
+        skipped = shutil.ignore_patterns("etcd", "*.tmp")
+        try:
+            shutil.copytree(self.victim.state, copy, symlinks=True, ignore=skipped)
+        except shutil.Error as error:
+            return f"a file is being replaced: {error}"
         folder = MachineFolder(copy)
         reports: list[str] = []
         spares = [folder.spare, folder.endpoints_copy]
