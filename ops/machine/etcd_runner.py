@@ -34,6 +34,8 @@ CORRUPTION_CHECK_SECONDS = 1800.0
 _STABLE_SECONDS: Final = 600.0
 """A member that ran this long was not in a crash loop."""
 _EXIT_SECONDS: Final = 20.0
+_REJECTED: Final = "its data belongs to a member that was removed from the cluster"
+"""Why etcd exits with status 0, as after an old copy of its directory was restored."""
 _HARMLESS: Final = re.compile(
     r"failed to update storage version.*missing (term|confstate) information"
     r"|Validation on configuration change failed.*too many learner members"
@@ -60,6 +62,8 @@ def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineS
         reason = _forward_log(output)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     etcd.wait(_EXIT_SECONDS)
+    if etcd.returncode == 0:  # after SIGTERM etcd dies of that signal instead
+        reason = _REJECTED
     if clock.monotonic() - started > _STABLE_SECONDS:
         crashes = CrashRecord()
     if folder.has_etcd_data():

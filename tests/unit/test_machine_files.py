@@ -4,12 +4,15 @@ import hashlib
 import json
 import random
 import ssl
+import subprocess
+import sys
 
 import msgspec
 import pytest
 
 from ops.machine import agent, certificates, file_repair
 from ops.machine import folder as folder_module
+from ops.machine.etcd_crashes import read_crashes
 from ops.machine.file_repair import FileWatch, repair_files
 from ops.machine.set_up import cut_off
 from ops.serve_config import ConfigError
@@ -122,3 +125,15 @@ def test_a_running_machine_reports_lasting_damage_once(folder):
         watch.check(now=True)
     assert len(reports) == 1
     assert "Copy it from another machine" in reports[0]
+
+
+@pytest.mark.parametrize(("ending", "crashes"), [("exit 0", 1), ("kill -TERM $$", 0)])
+def test_etcd_that_stops_by_itself_counts_as_crashed(folder, ending, crashes):
+    """etcd exits with status 0 if its log is that of a removed member. Only crashes lead to a replacement."""
+    (folder.etcd_data / "member" / "wal").mkdir(parents=True)
+    (folder.etcd_data / "member" / "wal" / "0.wal").touch()
+    script = "import sys; from pathlib import Path; from ops.machine import etcd_runner, folder;"
+    script += f"etcd_runner._prepare = lambda *_: ['sh', '-c', {ending!r}];"
+    script += "f = folder.MachineFolder(Path(sys.argv[1])); etcd_runner.run_member(f, f.settings(), f.state())"
+    subprocess.run([sys.executable, "-c", script, folder.path], check=True)
+    assert read_crashes(folder).count == crashes
