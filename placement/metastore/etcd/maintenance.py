@@ -26,6 +26,7 @@ from placement.tls import client_context
 STATUS_TIMEOUT_SECONDS: Final = 2.0
 SCAN_TIMEOUT_SECONDS: Final = 600.0
 """Timeout for hashing and defragmentation, which read a member's whole database."""
+_CONNECT_RETRIES: Final = 2
 _QUOTA_CACHE_SECONDS: Final = 60.0
 _METRICS_SIZE_BYTES_MAX: Final = 4 << 20
 _QUOTA_METRIC: Final = re.compile(rb"^etcd_server_quota_backend_bytes (\S+)\n", re.MULTILINE)
@@ -274,6 +275,12 @@ class Maintenance:
         """Send a slow request on its own connection: a status request that times out closes the shared one."""
         connection = Http2Calls(address, self._grpc_tls)
         try:
+            for _ in range(_CONNECT_RETRIES):  # a busy member may be slow to accept a connection
+                try:
+                    return await self._send(connection, path, request, timeout_seconds)
+                except MemberCallFailed as error:
+                    if error.verdict is not Verdict.NOT_APPLIED:
+                        raise
             return await self._send(connection, path, request, timeout_seconds)
         finally:
             await connection.close()
