@@ -58,6 +58,8 @@ def read_copy(
     if not records:
         return None if mark is None else Copy(slot, runs, marked, marked)
     last = max(records, key=lambda record: (record.place, record.after))
+    if last.run and all(run.id != last.run for run in runs):
+        runs = ()  # the file is older than the log, and would make the drive look like a clone's
     # A record proves only the revision before it: a crash may have kept the record itself from counting.
     in_term = [record.before for record in records if record.place == last.place]
     return Copy(
@@ -90,6 +92,7 @@ class LineageAdmission:
         self._runs = runs
         self._rejected = {(copy.runs, copy.logged) for copy in rejected}
         self._reason = reason
+        self.run_id = runs[-1].id
         self.flushed: Mapping[int, int] = {}
         """Set to `MetadataLog.flushed` once this run has a log."""
 

@@ -125,12 +125,15 @@ def _nobody(outcomes: list[Outcome]) -> None:
 class MetadataLog:
     """Appends records to the drives of a node. One record at a time."""
 
-    def __init__(self, node: Node, secret: bytes, copies: int, drives: int) -> None:
+    def __init__(
+        self, node: Node, secret: bytes, copies: int, drives: int, run: bytes = b""
+    ) -> None:
         """The store has so many drives, those included that are away."""
         self.copies = copies
         self.all_drives = drives
         self._node = node
         self._secret = secret
+        self._run = run
         self._turn = 0
         self._members: list[Slot] = []
         self.flushed: dict[int, int] = {}
@@ -160,7 +163,7 @@ class MetadataLog:
                 everywhere |= bool(self._members) and not set(members) <= set(self._members)
                 self._members = members
             record = msgspec.structs.replace(
-                record, drives=self.all_drives, members=members, flushed=self.flushed
+                record, drives=self.all_drives, members=members, flushed=self.flushed, run=self._run
             )
         self._turn += 1
         # A record that is sent again is older than what its drive may hold already.

@@ -100,7 +100,12 @@ async def run_storage(
             await _ensure_root(settings, owner)
             await drives.start()
             drives.metadata_log = await _use_log(
-                settings, owner, node, new or now, Place(incarnation, clock.now_ns() // 1_000_000)
+                settings,
+                owner,
+                node,
+                new or now,
+                Place(incarnation, clock.now_ns() // 1_000_000),
+                admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed
             finish_choice(settings, survey)
@@ -149,7 +154,12 @@ async def _have_repaired(owner: Metastore, now: ClusterMap, blobs: Collection[by
 
 
 async def _use_log(
-    settings: ProcessSettings, owner: SqliteOwner, node: Node, now: ClusterMap | None, place: Place
+    settings: ProcessSettings,
+    owner: SqliteOwner,
+    node: Node,
+    now: ClusterMap | None,
+    place: Place,
+    run: bytes,
 ) -> MetadataLog:
     """From now on the drives keep the log of the metadata. Raises Refused."""
     assert now is not None
@@ -157,7 +167,9 @@ async def _use_log(
     try:
         await asyncio.to_thread(raise_format, Path(settings.directory))
         unsure = owner.unsure_blobs()
-        metadata_log = MetadataLog(node, secret_of(settings.cluster_key), copies, len(now.drives))
+        metadata_log = MetadataLog(
+            node, secret_of(settings.cluster_key), copies, len(now.drives), run
+        )
         # Before the drives have the last batch again: after that no start would know of it.
         await _have_repaired(owner, now, unsure)
         await owner.use_log(metadata_log, place, RunQueueDelay())

@@ -63,6 +63,8 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     flushed: dict[int, int] = {}
     """For each slot, the revision of the last record that its drive had flushed before this record was written. A
     drive that holds less was restored from a snapshot."""
+    run: bytes = b""
+    """The id of the run that sent this record to the drives. See `placement.metastore.lineage`."""
 
     @property
     def place(self) -> Place:

@@ -55,8 +55,8 @@ def test_the_form_of_a_record() -> None:
         "019c01090607039196c4016bc401760507020091c404676f6e65929204"
         "3c92030091c410626262626262626262626262626262620608c3"
     )
-    newest = msgspec.structs.replace(whole, members=[0, 2], flushed={2: 5})
-    assert encode_record(newest) == b"\x01\x9e" + stored[2:] + bytes.fromhex("920002810205")
+    newest = msgspec.structs.replace(whole, members=[0, 2], flushed={2: 5}, run=b"r")
+    assert encode_record(newest) == b"\x01\x9f" + stored[2:] + bytes.fromhex("920002810205c40172")
     assert decode_record(stored) == whole
     shorter = b"\x01\x9a" + stored[2:-2]
     assert decode_record(shorter) == msgspec.structs.replace(whole, follows=0, is_short=False)
