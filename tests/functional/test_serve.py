@@ -203,7 +203,11 @@ def test_metadata_is_rebuilt_without_drives_that_are_gone(stopped: StoreProcess)
         assert (drive / "ostraka.drive").read_bytes() == identities[drive]
     try:
         for _ in range(2):
-            assert stopped.start().admin("status")["state"] == "unavailable"
+            status = stopped.start().admin("status")
+            assert [drive["state"] for drive in status["drives"]].count("missing") == 3
+            # The store is empty, so it counts as unavailable only until a scan has shown that.
+            assert status["state"] in ("unavailable", "degraded")
+            assert status["tolerance"] == 0
             stopped.kill()
     finally:
         stopped.kill()
