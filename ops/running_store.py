@@ -24,15 +24,21 @@ class RunningStore(msgspec.Struct, frozen=True, kw_only=True):
     admin_url: str
     region: str = "us-east-1"
     tls_cert: str = ""
+    run_inode: int = 0
+    """The inode of the directory in which this was written. 0 if an earlier release wrote it."""
+
+    def was_copied_to(self, directory: Path) -> bool:
+        """Return whether this file came into `directory` by copying, so that it describes the original."""
+        return self.run_inode not in (0, (directory / "run").stat().st_ino)
 
 
 def write_ports(run: Path, store: RunningStore) -> None:
     """For the commands of whoever may read the store's folder. On a full disk they must be told the
     ports: the store goes on."""
-    data = json.dumps(with_checksum(msgspec.structs.asdict(store))).encode()
     new = run / f"{PORTS_NAME}.new"
     try:
-        new.write_bytes(data)
+        store = msgspec.structs.replace(store, run_inode=run.stat().st_ino)
+        new.write_text(json.dumps(with_checksum(msgspec.structs.asdict(store))))
         new.replace(run / PORTS_NAME)
     except OSError:
         with contextlib.suppress(OSError):

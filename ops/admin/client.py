@@ -69,6 +69,11 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
             raise
         credentials = given
     ports = read_ports(directory)
+    if ports is not None and url == URL_DEFAULT and ports.was_copied_to(directory):
+        raise ConfigError(
+            f"the store in {directory} is not running: it is a copy that has not been started."
+            " Start it, or name the original with --dir"
+        )
     if ports is None or url not in (URL_DEFAULT, ports.admin_url):
         return AdminAddress(url, credentials, store=directory)
     return AdminAddress(

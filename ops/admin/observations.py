@@ -1,9 +1,11 @@
 """Collects the inputs of the health function from etcd, the storage nodes and the keeper's records."""
 
 import asyncio
+import hmac
 import socket
 from collections import deque
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -49,6 +51,16 @@ def etcd_of(statuses: Sequence[MemberStatus], *, responds: bool) -> Etcd:
     return Etcd(
         responds=responds, members=members, is_full=_is_full(statuses), is_corrupt=bool(corrupt)
     )
+
+
+def lost_key_file(directory: str, cluster_key: bytes) -> str:
+    """Return the path of a store's key file if it does not hold this key, or else an empty string."""
+    path = Path(directory, "cluster.key")
+    try:
+        is_intact = hmac.compare_digest(path.read_bytes(), cluster_key)
+    except OSError:
+        is_intact = False
+    return "" if is_intact else str(path)
 
 
 def etcd_space(statuses: Sequence[MemberStatus]) -> MetadataFacts | None:

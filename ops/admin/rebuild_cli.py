@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import time
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -153,7 +154,8 @@ def later(
         words = f"{counts.found} found"
         if put_back:
             words += f", {counts.restored} put back, {counts.skipped} left"
-            words += "; then `ostraka admin rebuild confirm`"
+            target = f" --dir {shlex.quote(str(directory))}" if directory else ""
+            words += f"; then `ostraka admin rebuild confirm{target}`"
         typer.echo(words)
 
 
@@ -245,5 +247,5 @@ def confirm(
     typer.echo(
         json.dumps({"incarnation": incarnation})
         if as_json
-        else f"incarnation {incarnation} is confirmed: garbage and sweep go on"
+        else f"incarnation {incarnation} is confirmed: deleted data is reclaimed again"
     )

@@ -34,7 +34,7 @@ from ops.admin.lost_objects import LostObjects
 from ops.admin.machine_drives import DriveMapOfMachine
 from ops.admin.metadata_copy import MetadataCopy
 from ops.admin.object_locate import ObjectShards
-from ops.admin.observations import FailedReads, empty_directories_of, last_seen_of
+from ops.admin.observations import FailedReads, empty_directories_of, last_seen_of, lost_key_file
 from ops.admin.remotes import RemotesOfStore
 from ops.admin.request_sights import RequestSights
 from ops.admin.status import Status, status_document
@@ -183,6 +183,9 @@ class AdminBackend:
                 size_bytes=space.size_bytes if space else 0,
                 quota_bytes=space.quota_bytes if space else 0,
                 is_copied_to_drives=is_copied,
+                lost_key_file=await asyncio.to_thread(
+                    lost_key_file, directory, self._settings.cluster_key
+                ),
             ),
             reports=reports,
             keeper=replace(keeper, repairs_pending=max(keeper.repairs_pending, int(has_marks))),

@@ -131,11 +131,11 @@ def show(document: Mapping[str, Any], now_seconds: float) -> None:
     if former := repair.get("former_metadata"):
         age = duration_text(max(now_seconds - former["since_seconds"], 0))
         lines.append(
-            f"the metadata was damaged or outdated, and was read from the drives {age} ago: look at its disk,"
-            f" then remove {former['path']}"
+            f"the metadata was damaged or outdated, and was read from the drives {age} ago. Unless you"
+            f" restored something, check its disk. To clear this note, remove {former['path']}"
         )
     if rebuilt := repair.get("rebuilt_shards"):
-        lines.append(f"{rebuilt:,.0f} shards were damaged or missing, and are rebuilt")
+        lines.append(f"{rebuilt:,.0f} shards were damaged or missing, and have been rebuilt")
     if disputed := duties.get("sweep", {}).get("disputed"):
         lines.append(
             f"shards of {', '.join(disputed)} name different owners: none of them is deleted"

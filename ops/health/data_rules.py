@@ -1,5 +1,6 @@
 """Rules about stored data: whether it is readable, how redundant it is, and what the keeper is doing about it."""
 
+import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -74,7 +75,8 @@ def keeper_problems(inputs: HealthInputs, cluster: ClusterMap, pending: int) -> 
         )
     if keeper.is_deletion_held:
         command = admin_command(inputs, "rebuild", "later", "--put-back")
-        yield problem(Code.DELETION_HELD, command=command)
+        confirm = shlex.join(admin_command(inputs, "rebuild", "confirm"))
+        yield problem(Code.DELETION_HELD, command=command, confirm=confirm)
     if keeper.damaged_shards:
         yield problem(Code.SHARDS_DAMAGED, count=keeper.damaged_shards)
 
@@ -83,7 +85,13 @@ def orphan_problems(inputs: HealthInputs) -> Iterator[Problem]:
     """Yield what the sweep has done with blobs that no record refers to."""
     keeper, list_orphans = inputs.keeper, admin_command(inputs, "orphans", "list")
     if keeper.halted_orphans:
-        yield problem(Code.SWEEP_HALTED, command=list_orphans, count=keeper.halted_orphans)
+        yield problem(
+            Code.SWEEP_HALTED,
+            command=list_orphans,
+            count=keeper.halted_orphans,
+            restore=shlex.join(admin_command(inputs, "orphans", "restore")),
+            resume=shlex.join(admin_command(inputs, "orphans", "resume")),
+        )
     elif keeper.set_aside_blobs:
         yield problem(Code.ORPHANS_SET_ASIDE, command=list_orphans, count=keeper.set_aside_blobs)
     if keeper.reclaimed_early_blobs:

@@ -41,6 +41,8 @@ class LocalMetadata:
     size_bytes: int = 0
     quota_bytes: int = 0
     """The database's size plus the free space of its disk. 0 if unknown."""
+    lost_key_file: str = ""
+    """The path of the cluster key's file, if it no longer holds the key that is in use."""
     is_copied_to_drives: bool = True
     """False while a drained drive may hold the only copies of recent log records, and so cannot be removed."""
 

@@ -27,6 +27,7 @@ class Code(StrEnum):
     CANARY_READ_FAILED = auto()
     CANARY_DELETE_FAILED = auto()
     RESTART_BLOCKED = auto()
+    KEY_FILE_LOST = auto()
     NODE_OFFLINE = auto()
     NODE_UNREACHABLE = auto()
     DRIVE_OFFLINE = auto()
@@ -103,6 +104,7 @@ KINDS: Final[dict[str, Kind]] = {
     Code.CANARY_READ_FAILED: Kind(_CRITICAL, _READS, "requests", "OstrakaCanaryFails"),
     Code.CANARY_DELETE_FAILED: Kind(_WARNING, _DEGRADED, "requests", "OstrakaCanaryFails"),
     Code.RESTART_BLOCKED: Kind(_CRITICAL, _DEGRADED, "drives", "OstrakaToleranceGone"),
+    Code.KEY_FILE_LOST: Kind(_CRITICAL, _DEGRADED, "settings", "rebuild.md"),
     Code.NODE_OFFLINE: Kind(_WARNING, _DEGRADED, "drives", "OstrakaNodeDead"),
     Code.NODE_UNREACHABLE: Kind(_WARNING, _DEGRADED, "network", "OstrakaNodeDead"),
     Code.DRIVE_OFFLINE: Kind(_WARNING, _DEGRADED, "drives", "OstrakaDriveDead"),

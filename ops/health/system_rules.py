@@ -23,6 +23,8 @@ def metadata_problems(metadata: LocalMetadata | Etcd) -> Iterator[Problem]:
 
 
 def _local(metadata: LocalMetadata) -> Iterator[Problem]:
+    if metadata.lost_key_file:
+        yield problem(Code.KEY_FILE_LOST, path=metadata.lost_key_file)
     if not metadata.responds:
         yield problem(Code.STORAGE_PROCESS_DOWN)
     elif metadata.is_full:

@@ -19,7 +19,7 @@ from ops import warm_start
 from ops.dashboards.pages import ALERTS
 from ops.local_cluster import OSTRAKA, LocalCluster
 from tests.aws_session import SESSION
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_full_disk import fill, run
 from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
@@ -381,3 +381,25 @@ def test_doctor_notices_a_gateway_of_an_earlier_release(cluster):
     wait_for(
         lambda: running.through_gateway("doctor"), "an earlier release (gateway at", seconds=30
     )
+
+
+def test_a_copy_of_dir_is_not_the_store_and_a_lost_key_file_is_reported(tmp_path):
+    with served(tmp_path / "store") as store:
+        copy = tmp_path / "copy"
+        shutil.copytree(
+            store.directory,
+            copy,
+            ignore=shutil.ignore_patterns("drive*", "metadata", "*.sock", "*.door"),
+        )
+        refused = store.run_admin_apart("settings", "set", "--bucket-metrics=7", "--dir", str(copy))
+        assert "is a copy" in refused.stderr
+        assert store.admin("settings", "show")["bucket_metrics"] == 0
+
+        def has_lost_key():
+            problems = store.admin("status")["health"]["problems"]
+            return "key_file_lost" in [problem["code"] for problem in problems]
+
+        (store.directory / "cluster.key").unlink()
+        eventually(has_lost_key, 10)
+        shutil.copy(copy / "cluster.key", store.directory)
+        eventually(lambda: not has_lost_key(), 10)

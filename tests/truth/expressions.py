@@ -53,6 +53,7 @@ def ready(expression: str) -> str:
 
 def without_thresholds(expression: str) -> Iterator[str]:
     """Both sides of every comparison, which must each return series."""
+    expression = re.sub(r" offset \d+[mh]", "", expression)  # a test has no past that long
     for part in re.split(r" and on \(job\) | and | unless | or ", expression):
         yield from (
             side for side in re.split(r" [<>] ", part) if not re.fullmatch(r"[\d.]+", side.strip())

@@ -252,7 +252,8 @@ def test_every_alert_returns_series_without_its_threshold(scene: Scene) -> None:
     named = [
         (rule.name, side)
         for rule in rules()
-        if rule.name != "OstrakaNodeDead"  # one machine has no nodes: the cluster's test sees it
+        # One machine has no nodes and no etcd members: the cluster's test checks these two.
+        if rule.name not in ("OstrakaNodeDead", "OstrakaEtcdQuorumAtRisk")
         for side in without_thresholds(rule.expression)
     ]
     assert without_series(scene, named) == []

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from ops.admin import client
@@ -15,14 +16,15 @@ def test_no_flipped_bit_sends_commands_elsewhere(tmp_path: Path) -> None:
     run = tmp_path / "run"
     run.mkdir()
     write_ports(run, STORE)
-    assert read_ports(tmp_path) == STORE
+    written = msgspec.structs.replace(STORE, run_inode=run.stat().st_ino)
+    assert read_ports(tmp_path) == written
     file = run / "ports.json"
     data = file.read_bytes()
     for bit in range(len(data) * 8):
         flipped = bytearray(data)
         flipped[bit // 8] ^= 1 << bit % 8
         file.write_bytes(flipped)
-        assert read_ports(tmp_path) in (None, STORE), bit
+        assert read_ports(tmp_path) in (None, written), bit
     file.write_bytes(b'{"s3_url":"http://a:1","admin_url":"http://a:2"}')  # of an earlier version
     assert read_ports(tmp_path) == RunningStore(s3_url="http://a:1", admin_url="http://a:2")
 
