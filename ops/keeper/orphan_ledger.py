@@ -41,7 +41,7 @@ class SetAsideRecord(Record, frozen=True, kw_only=True):
 
 
 class SweepState(Record, frozen=True, kw_only=True):
-    """What the sweep remembers between passes and across restarts."""
+    """The state that the sweep keeps between passes and across restarts."""
 
     clock_seconds: float = 0.0
     previous_pass_ms: int = 0

@@ -17,7 +17,7 @@ SET_ASIDE_MAX = 100_000
 RECENT_PER_DRIVE = 200
 """Orphans written since the previous pass that failed writes can explain, per drive."""
 OLD_PER_DRIVE = 5
-"""The same allowance for older orphans. The previous pass saw these in use, so only rare events
+"""Older orphans that are tolerated, per drive. The previous pass saw these in use, so only rare events
 explain them, such as the deletion of an object whose record is damaged."""
 RECENT_MARGIN_MS = 15 * 60_000
 """Allows for clock skew and for writes that were in progress during the previous pass."""

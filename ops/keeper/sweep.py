@@ -79,7 +79,7 @@ class SweepProgress:
 
 @dataclass(slots=True)
 class _Scan:
-    """What one pass has found so far. Its size is bounded by the size of the ledger."""
+    """The findings of one pass. Its size is bounded by the size of the ledger."""
 
     ledger: Ledger
     search: OrphanSearch
@@ -233,7 +233,7 @@ class Sweep:
         )
 
     async def _halt(self, scan: _Scan) -> None:
-        """Record that the pass stopped. The ledger's clock stands still until a pass completes."""
+        """Record that the pass stopped. The ledger's clock is paused until a pass completes."""
         log.error(
             "the sweep is halted: it found at least %d objects on the drives that no record refers"
             " to, more than failed writes explain. List them with `ostraka admin orphans list`",

@@ -182,7 +182,8 @@ class DamagedStore:
             must_tell = kind.told if when == RUNNING else f"{kind.told}|{kind.told_at_start}"
             if re.fullmatch(must_tell, name) and not was_shown:
                 # It may be a part of an open upload, of which `tolerances` does not know.
-                eventually(lambda: self._is_shown(struck_at), 30, "status tells nothing of it")
+                # Damage to pages that are cached shows only in the next check of all rows, once a minute.
+                eventually(lambda: self._is_shown(struck_at), 90, "status tells nothing of it")
         except (AssertionError, ClientError, BotoCoreError) as error:
             failure = str(error) or repr(error)
         told = self._told()

@@ -104,7 +104,7 @@ class EtcdMetastore:
         self._alarm = SpaceAlarm(self._members, clock)
         self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
         self.writes_checksums = False
-        """Whether values get a checksum, which earlier releases cannot read. It turns on by itself when
+        """Whether values get a checksum, which earlier releases cannot read. It turns on when
         this client reads a value that has one."""
         self._pages = Pages()
         self._reads: Coalescer[WaitingRead] = Coalescer(
