@@ -56,10 +56,10 @@ def test_serve_survives_the_claimed_losses_and_admits_one_more(start, monkeypatc
     with taken_away(drives[:2]):
         oracle.check(lambda health: not health.reads_work and not health.writes_work)
 
-        # The oracle must be able to fail.
+        # The oracle must be able to fail. Reads may succeed, if the last drive has the sampled copies.
         monkeypatch.setattr(health_oracle, "SETTLE_SECONDS", 0)
         monkeypatch.setattr(health_oracle, "health_in", lambda _: honest)
-        with pytest.raises(AssertionError, match=r"state is ok.*reads are said.*writes are said"):
+        with pytest.raises(AssertionError, match=r"state is ok.*writes are said"):
             oracle.check()
 
 
