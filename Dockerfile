@@ -1,7 +1,7 @@
 # The image of Ostraka: everything pinned and hashed, no root, fit for a read-only root file system.
 #
-#   docker build -t ostraka:0.1.0 .
-#   docker run --read-only --tmpfs /tmp -p 9000:9000 -v pots:/var/lib/ostraka ostraka:0.1.0
+#   docker build -t ostraka:0.2.0 .
+#   docker run --read-only --tmpfs /tmp -p 9000:9000 -v pots:/var/lib/ostraka ostraka:0.2.0
 #
 # Pin the base by digest in your own builds: --build-arg BASE=python:3.13-slim-bookworm@sha256:…
 ARG BASE=python:3.13-slim-bookworm
