@@ -1,8 +1,8 @@
-# Unit tests of the alert rules, run by promtool: each fires, and is silent before and after.
+# Unit tests of the alert rules, run by promtool. Each alert must fire, and be silent before and after.
 rule_files: [ostraka.yaml]
 evaluation_interval: 2m  # half the work of 1m
 tests:
-  # All drives but those of m fail, one after the other; then they come back.
+  # m drives fail, one after the other, and then come back.
   - interval: 1m
     input_series:
       - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '2x20 1x30 0x36 2x60'}
@@ -19,7 +19,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: only 1 more drives may fail'
+              summary: 's: redundancy is reduced (drive failures still tolerated: 1)'
               runbook_url: ops/runbooks/OstrakaToleranceReduced.md
       - {eval_time: 45m, alertname: OstrakaToleranceGone}
       - eval_time: 86m
@@ -27,11 +27,11 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the next drive that fails may lose data'
+              summary: 's: one more drive failure may lose data'
               runbook_url: ops/runbooks/OstrakaToleranceGone.md
       - {eval_time: 90m, alertname: OstrakaToleranceGone}
       - {eval_time: 90m, alertname: OstrakaToleranceReduced}
-  # Three of the drives that hold an object are gone, then one of them is back.
+  # Three of the drives that hold an object are lost, then one of them returns.
   - interval: 1m
     input_series:
       - {series: 'ostraka_stored_blobs{job="s",instance="a",tolerance="lost"}', values: '0x10 7x20 0x20'}
@@ -47,7 +47,7 @@ tests:
               summary: 's: some objects cannot be read'
               runbook_url: ops/runbooks/OstrakaDataUnreadable.md
       - {eval_time: 40m, alertname: OstrakaDataUnreadable}
-  # A Prometheus that has never seen better days tells so too.
+  # The alert also fires if Prometheus has never seen a higher tolerance.
   - interval: 1m
     input_series:
       - {series: 'ostraka_remaining_tolerance{job="s",instance="a"}', values: '0x40'}
@@ -58,7 +58,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the next drive that fails may lose data'
+              summary: 's: one more drive failure may lose data'
               runbook_url: ops/runbooks/OstrakaToleranceGone.md
   # Three machines restart one after the other, five minutes each. Nobody is paged.
   - interval: 1m
@@ -94,7 +94,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the next drive that fails may lose data'
+              summary: 's: one more drive failure may lose data'
               runbook_url: ops/runbooks/OstrakaToleranceGone.md
       - {eval_time: 66m, alertname: OstrakaToleranceGone}
       - {eval_time: 14m, alertname: OstrakaEtcdMemberDown}
@@ -103,7 +103,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: a member of etcd is down or cut off'
+              summary: 's: an etcd member is down or unreachable'
               runbook_url: ops/runbooks/OstrakaEtcdMemberDown.md
       - eval_time: 44m
         alertname: OstrakaEtcdQuorumAtRisk
@@ -127,7 +127,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the metadata store is unavailable: requests fail'
+              summary: 's: the metadata store is unavailable and requests are failing'
               runbook_url: ops/runbooks/OstrakaMetadataUnavailable.md
       - {eval_time: 24m, alertname: OstrakaMetadataUnavailable}
       - eval_time: 32m
@@ -156,7 +156,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the drives hold many objects that the metadata does not know'
+              summary: 's: the sweep halted because many objects on the drives have no metadata record'
               runbook_url: ops/runbooks/OstrakaSweepHalted.md
       - {eval_time: 20m, alertname: OstrakaSweepHalted}
   # One gateway's canary fails briefly, and later for ten minutes.
@@ -172,10 +172,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', instance: 'a', severity: 'warning'}
             exp_annotations:
-              summary: 's: the test requests of a fail'
+              summary: 's: canary requests are failing on a'
               runbook_url: ops/runbooks/OstrakaCanaryFails.md
       - {eval_time: 24m, alertname: OstrakaCanaryFails}
-  # A drive dies; every gateway tells so, one alert comes.
+  # A drive dies; every gateway reports it, and one alert fires.
   - interval: 1m
     input_series:
       - {series: 'ostraka_drive_state{job="s",instance="a",drive="/d1",state="failed"}', values: '0x5 1x10 0x10'}
@@ -189,7 +189,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', drive: '/d1', severity: 'warning'}
             exp_annotations:
-              summary: 's: drive /d1 is gone'
+              summary: 's: drive /d1 has failed or is missing'
               runbook_url: ops/runbooks/OstrakaDriveDead.md
       - {eval_time: 20m, alertname: OstrakaDriveDead}
   # A node dies with both its drives; one mount of another node is missing.
@@ -206,10 +206,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', node: 'pots-1:9100', severity: 'warning'}
             exp_annotations:
-              summary: 's: storage node pots-1:9100 is gone'
+              summary: 's: storage node pots-1:9100 is offline'
               runbook_url: ops/runbooks/OstrakaNodeDead.md
       - {eval_time: 25m, alertname: OstrakaNodeDead}
-  # A drive errs for ten minutes.
+  # A drive returns errors for ten minutes.
   - interval: 1m
     input_series:
       - {series: 'ostraka_drive_errors_total{job="s",drive="/d1"}', values: '0x5 1+1x10 11x40'}
@@ -221,7 +221,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', drive: '/d1', severity: 'warning'}
             exp_annotations:
-              summary: 's: drive /d1 answers with errors'
+              summary: 's: drive /d1 has I/O errors'
               runbook_url: ops/runbooks/OstrakaDriveErrors.md
       - {eval_time: 40m, alertname: OstrakaDriveErrors}
   # Damaged shards stay for longer than repair takes.
@@ -238,7 +238,7 @@ tests:
               summary: 's: 3 damaged shards on /d1'
               runbook_url: ops/runbooks/OstrakaShardsDamaged.md
       - {eval_time: 100m, alertname: OstrakaShardsDamaged}
-  # Repair stands still, then goes on.
+  # Repair stalls, then resumes.
   - interval: 1m
     input_series:
       - {series: 'ostraka_repairs_pending{job="s"}', values: '0x10 50x120 20x60 0x60'}
@@ -250,7 +250,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: shards are missing and none was rebuilt for an hour'
+              summary: 's: shards are missing and none has been rebuilt for an hour'
               runbook_url: ops/runbooks/OstrakaRepairStalls.md
       - {eval_time: 150m, alertname: OstrakaRepairStalls}
   # Garbage is queued faster than it is freed, then freed.
@@ -264,10 +264,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: 165001 deletions wait for their space to be freed'
+              summary: 's: 165001 deleted blobs are waiting for garbage collection'
               runbook_url: ops/runbooks/OstrakaGarbageGrows.md
       - {eval_time: 446m, alertname: OstrakaGarbageGrows}
-  # The backlog of garbage passes its bound, and is worked off.
+  # The backlog of garbage exceeds its limit, then shrinks.
   - interval: 1m
     input_series:
       - {series: 'ostraka_garbage_slowed_commits_total{job="s",instance="g1"}', values: '0x10 0+600x20 12000x30'}
@@ -279,10 +279,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: overwrites and deletes are held up because too much garbage waits'
+              summary: 's: overwrites and deletes are throttled because garbage collection is behind'
               runbook_url: ops/runbooks/OstrakaOverwritesSlowed.md
       - {eval_time: 50m, alertname: OstrakaOverwritesSlowed}
-  # A drive fills up and is relieved.
+  # A drive fills up, then space is freed.
   - interval: 1m
     input_series:
       - {series: 'ostraka_drive_state{job="s",drive="/d1",state="full"}', values: '0x5 1x10 0x10'}
@@ -293,10 +293,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', drive: '/d1', severity: 'critical'}
             exp_annotations:
-              summary: 's: drive /d1 is full and takes no writes'
+              summary: 's: drive /d1 is full and accepts no writes'
               runbook_url: ops/runbooks/OstrakaDriveFull.md
       - {eval_time: 20m, alertname: OstrakaDriveFull}
-  # Space runs low; two gateways tell of the same two drives.
+  # Space runs low; two gateways report the same two drives.
   - interval: 1m
     input_series:
       - {series: 'ostraka_drive_capacity_bytes{job="s",instance="a",drive="/d1"}', values: '1000x90'}
@@ -314,10 +314,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: 10% of the space is left'
+              summary: 's: 10% of the drive capacity is free'
               runbook_url: ops/runbooks/OstrakaCapacityLow.md
       - {eval_time: 70m, alertname: OstrakaCapacityLow}
-  # Every gateway is gone, and comes back. One of two would be no reason.
+  # All gateways stop and come back. Losing one of two gateways does not fire the alert.
   - interval: 1m
     input_series:
       - {series: 'ostraka_process_open_files{job="s",instance="a",process="worker-0"}', values: '9x10 _x60 0x20'}
@@ -329,10 +329,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: no gateway answers Prometheus'
+              summary: 's: Prometheus cannot scrape any gateway'
               runbook_url: ops/runbooks/OstrakaSilent.md
       - {eval_time: 75m, alertname: OstrakaSilent}
-  # It lasts for hours while Prometheus still asks; a store that was taken off its list is forgotten.
+  # The alert lasts for hours while the store is a target, and ends for a store that no longer is.
   - interval: 1m
     input_series:
       - {series: 'ostraka_process_open_files{job="s",instance="a",process="worker-0"}', values: '9x10 _x240 9x20'}
@@ -345,10 +345,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: no gateway answers Prometheus'
+              summary: 's: Prometheus cannot scrape any gateway'
               runbook_url: ops/runbooks/OstrakaSilent.md
       - {eval_time: 262m, alertname: OstrakaSilent}
-  # Too few drives take writes.
+  # Too few drives accept writes.
   - interval: 1m
     input_series:
       - {series: 'ostraka_write_quorum{job="s",instance="a"}', values: '1x5 0x10 1x10'}
@@ -360,10 +360,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: writes are refused'
+              summary: 's: writes are failing at every gateway'
               runbook_url: ops/runbooks/OstrakaNoWriteQuorum.md
       - {eval_time: 20m, alertname: OstrakaNoWriteQuorum}
-  # A tenth of the requests fails. What clients do wrong is no reason.
+  # A tenth of the requests fails. Client errors do not count.
   - interval: 1m
     input_series:
       - {series: 'ostraka_requests_total{job="s",operation="PutObject",code="200"}', values: '0+900x60'}
@@ -377,10 +377,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: 10% of requests fail'
+              summary: 's: 10% of requests are failing'
               runbook_url: ops/runbooks/OstrakaErrorRateHigh.md
       - {eval_time: 45m, alertname: OstrakaErrorRateHigh}
-  # A request meets a bug.
+  # A request fails with an internal error.
   - interval: 1m
     input_series:
       - {series: 'ostraka_internal_errors_total{job="s",instance="a"}', values: '0x5 1x40'}
@@ -392,10 +392,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: requests met a bug'
+              summary: 's: requests failed with an internal error'
               runbook_url: ops/runbooks/OstrakaInternalErrors.md
       - {eval_time: 40m, alertname: OstrakaInternalErrors}
-  # A client asks for an object that is lost.
+  # A client requests a lost object.
   - interval: 1m
     input_series:
       - {series: 'ostraka_unreadable_reads_total{job="s",instance="a"}', values: '0x5 1x40'}
@@ -406,7 +406,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: clients asked for data that cannot be read'
+              summary: 's: requests failed because objects are unreadable'
               runbook_url: ops/runbooks/OstrakaReadsFail.md
       - {eval_time: 40m, alertname: OstrakaReadsFail}
   # Reads wait for more than a second.
@@ -423,7 +423,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: one GET in a hundred waits 2.485s for its first byte'
+              summary: 's: the p99 time to first byte of GET is 2.485s'
               runbook_url: ops/runbooks/OstrakaReadsSlow.md
       - {eval_time: 60m, alertname: OstrakaReadsSlow}
   # A process stalls.
@@ -452,10 +452,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', instance: 'a', severity: 'warning'}
             exp_annotations:
-              summary: 's: lines of the access log were lost on a'
+              summary: 's: access log lines were lost on a'
               runbook_url: ops/runbooks/OstrakaAccessLogLosesLines.md
       - {eval_time: 40m, alertname: OstrakaAccessLogLosesLines}
-  # A webhook is away for forty minutes; another one is merely busy.
+  # A webhook is offline for forty minutes; another one is merely busy.
   - interval: 1m
     input_series:
       - {series: 'ostraka_events_waiting{job="s",instance="a",destination="hook"}', values: '0x10 7x40 0x20'}
@@ -469,10 +469,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', destination: 'hook', severity: 'warning'}
             exp_annotations:
-              summary: 's: destination hook takes no event notifications, 7 wait'
+              summary: 's: destination hook accepts no event notifications, 7 are queued'
               runbook_url: ops/runbooks/OstrakaEventsNotTaken.md
       - {eval_time: 60m, alertname: OstrakaEventsNotTaken}
-  # A bucket's versions wait for a store that takes none; another one takes them, and another bucket's
+  # One destination accepts no versions of a bucket. A second destination accepts them, and another bucket's
   # backlog shrinks.
   - interval: 1m
     input_series:
@@ -489,10 +489,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', bucket: 'b', destination: 'far/b', severity: 'warning'}
             exp_annotations:
-              summary: 's: bucket b is not replicated to far/b, 7 versions wait'
+              summary: 's: bucket b is not being replicated to far/b, 7 versions are queued'
               runbook_url: ops/runbooks/OstrakaReplicationStuck.md
       - {eval_time: 60m, alertname: OstrakaReplicationStuck}
-  # Some are refused, until somebody mends the reason.
+  # Some versions are rejected until the cause is fixed.
   - interval: 1m
     input_series:
       - {series: 'ostraka_replication_refused{job="s",instance="a",bucket="b",destination="far/b"}', values: '0x10 3x40 0x20'}
@@ -503,10 +503,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', bucket: 'b', destination: 'far/b', severity: 'warning'}
             exp_annotations:
-              summary: 's: 3 versions of bucket b are refused by far/b'
+              summary: 's: 3 versions of bucket b were rejected by far/b'
               runbook_url: ops/runbooks/OstrakaReplicationRefused.md
       - {eval_time: 60m, alertname: OstrakaReplicationRefused}
-  # etcd has no leader. That of another job is none of ours.
+  # etcd has no leader. The etcd of another job is ignored.
   - interval: 1m
     input_series:
       - {series: 'etcd_server_has_leader{job="s",instance="e1"}', values: '1x5 0x10 1x10'}
@@ -519,10 +519,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: no member of etcd has a leader'
+              summary: 's: etcd has no leader'
               runbook_url: ops/runbooks/OstrakaEtcdNoLeader.md
       - {eval_time: 20m, alertname: OstrakaEtcdNoLeader}
-  # etcd fills up and is defragmented. That of another job is none of ours.
+  # etcd fills up and is defragmented. The etcd of another job is ignored.
   - interval: 1m
     input_series:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="s",instance="e1"}', values: '10x10 90x30 10x20'}
@@ -537,10 +537,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the metadata has used 90% of its room'
+              summary: 's: the metadata has used 90% of its quota'
               runbook_url: ops/runbooks/OstrakaEtcdHeadroom.md
       - {eval_time: 50m, alertname: OstrakaEtcdHeadroom}
-  # Nobody asks etcd, as in clusters of `ostraka up`; its gateways tell.
+  # etcd is not scraped, as under `ostraka up`, so the gateways report its size.
   - interval: 1m
     input_series:
       - {series: 'ostraka_metadata_size_bytes{job="s",instance="a",kind="file"}', values: '10x10 90x30 10x20'}
@@ -553,7 +553,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the metadata has used 90% of its room'
+              summary: 's: the metadata has used 90% of its quota'
               runbook_url: ops/runbooks/OstrakaEtcdHeadroom.md
       - {eval_time: 50m, alertname: OstrakaEtcdHeadroom}
   # Flushes of etcd's log are slow.
@@ -570,10 +570,10 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', instance: 'e1', severity: 'warning'}
             exp_annotations:
-              summary: 's: flushes of etcd''s log on e1 take 199ms'
+              summary: 's: the p99 latency of etcd log flushes on e1 is 199ms'
               runbook_url: ops/runbooks/OstrakaEtcdSlow.md
       - {eval_time: 60m, alertname: OstrakaEtcdSlow}
-  # The metadata store is full, as one of two gateways has seen; then there is room again.
+  # The metadata store is full according to one of two gateways, then has space again.
   - interval: 1m
     input_series:
       - {series: 'ostraka_metadata_full{job="s",instance="a"}', values: '0x10 1x20 0x20'}
@@ -585,7 +585,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'critical'}
             exp_annotations:
-              summary: 's: the metadata store is full: writes are refused'
+              summary: 's: the metadata store is full and writes are failing'
               runbook_url: ops/runbooks/OstrakaMetadataFull.md
       - {eval_time: 40m, alertname: OstrakaMetadataFull}
   - interval: 1m
@@ -600,18 +600,18 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: the metadata was rebuilt or is older than the drives remember: nothing is deleted until you confirm'
+              summary: 's: the metadata was rebuilt or is older than the drives; deletion is paused until you confirm it'
               runbook_url: ops/runbooks/OstrakaMetadataHeld.md
       - eval_time: 20m
         alertname: OstrakaRecordsDamaged
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: 2 metadata records are damaged and cannot be mended'
+              summary: 's: 2 metadata records are damaged and cannot be repaired'
               runbook_url: ops/runbooks/OstrakaRecordsDamaged.md
       - {eval_time: 42m, alertname: OstrakaMetadataHeld}
       - {eval_time: 42m, alertname: OstrakaRecordsDamaged}
-  # No snapshot of the metadata gets on; every process that tells of it tells the same.
+  # The metadata snapshot makes no progress. Every process reports the same age.
   - interval: 5m
     input_series:
       - {series: 'ostraka_snapshot_age_seconds{job="s",instance="a"}', values: '20x5 300+300x20 30x10'}
@@ -623,6 +623,6 @@ tests:
         exp_alerts:
           - exp_labels: {job: 's', severity: 'warning'}
             exp_annotations:
-              summary: 's: the drives tell the metadata as it was 1h 35m 0s ago'
+              summary: 's: the metadata snapshot on the drives is 1h 35m 0s old'
               runbook_url: ops/runbooks/OstrakaSnapshotOld.md
       - {eval_time: 170m, alertname: OstrakaSnapshotOld}

@@ -1,5 +1,5 @@
-# Alert rules. Each has a page under ops/runbooks and a test in ops/alerts/tests.yaml. Gauges of the
-# store are told alike by every gateway and keeper, so they are reduced by job, never summed.
+# Alert rules. Each has a runbook in ops/runbooks and a test in ops/alerts/tests.yaml. Every gateway
+# and keeper reports the same store-wide gauges, so rules take their max or min by job, never the sum.
 groups:
   - name: ostraka-data
     rules:
@@ -10,43 +10,43 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: some objects cannot be read"
           runbook_url: ops/runbooks/OstrakaDataUnreadable.md
-      # The store itself rates the problem a warning while a node may only be restarting. The second half fires
-      # after 30 minutes in any case, and also for gateways of earlier releases.
+      # The store rates this problem a warning while a node may only be restarting. The second half of
+      # the expression fires after 30 minutes regardless, and also covers gateways of earlier releases.
       - alert: OstrakaToleranceGone
         expr: max by (job) (ostraka_health_problems{problem=~"no_redundancy_left|restart_blocked",severity="critical"}) > 0 or max by (job) (max_over_time(ostraka_remaining_tolerance[30m])) < 1 and max by (job) (ostraka_remaining_tolerance offset 30m) < 1 and max by (job) (ostraka_scheme_shards{kind="parity"}) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the next drive that fails may lose data"
+          summary: "{{ $labels.job }}: one more drive failure may lose data"
           runbook_url: ops/runbooks/OstrakaToleranceGone.md
       - alert: OstrakaToleranceReduced
         expr: min by (job) (ostraka_remaining_tolerance) < max by (job) (max_over_time(ostraka_remaining_tolerance[7d]))
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: only {{ $value }} more drives may fail"
+          summary: "{{ $labels.job }}: redundancy is reduced (drive failures still tolerated: {{ $value }})"
           runbook_url: ops/runbooks/OstrakaToleranceReduced.md
       - alert: OstrakaDriveDead
         expr: max by (job, drive) (ostraka_drive_state{state=~"failed|missing"}) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: drive {{ $labels.drive }} is gone"
+          summary: "{{ $labels.job }}: drive {{ $labels.drive }} has failed or is missing"
           runbook_url: ops/runbooks/OstrakaDriveDead.md
-      # Drives of a node that is away are named NODE:ID; others by their path.
+      # The drives of an offline node are labeled NODE:ID. Other drives are labeled with their path.
       - alert: OstrakaNodeDead
         expr: max by (job, node) (label_replace(ostraka_drive_state{state="missing",drive!~".*/.*"}, "node", "$1", "drive", "(.*):[0-9a-f]+")) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: storage node {{ $labels.node }} is gone"
+          summary: "{{ $labels.job }}: storage node {{ $labels.node }} is offline"
           runbook_url: ops/runbooks/OstrakaNodeDead.md
       - alert: OstrakaDriveErrors
         expr: max by (job, drive) (increase(ostraka_drive_errors_total[15m])) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: drive {{ $labels.drive }} answers with errors"
+          summary: "{{ $labels.job }}: drive {{ $labels.drive }} has I/O errors"
           runbook_url: ops/runbooks/OstrakaDriveErrors.md
       - alert: OstrakaShardsDamaged
         expr: max by (job, drive) (ostraka_drive_quarantined_shards) > 0
@@ -60,42 +60,42 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: shards are missing and none was rebuilt for an hour"
+          summary: "{{ $labels.job }}: shards are missing and none has been rebuilt for an hour"
           runbook_url: ops/runbooks/OstrakaRepairStalls.md
       - alert: OstrakaSnapshotOld
         expr: min by (job) (ostraka_snapshot_age_seconds) > 3600
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the drives tell the metadata as it was {{ $value | humanizeDuration }} ago"
+          summary: "{{ $labels.job }}: the metadata snapshot on the drives is {{ $value | humanizeDuration }} old"
           runbook_url: ops/runbooks/OstrakaSnapshotOld.md
       - alert: OstrakaMetadataHeld
         expr: max by (job) (ostraka_rebuild_unconfirmed) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the metadata was rebuilt or is older than the drives remember: nothing is deleted until you confirm"
+          summary: "{{ $labels.job }}: the metadata was rebuilt or is older than the drives; deletion is paused until you confirm it"
           runbook_url: ops/runbooks/OstrakaMetadataHeld.md
       - alert: OstrakaRecordsDamaged
         expr: max by (job) (ostraka_metadata_records_damaged) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} metadata records are damaged and cannot be mended"
+          summary: "{{ $labels.job }}: {{ $value }} metadata records are damaged and cannot be repaired"
           runbook_url: ops/runbooks/OstrakaRecordsDamaged.md
       - alert: OstrakaGarbageGrows
         expr: min by (job) (min_over_time(ostraka_garbage_pending[6h])) > 100000 and max by (job) (delta(ostraka_garbage_pending[6h])) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} deletions wait for their space to be freed"
+          summary: "{{ $labels.job }}: {{ $value }} deleted blobs are waiting for garbage collection"
           runbook_url: ops/runbooks/OstrakaGarbageGrows.md
       - alert: OstrakaOverwritesSlowed
         expr: sum by (job) (rate(ostraka_garbage_slowed_commits_total[5m])) + sum by (job) (rate(ostraka_garbage_refused_commits_total[5m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: overwrites and deletes are held up because too much garbage waits"
+          summary: "{{ $labels.job }}: overwrites and deletes are throttled because garbage collection is behind"
           runbook_url: ops/runbooks/OstrakaOverwritesSlowed.md
   - name: ostraka-capacity
     rules:
@@ -104,71 +104,71 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: drive {{ $labels.drive }} is full and takes no writes"
+          summary: "{{ $labels.job }}: drive {{ $labels.drive }} is full and accepts no writes"
           runbook_url: ops/runbooks/OstrakaDriveFull.md
       - alert: OstrakaCapacityLow
         expr: sum by (job) (max by (job, drive) (ostraka_drive_free_bytes)) / sum by (job) (max by (job, drive) (ostraka_drive_capacity_bytes)) < 0.15
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of the space is left"
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of the drive capacity is free"
           runbook_url: ops/runbooks/OstrakaCapacityLow.md
   - name: ostraka-service
     rules:
-      # For an hour in any case, then for as long as Prometheus asks anything of the store, up to a day.
+      # Fires for an hour after the last scrape, or for up to a day while the store is still a target.
       - alert: OstrakaSilent
         expr: count by (job) (max_over_time(ostraka_process_open_files{process=~"worker.*"}[1h])) unless count by (job) (ostraka_process_open_files{process=~"worker.*"}) or count by (job) (max_over_time(ostraka_process_open_files{process=~"worker.*"}[1d])) and on (job) group by (job) (up) unless count by (job) (ostraka_process_open_files{process=~"worker.*"})
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no gateway answers Prometheus"
+          summary: "{{ $labels.job }}: Prometheus cannot scrape any gateway"
           runbook_url: ops/runbooks/OstrakaSilent.md
       - alert: OstrakaCanaryFails
         expr: min by (job, instance) (ostraka_canary_success) < 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the test requests of {{ $labels.instance }} fail"
+          summary: "{{ $labels.job }}: canary requests are failing on {{ $labels.instance }}"
           runbook_url: ops/runbooks/OstrakaCanaryFails.md
       - alert: OstrakaNoWriteQuorum
         expr: max by (job) (ostraka_write_quorum) < 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: writes are refused"
+          summary: "{{ $labels.job }}: writes are failing at every gateway"
           runbook_url: ops/runbooks/OstrakaNoWriteQuorum.md
       - alert: OstrakaErrorRateHigh
         expr: sum by (job) (rate(ostraka_requests_total{code=~"InternalError|ServiceUnavailable|SlowDown|5.."}[5m])) / sum by (job) (rate(ostraka_requests_total[5m])) > 0.05
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of requests fail"
+          summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of requests are failing"
           runbook_url: ops/runbooks/OstrakaErrorRateHigh.md
       - alert: OstrakaInternalErrors
         expr: sum by (job) (increase(ostraka_internal_errors_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: requests met a bug"
+          summary: "{{ $labels.job }}: requests failed with an internal error"
           runbook_url: ops/runbooks/OstrakaInternalErrors.md
       - alert: OstrakaReadsFail
         expr: sum by (job) (increase(ostraka_unreadable_reads_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: clients asked for data that cannot be read"
+          summary: "{{ $labels.job }}: requests failed because objects are unreadable"
           runbook_url: ops/runbooks/OstrakaReadsFail.md
       - alert: OstrakaReadsSlow
         expr: histogram_quantile(0.99, sum by (job, le) (rate(ostraka_first_byte_seconds_bucket{operation="GetObject"}[5m]))) > 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: one GET in a hundred waits {{ $value | humanizeDuration }} for its first byte"
+          summary: "{{ $labels.job }}: the p99 time to first byte of GET is {{ $value | humanizeDuration }}"
           runbook_url: ops/runbooks/OstrakaReadsSlow.md
       - alert: OstrakaSweepHalted
         expr: max by (job) (ostraka_health_problems{problem="sweep_halted"}) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the drives hold many objects that the metadata does not know"
+          summary: "{{ $labels.job }}: the sweep halted because many objects on the drives have no metadata record"
           runbook_url: ops/runbooks/OstrakaSweepHalted.md
       - alert: OstrakaClockSkew
         expr: max by (job) (ostraka_health_problems{problem=~"clock_wrong|clock_skew"}) > 0
@@ -188,28 +188,28 @@ groups:
         expr: sum by (job, instance) (increase(ostraka_access_log_lost_lines_total[15m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: lines of the access log were lost on {{ $labels.instance }}"
+          summary: "{{ $labels.job }}: access log lines were lost on {{ $labels.instance }}"
           runbook_url: ops/runbooks/OstrakaAccessLogLosesLines.md
       - alert: OstrakaEventsNotTaken
         expr: max by (job, destination) (ostraka_events_waiting) > 0 unless max by (job, destination) (increase(ostraka_events_delivered_total[15m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: destination {{ $labels.destination }} takes no event notifications, {{ $value }} wait"
+          summary: "{{ $labels.job }}: destination {{ $labels.destination }} accepts no event notifications, {{ $value }} are queued"
           runbook_url: ops/runbooks/OstrakaEventsNotTaken.md
       - alert: OstrakaReplicationStuck
         expr: max by (job, bucket, destination) (ostraka_replication_waiting) > 0 unless max by (job, bucket, destination) (increase(ostraka_replication_sent_total[15m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: bucket {{ $labels.bucket }} is not replicated to {{ $labels.destination }}, {{ $value }} versions wait"
+          summary: "{{ $labels.job }}: bucket {{ $labels.bucket }} is not being replicated to {{ $labels.destination }}, {{ $value }} versions are queued"
           runbook_url: ops/runbooks/OstrakaReplicationStuck.md
       - alert: OstrakaReplicationRefused
         expr: max by (job, bucket, destination) (ostraka_replication_refused) > 0
         for: 20m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: {{ $value }} versions of bucket {{ $labels.bucket }} are refused by {{ $labels.destination }}"
+          summary: "{{ $labels.job }}: {{ $value }} versions of bucket {{ $labels.bucket }} were rejected by {{ $labels.destination }}"
           runbook_url: ops/runbooks/OstrakaReplicationRefused.md
   - name: ostraka-metadata
     rules:
@@ -218,22 +218,22 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the metadata store is full: writes are refused"
+          summary: "{{ $labels.job }}: the metadata store is full and writes are failing"
           runbook_url: ops/runbooks/OstrakaMetadataFull.md
-      # All gateways must agree: one that is cut off leaves the load balancer by itself.
+      # All gateways must agree: the load balancer already removes a single gateway that is cut off.
       - alert: OstrakaMetadataUnavailable
         expr: min by (job) (sum by (job, instance) (ostraka_health_problems{problem=~"storage_process_down|etcd_no_quorum|etcd_unreachable|etcd_corrupt"})) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the metadata store is unavailable: requests fail"
+          summary: "{{ $labels.job }}: the metadata store is unavailable and requests are failing"
           runbook_url: ops/runbooks/OstrakaMetadataUnavailable.md
       - alert: OstrakaEtcdMemberDown
         expr: max by (job) (ostraka_health_problems{problem="etcd_member_down"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: a member of etcd is down or cut off"
+          summary: "{{ $labels.job }}: an etcd member is down or unreachable"
           runbook_url: ops/runbooks/OstrakaEtcdMemberDown.md
       - alert: OstrakaEtcdQuorumAtRisk
         expr: max by (job) (ostraka_tolerance{domain="etcd_members"}) < 1 and max by (job) (ostraka_health_problems{problem="etcd_member_down"}) > 0
@@ -242,7 +242,7 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: etcd loses its quorum if one more member stops"
           runbook_url: ops/runbooks/OstrakaEtcdQuorumAtRisk.md
-  # Other etcds may be scraped by the same Prometheus: only those of a job that also has Ostraka count.
+  # Prometheus may scrape unrelated etcd clusters, so these rules match only jobs that include Ostraka.
   - name: ostraka-etcd
     rules:
       - alert: OstrakaEtcdNoLeader
@@ -250,20 +250,21 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: no member of etcd has a leader"
+          summary: "{{ $labels.job }}: etcd has no leader"
           runbook_url: ops/runbooks/OstrakaEtcdNoLeader.md
-      # Gateways tell it too: not everywhere is etcd itself scraped. Those before etcd 3.6 tell no quota.
+      # Gateways also report the size, because etcd is not always scraped. They cannot report the quota
+      # of an etcd older than 3.6.
       - alert: OstrakaEtcdHeadroom
         expr: max by (job) (ostraka_metadata_size_bytes{kind="file"}) / min by (job) (ostraka_metadata_quota_bytes) > 0.8 or max by (job) (etcd_mvcc_db_total_size_in_bytes) / min by (job) (etcd_server_quota_backend_bytes) > 0.8 and on (job) group by (job) (ostraka_requests_inflight)
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: the metadata has used {{ $value | humanizePercentage }} of its room"
+          summary: "{{ $labels.job }}: the metadata has used {{ $value | humanizePercentage }} of its quota"
           runbook_url: ops/runbooks/OstrakaEtcdHeadroom.md
       - alert: OstrakaEtcdSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(etcd_disk_wal_fsync_duration_seconds_bucket[5m]))) > 0.1 and on (job) group by (job) (ostraka_requests_inflight)
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: flushes of etcd's log on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: the p99 latency of etcd log flushes on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           runbook_url: ops/runbooks/OstrakaEtcdSlow.md
