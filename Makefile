@@ -44,7 +44,7 @@ serve: $(RUN_READY)
 
 # etcd comes with the test requirements; another one is named by the variable ETCD.
 cluster: $(TEST_READY)
-	@exec $(BIN)/python -m ops.local_cluster "$${DIR:-./cluster}" $${ARGS:-}
+	@exec $(BIN)/python -m tests.support.local_cluster "$${DIR:-./cluster}" $${ARGS:-}
 
 test: $(TEST_READY)
 	@$(BIN)/python -m pytest $(IN_PARALLEL) --durations 10 $(TESTS) $(PYTEST_ARGS)

@@ -21,6 +21,7 @@ from gateway.authorization import (
 )
 from gateway.caller_identity import identify, session_token_of
 from gateway.context import Context
+from gateway.failures import refusal_of
 from gateway.http.message import HttpRequest
 from gateway.iam.service import QueryService, is_query_request
 from gateway.metadata.errors import NotBucketOwner
@@ -29,9 +30,8 @@ from gateway.metrics import RequestCounts
 from gateway.minio_admin.service import MINIO, MinioAdmin, is_admin_request
 from gateway.minio_replication import SENT_BY_MINIO, is_health_probe, translate_request
 from gateway.operation import AnyOperation, Resource
-from gateway.operations.cors import PREFLIGHT, answer_preflight, headers_of_answer
-from gateway.operations.late_answers import LateDocument
-from gateway.refusals import refusal_of
+from gateway.operations.buckets.cors import PREFLIGHT, answer_preflight, headers_of_answer
+from gateway.operations.keepalive_responses import LateDocument
 from gateway.router import Router
 from gateway.s3.addressing import locate, parse_query, split_target
 from gateway.s3.authentication import Claim, parse_claim

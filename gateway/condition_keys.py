@@ -13,14 +13,14 @@ from urllib.parse import parse_qsl, unquote_plus
 
 from gateway.domain.bucket_inventory import OPTIONAL_FIELDS
 from gateway.domain.encryption import ENCRYPTION, KEY_ID, KMS
-from gateway.domain.iam_tags import of_key
+from gateway.domain.identity.iam_tags import of_key
 from gateway.domain.tags import Tags
-from gateway.s3.documents import BucketConfiguration, parse_create_bucket, parse_tagging
-from gateway.s3.encryption_documents import parse_encryption_update
+from gateway.s3.documents.encryption import parse_encryption_update
+from gateway.s3.documents.inventory import parse_inventory
+from gateway.s3.documents.lock import parse_legal_hold, parse_retention
+from gateway.s3.documents.requests import BucketConfiguration, parse_create_bucket, parse_tagging
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import format_iso8601, parse_iso8601
-from gateway.s3.inventory_documents import parse_inventory
-from gateway.s3.lock_documents import parse_legal_hold, parse_retention
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import timestamp_seconds
 

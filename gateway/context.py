@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 from gateway.kms.port import KeyService
 from gateway.metadata.store import Metadata
-from gateway.objects.port import Objects
-from placement.clock import Clock, Randomness
+from gateway.objects.interface import Objects
+from placement.runtime.clock import Clock, Randomness
 
 
 @dataclass(frozen=True, slots=True)

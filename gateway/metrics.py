@@ -1,6 +1,6 @@
 """Request counters of a gateway process, cheap enough for every request.
 
-The admin process collects one snapshot from each worker and adds them up (`ops/metrics.py`).
+The admin process collects one snapshot from each worker and adds them up (`ops/monitoring/metrics.py`).
 """
 
 from bisect import bisect_left

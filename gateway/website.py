@@ -21,12 +21,12 @@ from gateway.domain.website import (
     location_of,
     routed,
 )
+from gateway.failures import refusal_of
 from gateway.http.message import HttpRequest
 from gateway.metadata.buckets.website import stored_website
-from gateway.operations.cors import headers_of_answer
-from gateway.operations.get_object import OPERATIONS
-from gateway.operations.object_headers import WEBSITE_REDIRECT
-from gateway.refusals import refusal_of
+from gateway.operations.buckets.cors import headers_of_answer
+from gateway.operations.objects.get_object import OPERATIONS
+from gateway.operations.objects.headers import WEBSITE_REDIRECT
 from gateway.s3.addressing import bucket_of_host, locate, split_target
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response

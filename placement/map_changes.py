@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from placement.balance import balanced, balanced_again
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
-from placement.membership import DriveRecord
+from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
 
 WEIGHT_UNIT_BYTES = 1 << 40

@@ -10,21 +10,30 @@ from typing import Any, TypeVar
 
 import xxhash
 
-from placement.clock import Clock, Randomness
-from placement.cpu_pressure import CpuPressure, RunQueueDelay
 from placement.ids import BlobId, DriveId, Slot
-from placement.yielding import Yielding
-from storage_node.blob_lookup import BLOBS_AT_ONCE, Rows, bounds_of
-from storage_node.committer import Committer, Part, Ticket, awaited_ticket
-from storage_node.drive import Drive, LogFloor, Run
-from storage_node.drive_supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.cpu_pressure import CpuPressure, RunQueueDelay
+from placement.runtime.yielding import Yielding
+from storage_node.drive.committer import Committer, Part, Ticket, awaited_ticket
+from storage_node.drive.drive import Drive, LogFloor, Run
+from storage_node.drive.recovery import read_boot_id
+from storage_node.drive.shard_verification import verify_shard
+from storage_node.drive.staging import Stager
+from storage_node.drive.supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
 from storage_node.fencing import FencingTerms
-from storage_node.files import FileLayer
-from storage_node.flush import Flusher, open_flusher
-from storage_node.flush_deadlines import FlushWatch, Patience
-from storage_node.index import Entry, IndexDamaged, decode_entry
-from storage_node.offload import Offload, ThreadOffload
-from storage_node.port import (
+from storage_node.formats.segment_record import (
+    EVERY_PLACE,
+    NO_PAYLOAD_CHECKSUM,
+    RecordKind,
+    record_size_bytes,
+    shard_key,
+    shard_of,
+)
+from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
+from storage_node.index.blob_lookup import BLOBS_AT_ONCE, Rows, bounds_of
+from storage_node.index.index import Entry, IndexDamaged, decode_entry
+from storage_node.index.shard_location import NotTheShard
+from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     Buffer,
     CommitShard,
@@ -36,19 +45,10 @@ from storage_node.port import (
     ShardInfo,
     StagedShard,
 )
-from storage_node.recovery import read_boot_id
-from storage_node.segment_record import (
-    EVERY_PLACE,
-    NO_PAYLOAD_CHECKSUM,
-    RecordKind,
-    record_size_bytes,
-    shard_key,
-    shard_of,
-)
-from storage_node.shard import ENVELOPE_SIZE_BYTES_MAX
-from storage_node.shard_place import NotTheShard
-from storage_node.shard_verification import verify_shard
-from storage_node.staging import Stager
+from storage_node.io.files import FileLayer
+from storage_node.io.flush import Flusher, open_flusher
+from storage_node.io.flush_deadlines import FlushWatch, Patience
+from storage_node.io.offload import Offload, ThreadOffload
 
 log = logging.getLogger(__name__)
 

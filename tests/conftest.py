@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
-from tests import compiled_sources, time_limits
+from tests.support import compiled_sources, time_limits
 
 for name, examples in (("ostraka", 40), ("soak", 500)):
     settings.register_profile(
@@ -36,7 +36,7 @@ LONGEST_FIRST = (
     "functional/test_iam.py",
     "functional/test_iam_policies.py",
     "helm/test_scripts.py",
-    "unit/test_balance.py",
+    "unit/placement/test_balance.py",
     "functional/test_notifications.py",
     "functional/test_quotas.py",
     "functional/test_hung_processes.py",

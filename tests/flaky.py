@@ -1,4 +1,4 @@
-"""Repeats tests and prints which failed, how often: `make flaky RUNS=20 TESTS=tests/unit/test_rpc.py`."""
+"""Repeats tests and prints which failed, how often: `make flaky RUNS=20 TESTS=tests/unit/placement/rpc/test_rpc.py`."""
 
 import argparse
 import re

@@ -22,9 +22,9 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.objects.errors import ObjectsError
 from gateway.operation import AnyOperation
-from gateway.operations.copy_object import COPY_SOURCE, copy_source
-from gateway.operations.cors import PREFLIGHT
-from gateway.operations.service_objects import put_service_object
+from gateway.operations.buckets.cors import PREFLIGHT
+from gateway.operations.objects.copy_object import COPY_SOURCE, copy_source
+from gateway.operations.objects.service_objects import put_service_object
 from gateway.s3.errors import S3Error
 from gateway.s3.message import ObjectAccess
 from gateway.website import WEBSITE

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from gateway.domain.write_plan import scheme_for
+from gateway.domain.storage.write_plan import scheme_for
 from placement.schemes import Scheme, Schemes
 
 STANDARD: Final = "STANDARD"

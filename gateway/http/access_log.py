@@ -15,7 +15,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from gateway.http.message import HttpRequest
-from placement.clock import Clock
+from placement.runtime.clock import Clock
 
 logger = logging.getLogger("ostraka.http")
 

@@ -10,9 +10,9 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from gateway.http.message import HttpRequest
-from gateway.http.webhook import DeliveryFailed, Webhook, Webhooks
+from gateway.http_client.webhook import DeliveryFailed, Webhook, Webhooks
 from gateway.s3.message import ObjectAccess
-from placement.clock import Clock
+from placement.runtime.clock import Clock
 
 WAITING_BYTES_MAX: Final = 8 << 20
 """Of lines that a webhook has not taken yet: further ones are counted and dropped."""

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from gateway.http.message import HttpRequest
-from placement.clock import Clock
+from placement.runtime.clock import Clock
 
 WATCH_VERB: Final = 98
 """Of a gateway process: a `Question`, answered by a `Sight`."""

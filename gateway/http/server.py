@@ -17,8 +17,8 @@ from gateway.http.protocol import HttpProtocol
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.http.worker_state import WorkerState
-from placement.clock import Clock, Randomness
-from placement.tls import server_context
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.tls import server_context
 
 _CANCELLED_SECONDS = 2.0
 """How long cancelled requests may take to clean up."""

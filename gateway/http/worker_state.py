@@ -16,7 +16,7 @@ from gateway.http.response_head import RETRY_AFTER_SECONDS, fixed_headers
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.s3.message import S3Response
-from placement.clock import Clock, Randomness
+from placement.runtime.clock import Clock, Randomness
 
 logger = logging.getLogger("ostraka.http")
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from gateway.context import Context
-from gateway.domain import iam
-from gateway.domain.iam import IamRefused, Kind
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import IamRefused, Kind
 from gateway.domain.tags import Tags
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.request_form import Form

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from gateway.authorization import caller_of
 from gateway.condition_keys import RequestConditionKeys
-from gateway.domain.iam_tags import of_key
+from gateway.domain.identity.iam_tags import of_key
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.tags import Tags
 from gateway.iam.action import Call

@@ -1,6 +1,6 @@
 """Actions that users, groups and roles share: list, rename and delete by name."""
 
-from gateway.domain.iam import Kind
+from gateway.domain.identity.iam import Kind
 from gateway.iam.action import Call, Handle
 from gateway.iam.response_elements import entity_element, page_element
 from gateway.iam.responses import Answer

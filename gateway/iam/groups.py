@@ -1,6 +1,6 @@
 """IAM groups and their members."""
 
-from gateway.domain.iam import GROUP, USER
+from gateway.domain.identity.iam import GROUP, USER
 from gateway.iam.action import Action, Call
 from gateway.iam.entity_actions import deleting, listing, renaming
 from gateway.iam.response_elements import cut, entity_element

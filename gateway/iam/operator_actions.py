@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from gateway.domain.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamRefused, Refusal
 from gateway.iam.action import Call
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form

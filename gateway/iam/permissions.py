@@ -3,7 +3,7 @@
 from itertools import product
 
 from gateway.domain.access import may_by_identity
-from gateway.domain.iam import not_authorized
+from gateway.domain.identity.iam import not_authorized
 from gateway.domain.tags import Tags
 from gateway.iam.action import Action, Call, resources_of
 from gateway.iam.condition_keys import access_request_of

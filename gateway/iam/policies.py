@@ -1,8 +1,8 @@
 """IAM policies: managed ones, inline ones, and attachments to users, groups and roles."""
 
-from gateway.domain import iam
-from gateway.domain.iam import GROUP, POLICY, ROLE, USER, IamRefused, Kind, Refusal
-from gateway.domain.managed_policies import ALL, managed_policy
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER, IamRefused, Kind, Refusal
+from gateway.domain.identity.managed_policies import ALL, managed_policy
 from gateway.iam.action import Action, Call, Handle
 from gateway.iam.response_elements import (
     Element,

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from gateway.domain.iam import GROUP, POLICY, ROLE, USER
-from gateway.domain.managed_policies import managed_policy
+from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER
+from gateway.domain.identity.managed_policies import managed_policy
 from gateway.iam.action import Action, Call
 from gateway.iam.policies import of_boundaries, own_policy, policy_arn
 from gateway.iam.response_elements import Element, cut_off

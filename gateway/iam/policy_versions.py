@@ -2,9 +2,14 @@
 
 from typing import Final
 
-from gateway.domain.iam import POLICY
-from gateway.domain.managed_policies import managed_policy
-from gateway.domain.policy_versions import VERSION_ID, PolicyVersion, PolicyVersions, number_of
+from gateway.domain.identity.iam import POLICY
+from gateway.domain.identity.managed_policies import managed_policy
+from gateway.domain.identity.policy_versions import (
+    VERSION_ID,
+    PolicyVersion,
+    PolicyVersions,
+    number_of,
+)
 from gateway.iam.action import Action, Call
 from gateway.iam.policies import demand_own, managed_document, own_policy, policy_arn
 from gateway.iam.response_elements import Element, cut, version_element

@@ -13,10 +13,16 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
-from gateway.domain.web_tokens import ProviderKey, TokenInvalid, WebToken, has_key, read_keys
-from gateway.http.client import USER_AGENT
-from placement.clock import Clock
-from placement.tls import client_context
+from gateway.domain.identity.web_tokens import (
+    ProviderKey,
+    TokenInvalid,
+    WebToken,
+    has_key,
+    read_keys,
+)
+from gateway.http_client.client import USER_AGENT
+from placement.runtime.clock import Clock
+from placement.runtime.tls import client_context
 
 KEPT_SECONDS: Final = 300.0
 ASKED_AGAIN_SECONDS: Final = 10.0

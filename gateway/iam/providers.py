@@ -6,8 +6,8 @@ often have no certificate. Thumbprints are kept and shown; certificates are veri
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.iam import PROVIDER, IamRefused, Refusal
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import PROVIDER, IamRefused, Refusal
 from gateway.iam.action import Action, Call
 from gateway.iam.request_form import violated
 from gateway.iam.response_elements import tag_elements

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 from urllib.parse import parse_qsl
 
-from gateway.domain import iam
-from gateway.domain.iam import IamRefused, Kind, Refusal
-from gateway.domain.iam_tags import (
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity.iam_tags import (
     TAG_KEY_LENGTH_MAX,
     TAG_PATTERN,
     TAG_VALUE_LENGTH_MAX,

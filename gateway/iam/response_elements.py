@@ -5,8 +5,8 @@ from operator import itemgetter
 from typing import TypeVar
 from urllib.parse import quote
 
-from gateway.domain.managed_policies import ManagedPolicy
-from gateway.domain.policy_versions import PolicyVersion
+from gateway.domain.identity.managed_policies import ManagedPolicy
+from gateway.domain.identity.policy_versions import PolicyVersion
 from gateway.iam.request_form import write_marker
 from gateway.iam.responses import Value
 from gateway.metadata.identities.identities import Entity, EntityPage

@@ -2,8 +2,8 @@
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.iam import ROLE, IamRefused, Refusal
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import ROLE, IamRefused, Refusal
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.iam.action import Action, Call
 from gateway.iam.entity_actions import deleting, listing

@@ -13,7 +13,8 @@ import msgspec
 from gateway.authorization import ANONYMOUS
 from gateway.caller_identity import identify, session_token_of
 from gateway.context import Context
-from gateway.domain.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.failures import refusal_of
 from gateway.http.audit_log import subject_of
 from gateway.http.message import BodyTooLargeError, HttpRequest
 from gateway.iam.action import VERSIONS, Action, Call, Wire
@@ -23,7 +24,6 @@ from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form, read_form
 from gateway.iam.responses import answer, refusal
 from gateway.metadata.errors import Contended
-from gateway.refusals import refusal_of
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request, S3Response

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.domain import iam
 from gateway.domain.access import BucketRules, is_permitted
-from gateway.domain.iam import GROUP, ROLE, USER, IamRefused, Refusal
-from gateway.domain.managed_policies import managed_policy
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import GROUP, ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.policy.access_request import AccessRequest, Caller
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy

@@ -6,9 +6,9 @@ Source: STS API Reference.
 import re
 from typing import Final
 
-from gateway.domain import iam
 from gateway.domain.access import may_assume, may_by_identity
-from gateway.domain.iam import ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import ROLE, USER, IamRefused, Refusal
 from gateway.iam.action import Action, Call
 from gateway.iam.condition_keys import access_request_of
 from gateway.iam.responses import Answer

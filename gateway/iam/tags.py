@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from gateway.domain.iam import POLICY, PROVIDER, ROLE, USER, Kind
-from gateway.domain.iam_tags import TAG_KEY_LENGTH_MAX, TAGS_MAX, merged, without
-from gateway.domain.managed_policies import managed_policy
+from gateway.domain.identity.iam import POLICY, PROVIDER, ROLE, USER, Kind
+from gateway.domain.identity.iam_tags import TAG_KEY_LENGTH_MAX, TAGS_MAX, merged, without
+from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.tags import Tags
 from gateway.iam.action import Action, Call, Handle
 from gateway.iam.policies import own_policy, policy_arn

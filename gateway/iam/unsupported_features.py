@@ -1,7 +1,7 @@
 """Features that no user, role or account has here, such as MFA devices and passwords. Their lists
 are empty."""
 
-from gateway.domain.iam import ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import ROLE, USER, IamRefused, Refusal
 from gateway.iam.action import Action, Call, Handle
 from gateway.iam.responses import Answer
 from gateway.iam.users import holder_name

@@ -1,9 +1,9 @@
 """IAM users, their access keys, and account summaries."""
 
-from gateway.domain import iam
-from gateway.domain.iam import USER, IamRefused, Refusal
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import USER, IamRefused, Refusal
+from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
-from gateway.domain.policy_versions import VERSIONS_MAX
 from gateway.iam.action import Action, Call
 from gateway.iam.entity_actions import deleting, listing, renaming
 from gateway.iam.request_form import absent

@@ -4,12 +4,10 @@ Source: STS API Reference, "AssumeRoleWithWebIdentity"; IAM User Guide, "AWS OID
 condition keys".
 """
 
-from gateway.domain import iam
 from gateway.domain.access import trusts_in_person
-from gateway.domain.iam import PROVIDER, IamRefused, Refusal
-from gateway.domain.policy.access_request import AccessRequest, Caller
-from gateway.domain.policy.conditions import condition_key
-from gateway.domain.web_tokens import (
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import PROVIDER, IamRefused, Refusal
+from gateway.domain.identity.web_tokens import (
     TOKEN_LENGTH_MAX,
     TokenExpired,
     TokenInvalid,
@@ -20,6 +18,8 @@ from gateway.domain.web_tokens import (
     session_claim,
     verify,
 )
+from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.conditions import condition_key
 from gateway.iam.action import Action, Call
 from gateway.iam.condition_keys import facts_of
 from gateway.iam.provider_keys import ProviderUnreachable

@@ -11,7 +11,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from gateway.kms.port import DATA_KEY_SIZE_BYTES, DataKey, KeyUnusable
-from placement.clock import Randomness
+from placement.runtime.clock import Randomness
 
 _SALT_SIZE_BYTES: Final = 16
 _LABEL: Final = b"ostraka customer key v1\x00"

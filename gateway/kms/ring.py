@@ -27,9 +27,7 @@ from gateway.metadata.records import KmsKeyRecord, KmsKeyVersion, decode, encode
 from gateway.metadata.sealing import NONCE_SIZE_BYTES, SealingKey
 from gateway.metadata.transaction_retry import Transactions
 from gateway.metadata.watch import Watcher
-from placement.clock import Clock, Randomness
-from placement.metastore.pages import all_under
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     Metastore,
     Put,
@@ -37,6 +35,8 @@ from placement.metastore.port import (
     absent,
     unchanged,
 )
+from placement.metastore.pages import all_under
+from placement.runtime.clock import Clock, Randomness
 
 STORE_KEY: Final = "ostraka/sse-s3"
 """The master key of SSE-S3 and of encryption at rest; made when it is first needed."""

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from gateway.domain.encryption import DEFAULT_KMS_KEY
-from gateway.http.client import CONNECTION_CLOSED, USER_AGENT, is_own_host
+from gateway.http_client.client import CONNECTION_CLOSED, USER_AGENT, is_own_host
 from gateway.kms.port import (
     DATA_KEY_SIZE_BYTES,
     DataKey,
@@ -32,8 +32,8 @@ from gateway.kms.port import (
     KeyUnusable,
 )
 from gateway.kms.settings import VaultSettings
-from placement.clock import Clock, Randomness
-from placement.tls import TlsFiles, client_context
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.tls import TlsFiles, client_context
 
 PREFIX: Final = b"vault:"
 TIMEOUT_SECONDS: Final = 5.0

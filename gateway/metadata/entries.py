@@ -12,7 +12,7 @@ from gateway.domain.replication import Replication
 from gateway.metadata import keys
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from placement.ids import BucketId
-from placement.metastore.port import Compare, KeyValue, unchanged
+from placement.metastore.interface import Compare, KeyValue, unchanged
 
 
 class BucketEntry(NamedTuple):

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.iam import ROLE, USER, IamRefused, Kind
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import ROLE, USER, IamRefused, Kind
 from gateway.domain.policy.document import Policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.principals import INVALID

@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from gateway.domain.bucket_logging import LoggingTarget
-from gateway.domain.ciphertext import plain_size
+from gateway.domain.storage.ciphertext import plain_size
 
 VERSION = 1
 _PREFIX = bytes([VERSION])
@@ -185,7 +185,7 @@ class EncryptionEnvelope(Record, frozen=True, kw_only=True):
     `wrapped_key` is the object's data key, wrapped by the key service under `key_id`, or under the
     customer's key. `key_md5` is that key's MD5, in base64 as S3 shows it. `context` is the KMS
     encryption context as canonical JSON. `cipher` names the format of the bytes: 1 is AES-256-GCM
-    in blocks (`gateway.domain.ciphertext`).
+    in blocks (`gateway.domain.storage.ciphertext`).
     """
 
     kind: str

@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from gateway.metadata.errors import SealBroken
-from placement.clock import Randomness
+from placement.runtime.clock import Randomness
 
 CLUSTER_KEY_SIZE_BYTES = 32
 NONCE_SIZE_BYTES = 12

@@ -16,7 +16,7 @@ import xxhash
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, Record, RecordError
-from placement.membership import DRIVES, LEADERS, MACHINES, NODES, PROGRESS, SERVED
+from placement.membership.records import DRIVES, LEADERS, MACHINES, NODES, PROGRESS, SERVED
 
 PAGES = "pages"
 CHANGES = "changes"

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
 from gateway.domain.listing import From, Page, Position
-from gateway.domain.new_key_prediction import (
+from gateway.domain.storage.new_key_prediction import (
     ENOUGH_IN_A_ROW,
     ENOUGH_WHERE_READS_ARE_CHEAP,
     NewKeyPrediction,
@@ -34,8 +34,7 @@ from gateway.metadata.transaction_retry import Transactions
 from gateway.metadata.unreadable import entry_in_place, record_in_place
 from gateway.metadata.watch import Watcher
 from gateway.s3.message import Principal
-from placement.clock import Clock, Randomness
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Guarded,
     GuardedScan,
     Metastore,
@@ -43,6 +42,7 @@ from placement.metastore.port import (
     RangeResult,
     prefix_end,
 )
+from placement.runtime.clock import Clock, Randomness
 
 _REFRESHES_MAX = 8
 

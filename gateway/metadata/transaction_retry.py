@@ -16,10 +16,10 @@ from gateway.metadata.errors import (
 from gateway.metadata.objects.garbage_backlog import GarbageBacklog, entries_queued
 from gateway.metadata.objects.key_locks import KeyLocks
 from gateway.objects.errors import ShardsLeftBehind
-from gateway.objects.port import Carrier
-from placement.clock import Clock, Randomness
+from gateway.objects.interface import Carrier
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.port import Metastore, Txn
+from placement.metastore.interface import Metastore, Txn
+from placement.runtime.clock import Clock, Randomness
 
 UNKNOWN_TRIES = 5
 UNKNOWN_SECONDS_MAX = 20.0

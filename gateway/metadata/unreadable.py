@@ -26,7 +26,7 @@ from gateway.metadata.records import (
     decode_versions,
     encode,
 )
-from placement.metastore.port import KeyValue
+from placement.metastore.interface import KeyValue
 
 _GROUP_SIZE_BYTES = 16
 _GROUP_HEAD = bytes((0xC4, _GROUP_SIZE_BYTES))

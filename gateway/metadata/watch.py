@@ -5,10 +5,10 @@ import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from placement.clock import Clock, Randomness
 from placement.errors import PlacementError
-from placement.metastore.port import Metastore, prefix_end
-from placement.supervised_tasks import end, supervised
+from placement.metastore.interface import Metastore, prefix_end
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import end, supervised
 
 _log = logging.getLogger(__name__)
 RETRY_SECONDS_MIN = 0.05

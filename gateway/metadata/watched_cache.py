@@ -5,10 +5,10 @@ import contextlib
 import logging
 from collections.abc import Callable
 
-from placement.clock import Clock, Randomness
 from placement.errors import PlacementError
-from placement.metastore.port import Event, KeyValue, Metastore, Range, prefix_end
-from placement.supervised_tasks import end, supervised
+from placement.metastore.interface import Event, KeyValue, Metastore, Range, prefix_end
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import end, supervised
 
 RETRY_SECONDS = 0.5
 _PAGE_RECORDS = 1000

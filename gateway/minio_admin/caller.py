@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from gateway.domain import iam
-from gateway.domain.iam import IamRefused, Kind, Refusal
-from gateway.domain.managed_policies import PREFIX, managed_policy
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity.managed_policies import PREFIX, managed_policy
 from gateway.iam.action import Call, Wire
 from gateway.iam.permissions import authorize
 from gateway.iam.registry import ACTIONS

@@ -4,9 +4,9 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from gateway.domain.iam import GROUP, POLICY, USER, IamRefused, Kind, Refusal
-from gateway.domain.managed_policies import ALL
-from gateway.domain.policy_versions import VERSIONS_MAX
+from gateway.domain.identity.iam import GROUP, POLICY, USER, IamRefused, Kind, Refusal
+from gateway.domain.identity.managed_policies import ALL
+from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import Entity
 from gateway.metadata.identities.policies import unpack_policy

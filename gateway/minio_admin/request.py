@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from gateway.domain.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamRefused, Refusal
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
 from gateway.context import Context
-from gateway.domain.iam import IamRefused
+from gateway.domain.identity.iam import IamRefused
+from gateway.failures import refusal_of
 from gateway.http.message import BodyTooLargeError, HttpRequest
 from gateway.iam.action import Wire
 from gateway.iam.provider_keys import ProviderKeys
@@ -27,7 +28,6 @@ from gateway.minio_admin.encryption import (
     seal_message,
 )
 from gateway.minio_admin.request import AdminRequest
-from gateway.refusals import refusal_of
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.headers import format_iso8601

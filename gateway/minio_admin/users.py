@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any
 
-from gateway.domain import iam
-from gateway.domain.iam import GROUP, USER, IamRefused, Refusal
-from gateway.domain.managed_policies import managed_policy
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import GROUP, USER, IamRefused, Refusal
+from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET

@@ -8,9 +8,9 @@ import mmap
 from collections import deque
 from dataclasses import dataclass
 
-from gateway.domain.ranges import CHECKSUM_SIZE_BYTES, Geometry
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry
 from placement.schemes import Scheme
-from storage_node.shard_file import BLOCK_SIZE_BYTES
+from storage_node.io.shard_file import BLOCK_SIZE_BYTES
 
 LATE_BUFFERS_PER_BUFFER = 3
 """What slow clients may hold beside what all may: 48 MiB in a process, while there are so many."""

@@ -12,7 +12,7 @@ from gateway.objects.errors import (
     ShardsLeftBehind,
     WriteFellShort,
 )
-from gateway.objects.port import Objects, Staged, Stored
+from gateway.objects.interface import Objects, Staged, Stored
 from placement.errors import OutcomeUnknown
 
 ATTEMPTS_MAX = 6

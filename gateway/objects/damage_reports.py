@@ -6,10 +6,10 @@ import math
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from gateway.domain.read_plan import Ask
+from gateway.domain.storage.read_plan import Ask
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.port import NodePort, ShardId
+from storage_node.interface import NodePort, ShardId
 
 REMEMBERED_MAX = 4096
 AGAIN_SECONDS = 600.0

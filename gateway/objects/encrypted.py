@@ -14,7 +14,7 @@ from typing import NamedTuple
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from gateway.domain.ciphertext import (
+from gateway.domain.storage.ciphertext import (
     BLOCK_PLAIN_SIZE_BYTES,
     BLOCK_STORED_SIZE_BYTES,
     TAG_SIZE_BYTES,
@@ -26,7 +26,7 @@ from gateway.domain.ciphertext import (
 from gateway.metadata.records import BlobRef
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.hashing import Hashing, NoHashing, hash_whole
-from gateway.objects.port import Objects, Staged
+from gateway.objects.interface import Objects, Staged
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
 from gateway.s3.message import Body, Buffer, Stream

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from gateway.domain.ranges import CHECKSUM_SIZE_BYTES
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES
 from gateway.objects.buffers import Layout, WritingMemory
 from gateway.objects.errors import NotEnoughDrives, StoreFull
 from gateway.objects.hashing import Hashing
@@ -24,9 +24,9 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Body
 from placement.codec import Codec, checksum_bytes, codec_for
 from placement.errors import NO_SPACE
-from placement.fragment_places import place_of, seed_at
-from storage_node.port import Buffer, Outcome, StagedShard
-from storage_node.shard_file import BLOCK_SIZE_BYTES, ShardFile
+from placement.fragment_binding import place_of, seed_at
+from storage_node.interface import Buffer, Outcome, StagedShard
+from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
 Append = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
 """Sends a part of the shard of that index over the wire; false when that failed."""

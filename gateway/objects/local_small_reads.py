@@ -8,7 +8,7 @@ from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
 from placement.codec import checked
 from placement.ids import BlobId, DriveId
-from storage_node.port import CHECKSUM_SIZE_BYTES, Buffer, GetShard, NodePort, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, GetShard, NodePort, ShardId
 
 READ_NOW_SIZE_BYTES_MAX = 256 << 10
 

@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.domain.storage_classes import StoredAs
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError
-from gateway.objects.port import Objects
+from gateway.objects.interface import Objects
 from placement.schemes import Scheme
 
 _VERSION = b"\x01"

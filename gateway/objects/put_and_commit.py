@@ -6,15 +6,15 @@ from gateway.objects.errors import ShardsLeftBehind
 from gateway.objects.small_blobs import whole_message
 from gateway.objects.staging import StagedBytes
 from placement.errors import OutcomeUnknown, PlacementError
-from placement.metastore.port import Txn, TxnResult
-from storage_node.port import Outcome
-from storage_node.put_and_commit import PutAndCommitClient
+from placement.metastore.interface import Txn, TxnResult
+from storage_node.interface import Outcome
+from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 _STORED = Outcome.STORED
 
 
 class ShardsWithCommit:
-    """Implements `gateway.objects.port.Carrier`."""
+    """Implements `gateway.objects.interface.Carrier`."""
 
     def __init__(
         self, staged: StagedBytes, envelope: Callable[[int], bytes], joint: PutAndCommitClient

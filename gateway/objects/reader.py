@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from gateway.domain.ranges import CHECKSUM_SIZE_BYTES, Geometry, Step, steps_of
-from gateway.domain.read_plan import Ask, ReadPlan, copy_to_ask
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry, Step, steps_of
+from gateway.domain.storage.read_plan import Ask, ReadPlan, copy_to_ask
 from gateway.metadata.records import BlobRef
 from gateway.objects.counters import BlobCounts
 from gateway.objects.errors import BlobDamaged, BlobOutOfReach
@@ -19,10 +19,10 @@ from gateway.objects.staging import geometry_of
 from gateway.objects.topology import Topology
 from placement.codec import codec_for
 from placement.errors import PeerUnavailable
-from placement.fragment_places import belongs, place_of
+from placement.fragment_binding import belongs, place_of
 from placement.ids import BlobId
 from placement.rpc.frames import AnswerLate
-from storage_node.port import Buffer, GetShard, NodePort, Outcome, ShardId
+from storage_node.interface import Buffer, GetShard, NodePort, Outcome, ShardId
 
 STEP_SIZE_BYTES = 2 << 20
 DEADLINE_SECONDS = 30.0

@@ -3,14 +3,14 @@
 import asyncio
 from collections.abc import Mapping
 
-from gateway.domain.read_plan import copy_to_ask
+from gateway.domain.storage.read_plan import copy_to_ask
 from gateway.metadata.records import BlobRef
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.topology import Topology
 from placement.codec import checked
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.port import CHECKSUM_SIZE_BYTES, GetShard, NodePort, Outcome, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodePort, Outcome, ShardId
 
 
 class RemoteSmallReader:

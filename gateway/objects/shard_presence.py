@@ -8,7 +8,7 @@ from gateway.objects.errors import BlobDamaged, BlobOutOfReach
 from gateway.objects.topology import Topology
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.port import NodePort, ShardInfo
+from storage_node.interface import NodePort, ShardInfo
 
 BLOBS_PER_CALL = 128
 NODE_SECONDS_MAX = 5.0

@@ -3,14 +3,14 @@
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from gateway.domain.write_plan import replacements
+from gateway.domain.storage.write_plan import replacements
 from gateway.objects.staging import StagedBytes
 from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.port import (
+from storage_node.interface import (
     CHECKSUM_SIZE_BYTES,
     Buffer,
     NodePort,

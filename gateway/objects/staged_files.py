@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 
-from gateway.domain.write_plan import WritePlan
+from gateway.domain.storage.write_plan import WritePlan
 from gateway.metadata.records import BlobRef
 from gateway.objects.buffers import WritingMemory
 from gateway.objects.hashing import Hashing
@@ -13,7 +13,7 @@ from gateway.objects.topology import Topology
 from gateway.s3.message import Body
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.port import (
+from storage_node.interface import (
     Buffer,
     CommitShard,
     NodePort,

@@ -3,14 +3,14 @@ drives."""
 
 from dataclasses import dataclass, field
 
-from gateway.domain.ranges import Geometry
-from gateway.domain.write_plan import WritePlan
+from gateway.domain.storage.ranges import Geometry
+from gateway.domain.storage.write_plan import WritePlan
 from gateway.metadata.records import BlobRef
 from placement.cluster_map import MapDrive
 from placement.ids import GroupId, Slot
-from placement.metastore.port import Compare
+from placement.metastore.interface import Compare
 from placement.schemes import Scheme
-from storage_node.port import StagedShard
+from storage_node.interface import StagedShard
 
 MEMORY_SIZE_BYTES_MAX = 512 << 10
 """Bodies above this go through files even if their shards would fit into segments."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from gateway.domain.write_plan import WritePlan, judge
+from gateway.domain.storage.write_plan import WritePlan, judge
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
 from gateway.objects.bodies import StartedBody, StreamBody
@@ -19,9 +19,9 @@ from gateway.objects.errors import (
     WriteFellShort,
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_whole
+from gateway.objects.interface import Staged, Stored
 from gateway.objects.large_blobs import Threads
 from gateway.objects.local_small_reads import LocalSmallReader
-from gateway.objects.port import Staged, Stored
 from gateway.objects.put_and_commit import ShardsWithCommit
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.reader import BlobStream, Surroundings, groups_of
@@ -37,12 +37,13 @@ from gateway.objects.staging import (
 )
 from gateway.objects.topology import MARK, Topology
 from gateway.s3.message import Body, Stream
-from placement.clock import Clock, Randomness
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, GroupId
-from placement.metastore.port import Compare, Put, exists
+from placement.metastore.interface import Compare, Put, exists
+from placement.runtime.clock import Clock, Randomness
 from placement.schemes import Scheme, Schemes
-from storage_node.port import (
+from storage_node.formats.shard import ShardEnvelope, envelopes_like
+from storage_node.interface import (
     CHECKSUM_SIZE_BYTES,
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     SNAPSHOT_MARK,
@@ -50,8 +51,7 @@ from storage_node.port import (
     NodePort,
     ShardId,
 )
-from storage_node.put_and_commit import PutAndCommitClient
-from storage_node.shard import ShardEnvelope, envelopes_like
+from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 BUFFERS_DEFAULT = 12
 THREADS = 4
@@ -64,7 +64,7 @@ _IDS_AT_ONCE = 32
 
 
 class ObjectStore:
-    """Implements `gateway.objects.port.Objects`. One per process.
+    """Implements `gateway.objects.interface.Objects`. One per process.
 
     Memory of bodies: for large writes what `WritingMemory` says of `buffers`, one body of at most
     512 KiB a small write, two read steps of 2 MiB a read.

@@ -11,8 +11,8 @@ import dataclasses
 import logging
 from collections.abc import Mapping, Sequence
 
-from gateway.domain.drive_load import DriveLoads
-from gateway.domain.write_plan import (
+from gateway.domain.storage.drive_load import DriveLoads
+from gateway.domain.storage.write_plan import (
     COPIES_SIZE_BYTES_MAX,
     WritePlan,
     plan_write,
@@ -21,13 +21,12 @@ from gateway.domain.write_plan import (
 from gateway.metadata import keys
 from gateway.metadata.objects.write_windows import is_open, window_compare
 from gateway.metadata.records import MapCurrent, decode
-from placement.clock import Clock
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import Compacted, MetastoreUnavailable, NewerFormat, PeerUnavailable
 from placement.hashing import Placement, partition_of, takes_writes
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
-from placement.membership_view import LiveView
-from placement.metastore.port import (
+from placement.membership.view import LiveView
+from placement.metastore.interface import (
     Compare,
     Metastore,
     Put,
@@ -37,9 +36,10 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import end, supervised
 from placement.schemes import Scheme, widest_that_fits
-from placement.supervised_tasks import end, supervised
-from storage_node.port import LOST, READABLE, DriveCondition, NodePort, Outcome
+from storage_node.interface import LOST, READABLE, DriveCondition, NodePort, Outcome
 
 _log = logging.getLogger(__name__)
 

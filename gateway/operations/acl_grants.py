@@ -10,7 +10,7 @@ from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED, PREFERRED
 from gateway.metadata.entries import BucketEntry
-from gateway.s3.access_documents import BY_EMAIL, CANONICAL_USER, GROUP, XSI, WantedGrant
+from gateway.s3.documents.access import BY_EMAIL, CANONICAL_USER, GROUP, XSI, WantedGrant
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import Principal
 from gateway.s3.xml import element

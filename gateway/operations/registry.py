@@ -1,38 +1,40 @@
 """All supported S3 operations."""
 
 from gateway.operation import AnyOperation
-from gateway.operations import (
+from gateway.operations.buckets import (
     acceleration,
-    acl,
-    bucket_logging,
     buckets,
-    copy_object,
     cors,
-    delete_objects,
     empty_configurations,
     encryption,
     fixed_settings,
-    get_object,
     inventory,
     lifecycle,
     listen,
     listing,
-    multipart,
     notifications,
-    object_attributes,
-    object_encryption_update,
-    object_lock,
     ownership,
     policy,
-    post_object,
     public_access,
-    put_object,
-    rename,
     replication,
-    tagging,
     versions,
     website,
 )
+from gateway.operations.buckets import access_logging as bucket_logging
+from gateway.operations.multipart import uploads as multipart
+from gateway.operations.objects import (
+    acl,
+    copy_object,
+    delete_objects,
+    get_object,
+    post_object,
+    put_object,
+    rename,
+    tagging,
+)
+from gateway.operations.objects import attributes as object_attributes
+from gateway.operations.objects import encryption_update as object_encryption_update
+from gateway.operations.objects import lock as object_lock
 
 OPERATIONS: tuple[AnyOperation, ...] = (
     *buckets.OPERATIONS,

@@ -14,26 +14,26 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.admin.free_space import DriveSpace, Shortfall, describe_shortfalls, find_shortfalls
-from ops.cluster_settings import open_cluster
-from ops.drive_reports import REPORT_TIMEOUT_SECONDS, SERVED, reports_of_nodes
+from ops.config.process_settings import ClusterSettings
+from ops.config.serve_config import Credentials
 from ops.errors import Refused
 from ops.health.inputs import NODE_AWAY
-from ops.keeper.drive_sightings import NAME as SIGHTINGS
-from ops.map_store import MapStore
-from ops.process_settings import ClusterSettings
-from ops.serve_config import Credentials
-from ops.store_clients import Clients, connect_cluster
-from placement.clock import SystemClock, SystemRandomness
+from ops.keeper.repair.drive_last_seen import NAME as SIGHTINGS
+from ops.store.clients import Clients, connect_cluster
+from ops.store.cluster_settings import open_cluster
+from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS, SERVED, reports_of_nodes
+from ops.store.map_store import MapStore
 from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap, DriveState, MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.hashing import Placement
 from placement.ids import DriveId, Partition
 from placement.map_changes import DOMAIN_OF_DRIVE, MapRefused, domain_of, first_map
-from placement.membership import PROGRESS, DriveRecord, MembershipRefused
-from placement.membership_view import LiveView
-from placement.metastore.port import Range, prefix_end
+from placement.membership.records import PROGRESS, DriveRecord, MembershipRefused
+from placement.membership.view import LiveView
+from placement.metastore.interface import Range, prefix_end
+from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
-from storage_node.port import READABLE, DriveCondition, DriveReport
+from storage_node.interface import READABLE, DriveCondition, DriveReport
 
 REACH_SECONDS = 2.0
 """How long a command waits for the nodes that are registered."""

@@ -8,7 +8,7 @@ from gateway.metadata.errors import DestinationExists, DestinationInvalid, NoSuc
 from gateway.metadata.settings.destinations import DestinationRecord
 from gateway.metadata.store import Metadata
 from ops.admin.errors import AdminError
-from ops.keeper.brokers.clients import ClientMissing, demand_client
+from ops.keeper.notifications.brokers.clients import ClientMissing, demand_client
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,18 +29,18 @@ from ops.admin.drive_successor import AdoptionRefused
 from ops.admin.errors import AdminError
 from ops.admin.map_edits import Edit
 from ops.admin.stored_size import estimate_stored_bytes
-from ops.drive_reports import SERVED
 from ops.errors import Refused
 from ops.health.assess import assess
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
 from ops.health.keeper_facts import keeper_facts_of
-from ops.store_clients import Clients
+from ops.store.clients import Clients
+from ops.store.drive_reports import SERVED
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.hashing import Placement
 from placement.map_changes import MapRefused, put_out
-from storage_node.client import NodeClient
-from storage_node.port import DriveCondition, DriveReport
+from storage_node.interface import DriveCondition, DriveReport
+from storage_node.rpc.client import NodeClient
 
 SHARDS_A_SECOND: Final = 100
 BYTES_A_SECOND: Final = 50 * 10**6

@@ -12,14 +12,14 @@ from ops.admin.cluster import (
     progress_of,
 )
 from ops.admin.stored_size import estimate_stored_bytes
-from ops.drive_reports import SERVED
-from ops.map_store import MapStore
-from ops.store_clients import Clients
+from ops.store.clients import Clients
+from ops.store.drive_reports import SERVED
+from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
-from placement.drive_paths import release
 from placement.ids import DriveId
 from placement.map_changes import MapRefused, put_out
-from storage_node.port import LOST
+from placement.membership.drive_paths import release
+from storage_node.interface import LOST
 
 _COUNTED = (DriveState.UP.value, DriveState.DRAINING.value)
 _ABSENT = ("away", *(condition.value for condition in LOST))

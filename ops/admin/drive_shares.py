@@ -9,7 +9,7 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.hashing import Placement
 from placement.ids import DriveId, Partition
 from placement.map_changes import WEIGHT_UNIT_BYTES, add_drives
-from placement.membership import DriveRecord
+from placement.membership.records import DriveRecord
 
 EXAMPLES: Final = 24
 

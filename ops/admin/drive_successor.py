@@ -8,15 +8,15 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from ops.drive_reports import SERVED
 from ops.errors import Refused
-from ops.mounts import is_mount_point
-from ops.store_directory import Directory, Stage
-from placement.clock import SystemRandomness
+from ops.runtime.mounts import is_mount_point
+from ops.store.directory import Directory, Stage
+from ops.store.drive_reports import SERVED
 from placement.ids import DriveId, Slot
-from storage_node.drive_supervisor import REOPEN_SECONDS_MAX
-from storage_node.files import RealFiles, fsync_directory
-from storage_node.identity import EMPTY_NAMES, DriveIdentity, create_identity
+from placement.runtime.clock import SystemRandomness
+from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
+from storage_node.formats.identity import EMPTY_NAMES, DriveIdentity, create_identity
+from storage_node.io.files import RealFiles, fsync_directory
 
 TAKEN_SECONDS = REOPEN_SECONDS_MAX + 30.0
 """A missing drive is looked at every second, but one that goes on failing only so often."""

@@ -7,7 +7,7 @@ shards to a few neighbours, so each filesystem is checked separately.
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
-from ops.admin.output import size_text
+from ops.cli.admin.output import size_text
 
 RESERVED_BYTES = 80 << 20
 """A full drive accepts shards again only when this much is free."""

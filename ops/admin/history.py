@@ -7,8 +7,8 @@ from ops.admin.errors import AdminError
 from ops.history.sizes import full_in_seconds, samples_in
 from ops.history.traffic import SPANS, rates_of
 from ops.history.traffic_log import read_traffic
-from placement.clock import Clock
-from placement.metastore.port import Metastore
+from placement.metastore.interface import Metastore
+from placement.runtime.clock import Clock
 
 
 class History:

@@ -31,15 +31,15 @@ from gateway.metadata.settings.limit_changes import (
 from gateway.metadata.settings.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
-from ops.admin.bucket_sizes import BucketSizes, bucket_sizes
+from ops.admin.api.bucket_sizes import BucketSizes, bucket_sizes
 from ops.admin.errors import AdminError
-from ops.keeper.bucket_counts import BucketCount
-from ops.keeper.orphan_ledger import retention_hours
-from ops.keeper.orphan_rules import RETENTION_HOURS_MAX
-from ops.metrics import BucketHeld
-from placement.clock import Clock
+from ops.keeper.buckets.counts import BucketCount
+from ops.keeper.gc.orphan_ledger import retention_hours
+from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
+from ops.monitoring.metrics import BucketHeld
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.port import KeyValue, Range, prefix_end
+from placement.metastore.interface import KeyValue, Range, prefix_end
+from placement.runtime.clock import Clock
 
 BUCKETS_A_PAGE: Final = 500
 COUNT_SECONDS_MAX: Final = 20.0

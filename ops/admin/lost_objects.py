@@ -19,13 +19,13 @@ from gateway.metadata.unreadable import record_in_place
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import decode_parts
 from ops.admin.errors import AdminError
-from ops.keeper.inventory import Found, placed, versions
-from ops.store_clients import Clients
+from ops.keeper.repair.shard_scan import Found, placed, versions
+from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId, DriveId
-from placement.metastore.port import KeyValue, Range, prefix_end
-from storage_node.port import READABLE, DriveReport, Holder, NodePort
+from placement.metastore.interface import KeyValue, Range, prefix_end
+from storage_node.interface import READABLE, DriveReport, Holder, NodePort
 
 OBJECTS_A_PAGE = 5_000
 LOST_A_PAGE = 500

@@ -16,13 +16,13 @@ from ops.admin.cluster import (
 )
 from ops.admin.free_space import describe_shortfalls
 from ops.admin.stored_size import estimate_stored_bytes
-from ops.drive_reports import SERVED
-from ops.map_store import MapStore
-from ops.store_clients import Clients
+from ops.store.clients import Clients
+from ops.store.drive_reports import SERVED
+from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
 from placement.map_changes import MapRefused, add_drives, drain, remove, replace, reweight
-from placement.membership import DriveRecord
+from placement.membership.records import DriveRecord
 
 Records = Mapping[DriveId, DriveRecord]
 Edit = Callable[[ClusterMap, Sequence[DriveView], Records], ClusterMap]

@@ -9,11 +9,11 @@ from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
 from ops.rebuild.plan import Plan, plans
-from ops.store_clients import Clients
-from placement.membership import MACHINES, MachineRecord
-from placement.membership import decode as decode_membership
+from ops.store.clients import Clients
+from placement.membership.records import MACHINES, MachineRecord
+from placement.membership.records import decode as decode_membership
+from placement.metastore.interface import Range, prefix_end
 from placement.metastore.pages import pages_under
-from placement.metastore.port import Range, prefix_end
 
 PAGE_KEYS: Final = 256
 
@@ -26,7 +26,7 @@ class MetadataCopy:
 
     async def parts(self) -> dict[str, Any]:
         """Which parts give it, in their order. Raises AdminError."""
-        from ops.machine.others import addresses_of  # only backups need it
+        from ops.machine.peers import addresses_of  # only backups need it
 
         plan = await self._plan()
         end = plan.end

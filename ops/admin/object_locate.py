@@ -16,12 +16,12 @@ from gateway.metadata.records import BlobRef, RecordError
 from gateway.metadata.unreadable import demand_readable, entry_in_place
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
-from ops.keeper.inventory import blobs_of
-from ops.store_clients import Clients
+from ops.keeper.repair.shard_scan import blobs_of
+from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.port import READABLE, DriveReport, NodePort, Outcome, ShardId
+from storage_node.interface import READABLE, DriveReport, NodePort, Outcome, ShardId
 
 VERIFY_SECONDS = 60.0
 """How long a node has to read its shards of a blob. One that takes longer counts as away."""

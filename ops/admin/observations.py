@@ -11,18 +11,18 @@ from typing import Final
 import msgspec
 
 from ops.build import EARLIER_RELEASE
-from ops.drive_reports import REPORT_TIMEOUT_SECONDS
-from ops.empty_directories import EmptyPath
 from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
-from ops.keeper.drive_sightings import Sightings
-from ops.processes.counts import MetadataFacts
-from ops.store_clients import Clients
+from ops.keeper.repair.drive_last_seen import Sightings
+from ops.runtime.process_metrics import MetadataFacts
+from ops.store.clients import Clients
+from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS
+from ops.store.empty_directories import EmptyPath
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
-from storage_node.port import NodePort
-from storage_node.recovery import read_boot_id
+from storage_node.drive.recovery import read_boot_id
+from storage_node.interface import NodePort
 
 _CLOCKS_MAX_AGE_SECONDS: Final = 15.0
 _FAILED_READS_SECONDS: Final = 60.0

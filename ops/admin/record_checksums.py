@@ -8,11 +8,11 @@ from gateway.metadata.snapshots import is_copied
 from ops.admin.cluster import session
 from ops.admin.observations import NodeSurveyor
 from ops.build import EARLIER_RELEASE
+from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
-from ops.process_settings import ClusterSettings
-from placement.membership import CLUSTER
+from placement.membership.records import CLUSTER
 from placement.metastore.etcd import EtcdMetastore, headroom_bytes
-from placement.metastore.port import KeyValue, Put, Range, Txn, unchanged
+from placement.metastore.interface import KeyValue, Put, Range, Txn, unchanged
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 PAGE_RECORDS = 500

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from ops.console.language import say
-from storage_node.port import DriveReport
+from ops.text.language import say
+from storage_node.interface import DriveReport
 
 _GONE: Final = ("missing", "failed")
 _NAMED_MAX: Final = 4

@@ -8,9 +8,9 @@ import msgspec
 from ops.admin.shared_disks import disk_of
 from ops.health.inputs import NODE_AWAY, Etcd, HealthInputs
 from ops.health.result import Health
-from ops.processes.counts import MetadataFacts
+from ops.runtime.process_metrics import MetadataFacts
 from placement.cluster_map import DriveState
-from storage_node.port import LOST, DriveReport
+from storage_node.interface import LOST, DriveReport
 
 
 @dataclass(frozen=True, slots=True)

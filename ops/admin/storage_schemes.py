@@ -11,8 +11,8 @@ from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BucketRecord
 from ops.admin.errors import AdminError
 from ops.errors import Refused
-from ops.map_store import MapStore
-from ops.store_clients import Clients
+from ops.store.clients import Clients
+from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
 from placement.map_changes import MapRefused, demand_fits, with_class, without_class

@@ -11,13 +11,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ops.admin.cluster import DriveView, stored_bytes_of
-from ops.drive_reports import SERVED
-from ops.process_settings import NODE
-from ops.store_clients import Clients
+from ops.config.process_settings import NODE
+from ops.store.clients import Clients
+from ops.store.drive_reports import SERVED
 from placement.cluster_map import DriveState
 from placement.errors import PlacementError
 from placement.ids import BlobId
-from storage_node.port import ShardId, ShardInfo
+from storage_node.interface import ShardId, ShardInfo
 
 SAMPLED_DRIVES = 16
 SAMPLED_SHARDS = 256

@@ -15,17 +15,17 @@ from gateway.metadata.records import BucketRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.metadata.transaction_retry import Applied, Transactions
-from gateway.objects.port import Carrier, Staged, Stored
+from gateway.objects.interface import Carrier, Staged, Stored
 from gateway.objects.staging import StagedBytes
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from gateway.s3.message import Principal
-from placement.clock import Clock, Randomness
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId
-from placement.metastore.port import KeyValue, Metastore, Put, Txn
-from storage_node.port import NodePort, Outcome, ShardId
-from storage_node.put_and_commit import PutAndCommitClient
+from placement.metastore.interface import KeyValue, Metastore, Put, Txn
+from placement.runtime.clock import Clock, Randomness
+from storage_node.interface import NodePort, Outcome, ShardId
+from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 OWNER: Final = Principal("canary", "", "", "", "")
 """Account ids are digits, so no account's quota applies to this owner."""

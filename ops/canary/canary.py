@@ -24,15 +24,15 @@ from gateway.s3.payload import BytesBody, make_payload
 from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
 from ops.canary.bucket import BUCKET, OWNER, CanaryObjects, CanaryTransactions, canary_metadata
 from ops.canary.result import CanaryResult, Step, StepResult
+from ops.config.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
+from ops.config.serve_config import CANARY_SECONDS
 from ops.errors import Refused
-from ops.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
-from ops.serve_config import CANARY_SECONDS
-from ops.store_clients import Clients
+from ops.store.clients import Clients
 from placement.errors import PlacementError
-from placement.metastore.port import Range, prefix_end
-from placement.supervised_tasks import end, supervised
-from storage_node.client import RemoteNodeClient
-from storage_node.put_and_commit import PutAndCommitClient
+from placement.metastore.interface import Range, prefix_end
+from placement.runtime.supervised_tasks import end, supervised
+from storage_node.rpc.client import RemoteNodeClient
+from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 INTERVAL_SECONDS = 5.0
 INTERVAL_SECONDS_MIN = 0.1

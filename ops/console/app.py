@@ -12,9 +12,7 @@ from fastapi.responses import HTMLResponse, PlainTextResponse, RedirectResponse
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.requests import ClientDisconnect
 
-from ops.console.browse import BrowsePages
-from ops.console.buckets import BucketPages
-from ops.console.drive_pages import DrivePages
+from ops.config.sign_in_settings import RETURN_PATH
 from ops.console.forms import (
     NOTE_COOKIE,
     form_of,
@@ -27,9 +25,24 @@ from ops.console.forms import (
     page_of,
     with_note,
 )
-from ops.console.holders import HolderPages
-from ops.console.identity import IdentityPages
-from ops.console.language import (
+from ops.console.handlers import Handler, Routes, size_text
+from ops.console.pages.browse import BrowsePages
+from ops.console.pages.buckets import BucketPages
+from ops.console.pages.drives import DrivePages
+from ops.console.pages.identity import IdentityPages
+from ops.console.pages.live import LivePages
+from ops.console.pages.login import COOKIE, LoginPages
+from ops.console.pages.objects import ObjectPages
+from ops.console.pages.principals import HolderPages
+from ops.console.pages.roles import RolePages
+from ops.console.pages.settings import SettingPages
+from ops.console.pages.status import StorePages
+from ops.console.pages.uploads import UploadPages
+from ops.console.session import Sessions
+from ops.console.sign_in import SignIn
+from ops.console.static_files import ConsoleFiles
+from ops.console.store import CredentialsOver, Place, Refused, Store
+from ops.text.language import (
     LANGUAGE_COOKIE,
     languages,
     number_text,
@@ -38,20 +51,7 @@ from ops.console.language import (
     spoken,
     texts_for_scripts,
 )
-from ops.console.live import LivePages
-from ops.console.login import COOKIE, LoginPages
-from ops.console.object_page import ObjectPages
-from ops.console.pages import Handler, Routes, size_text
-from ops.console.roles import RolePages
-from ops.console.session import Sessions
-from ops.console.settings import SettingPages
-from ops.console.sign_in import SignIn
-from ops.console.sign_in_settings import RETURN_PATH
-from ops.console.static_files import ConsoleFiles
-from ops.console.store import CredentialsOver, Place, Refused, Store
-from ops.console.store_pages import StorePages
-from ops.console.uploads import UploadPages
-from placement.clock import Clock
+from placement.runtime.clock import Clock
 
 LANGUAGE_SECONDS: Final = 365 * 86_400
 _HERE: Final = Path(__file__).parent

@@ -5,7 +5,7 @@ import zipfile
 from collections.abc import AsyncIterator
 from typing import Final
 
-from ops.console import answers
+from ops.console import responses as answers
 from ops.console.bulk import Job
 from ops.console.store import Refused, Store, read
 

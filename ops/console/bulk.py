@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from gateway.s3.xml import document, element
-from ops.console import answers
+from ops.console import responses as answers
 from ops.console.copies import Named, copy, digest, leading_markers, move, restore
 from ops.console.errors import explained
-from ops.console.language import say
 from ops.console.store import Refused, Store, read
+from ops.text.language import say
 
 DELETED_A_STEP: Final = 1000
 COPIED_A_STEP: Final = 64

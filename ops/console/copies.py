@@ -6,9 +6,9 @@ from typing import Final, NamedTuple
 from urllib.parse import quote, urlencode
 
 from gateway.s3.xml import document, element
-from ops.console import answers
-from ops.console.language import say
+from ops.console import responses as answers
 from ops.console.store import Query, Refused, Store, of_version, read
+from ops.text.language import say
 
 PART_SIZE_BYTES: Final = 512 << 20
 """Larger objects are copied in parts of so much: a single copy takes 5 GiB at most."""

@@ -3,8 +3,8 @@
 import re
 from typing import Final
 
-from ops.console.drive_words import translated
-from ops.console.language import has_text, say
+from ops.console.drive_messages import translated
+from ops.text.language import has_text, say
 
 _PARTICULAR: Final = (
     ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "odd_name"),

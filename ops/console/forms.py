@@ -12,8 +12,8 @@ from fastapi.responses import RedirectResponse
 from starlette.datastructures import URL
 from starlette.routing import Route
 
-from ops.console.language import say
 from ops.console.store import Refused
+from ops.text.language import say
 
 NOTE_COOKIE: Final = "ostraka-console-note"
 """What the next page says, once. In an address it would be anybody's to write."""

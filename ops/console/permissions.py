@@ -6,7 +6,7 @@ AccessDenied only to those who may not."""
 import asyncio
 from typing import Final, NamedTuple
 
-from ops.console.pages import path_of
+from ops.console.handlers import path_of
 from ops.console.store import Refused, Store
 
 IMPOSSIBLE: Final = {"if-match": '"0"'}

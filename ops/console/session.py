@@ -9,7 +9,7 @@ import msgspec
 
 from gateway.metadata.errors import SealBroken
 from gateway.metadata.sealing import SealingKey
-from placement.clock import Clock, Randomness
+from placement.runtime.clock import Clock, Randomness
 
 SESSION_SECONDS: Final = 12 * 3600
 SIGN_IN_SECONDS: Final = 600

@@ -18,15 +18,15 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode, urlsplit
 
-from gateway.domain.web_tokens import TokenInvalid, WebToken, read_token
-from gateway.http.client import FAILURES, USER_AGENT, Answer, connect, is_own_host
-from gateway.http.client import Place as Server
-from ops.console import answers
-from ops.console.language import say
+from gateway.domain.identity.web_tokens import TokenInvalid, WebToken, read_token
+from gateway.http_client.client import FAILURES, USER_AGENT, Answer, connect, is_own_host
+from gateway.http_client.client import Place as Server
+from ops.config.sign_in_settings import SignInSettings
+from ops.console import responses as answers
 from ops.console.session import Begun, Session
-from ops.console.sign_in_settings import SignInSettings
 from ops.console.store import Place, Refused, read
-from placement.clock import Randomness
+from ops.text.language import say
+from placement.runtime.clock import Randomness
 
 TIMEOUT_SECONDS: Final = 10.0
 ANSWER_SIZE_BYTES_MAX: Final = 256 << 10

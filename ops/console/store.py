@@ -7,17 +7,17 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
-from gateway.http.s3_client import RemoteAnswer, RemoteFailed, S3Client, presigned_url
+from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed, S3Client, presigned_url
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import Signatory
 from gateway.s3.xml import document, element
-from ops.admin.port import REGION as ADMIN_REGION
-from ops.console import answers
-from ops.console.answers import Bucket, Folder, Versions
+from ops.admin.api.server import REGION as ADMIN_REGION
+from ops.console import responses as answers
 from ops.console.errors import explained
-from ops.console.language import say
+from ops.console.responses import Bucket, Folder, Versions
 from ops.console.session import Session
-from placement.clock import Clock
+from ops.text.language import say
+from placement.runtime.clock import Clock
 
 PAGE_KEYS: Final = 200
 ANSWER_SIZE_BYTES_MAX: Final = 64 << 20

@@ -1,7 +1,7 @@
 """The etcd dashboard: free space, leader and latency."""
 
 from ops.dashboards.model import Dashboard, Kind, Panel, Query, Row, Threshold
-from ops.metadata_headroom import OBJECT_SIZE_BYTES
+from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
 
 _OURS = '{job=~"$job"}'
 

@@ -14,7 +14,7 @@ home=$tree/opt/ostraka
 pip=("$home/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-compile)
 "${pip[@]}" --require-hashes -r requirements/all.txt
 "${pip[@]}" --no-deps --no-build-isolation .
-"$home/bin/python" -P -m ops.reference.man_page "$work/ostraka.1"
+"$home/bin/python" -B -m ops.reference.man_page "$work/ostraka.1"
 install -D -m 0644 "$work/ostraka.1" "$tree/usr/share/man/man1/ostraka.1"
 gzip -9n "$tree/usr/share/man/man1/ostraka.1"
 "$home/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check pip

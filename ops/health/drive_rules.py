@@ -10,7 +10,7 @@ from ops.health.problems import Code, problem
 from ops.health.result import AffectedDrive, Problem
 from placement.cluster_map import ClusterMap, DriveState
 from placement.map_changes import may_put_out
-from storage_node.port import DriveCondition
+from storage_node.interface import DriveCondition
 
 
 def drive_problems(

@@ -6,7 +6,7 @@ from ops.health.inputs import NODE_AWAY, HealthInputs
 from ops.health.result import AffectedDrive
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.hashing import takes_writes
-from storage_node.port import LOST, READABLE, WRITABLE, DriveCondition, DriveReport
+from storage_node.interface import LOST, READABLE, WRITABLE, DriveCondition, DriveReport
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ from ops.canary.result import CanaryResult
 from ops.health.keeper_facts import KeeperFacts
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId
-from storage_node.port import DriveReport
+from storage_node.interface import DriveReport
 
 NODE_AWAY = "its node is away"
 """The `reason` in the report of a drive whose node does not respond."""

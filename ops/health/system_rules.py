@@ -8,7 +8,7 @@ from ops.build import EARLIER_RELEASE
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import Problem
-from placement.metastore.sqlite_reserve import SCARCE_SIZE_BYTES
+from placement.metastore.sqlite.reserve import SCARCE_SIZE_BYTES
 
 USED_SHARE_MAX: Final = 0.8
 CLOCK_SKEW_SECONDS_MAX: Final = 30.0

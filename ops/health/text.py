@@ -1,11 +1,11 @@
-"""Turns a health result into sentences. The texts are in ops/console/languages; the default is English."""
+"""Turns a health result into sentences. The texts are in ops/text/languages; the default is English."""
 
 from collections.abc import Sequence
 from typing import Final
 
-from ops.console.language import has_text, say
 from ops.health.problems import Code
 from ops.health.result import AffectedDrive, Health, Problem, Severity, State
+from ops.text.language import has_text, say
 
 _DRIVES_NAMED_MAX: Final = 3
 

@@ -7,7 +7,7 @@ from statistics import quantiles
 from typing import Final
 
 from gateway.metadata.records import Record, RecordError, decode
-from placement.metastore.port import KeyValue
+from placement.metastore.interface import KeyValue
 
 DAY_SECONDS: Final = 86_400
 MONTH_SECONDS: Final = 30 * DAY_SECONDS

@@ -14,9 +14,8 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metrics import RequestCounts
 from ops.history.traffic import FINEST, SPANS, Span, Traffic, since, together, traffic_of
-from placement.clock import Clock, Randomness
 from placement.errors import MetastoreUnavailable
-from placement.metastore.port import (
+from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Metastore,
@@ -27,7 +26,8 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
-from placement.supervised_tasks import end, supervised
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import end, supervised
 
 LOOK_SECONDS: Final = 5.0
 """How often the workers are asked: they end before us, and what they counted since is lost."""

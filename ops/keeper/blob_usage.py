@@ -8,8 +8,8 @@ from gateway.metadata.objects.blob_groups import claim
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_passed, place_of
 from placement.ids import BlobId
-from placement.metastore.port import Metastore, Put, Txn, unchanged
-from storage_node.shard import ShardEnvelope
+from placement.metastore.interface import Metastore, Put, Txn, unchanged
+from storage_node.formats.shard import ShardEnvelope
 
 
 def ref_of(envelope: ShardEnvelope) -> BlobRef:

@@ -41,16 +41,13 @@ from gateway.metadata.snapshots import (
 )
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
-from gateway.objects.port import Objects, Stored
-from ops.serve_config import SNAPSHOT_SECONDS
-from placement.clock import Clock, Randomness
-from placement.cpu_pressure import CpuPressure, no_cpu_pressure
+from gateway.objects.interface import Objects, Stored
+from ops.config.serve_config import SNAPSHOT_SECONDS
 from placement.errors import Compacted, OutcomeUnknown, PlacementError
 from placement.ids import GroupId
-from placement.membership import CLUSTER, ClusterRecord
-from placement.membership import decode as decode_membership
-from placement.metastore.pages import pages_under
-from placement.metastore.port import (
+from placement.membership.records import CLUSTER, ClusterRecord
+from placement.membership.records import decode as decode_membership
+from placement.metastore.interface import (
     Compare,
     DeleteRange,
     Metastore,
@@ -60,9 +57,12 @@ from placement.metastore.port import (
     Txn,
     unchanged,
 )
+from placement.metastore.pages import pages_under
 from placement.metastore.transactions import EVERYTHING_AFTER, matches
-from placement.yielding import Yielding
-from storage_node.port import SNAPSHOT_MARK
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
+from placement.runtime.yielding import Yielding
+from storage_node.interface import SNAPSHOT_MARK
 
 EVERY_SECONDS = 86_400.0
 LOG_SECONDS_MAX = 30.0

@@ -5,8 +5,8 @@ from bisect import bisect_left
 
 from gateway.metadata.records import BlobRef, RecordError
 from gateway.objects.errors import ObjectsError
+from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts
-from gateway.objects.port import Objects
 
 _START_SIZE_BYTES = 8
 

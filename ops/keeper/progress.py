@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from placement.clock import Clock
+from placement.runtime.clock import Clock
 
 SMOOTHING_SECONDS = 30.0
 """A change of pace shows to two thirds after so long."""

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.settings.limit_records import GarbageWaiting, UsageRecord
-from placement.metastore.port import KeyValue, Metastore, Put, Txn, unchanged
+from placement.metastore.interface import KeyValue, Metastore, Put, Txn, unchanged
 
 Count = UsageRecord | GarbageWaiting
 

@@ -5,8 +5,8 @@ from collections.abc import Coroutine
 from dataclasses import dataclass
 from typing import Any, Final
 
-from placement.clock import Clock
 from placement.errors import PlacementError
+from placement.runtime.clock import Clock
 
 PAUSE_SECONDS: Final = (1.0, 60.0)
 """After the first round that failed, and at most."""

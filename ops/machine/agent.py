@@ -17,31 +17,30 @@ from functools import partial
 import msgspec
 
 from ops.admin import cluster as cluster_admin
-from ops.cluster_settings import open_cluster
+from ops.config.serve_config import ConfigError, checked_credentials
 from ops.errors import Refused
 from ops.machine import certificates
-from ops.machine.etcd_membership import Action, initial_cluster, next_step, wanted_members
-from ops.machine.etcd_program import cluster_version, describe_mismatch, require_compatible_program
-from ops.machine.etcd_upkeep import maintain_etcd
+from ops.machine.directory import EtcdStart, MachineFolder, MachineSettings
+from ops.machine.etcd.maintenance import maintain_etcd
+from ops.machine.etcd.membership import Action, initial_cluster, next_step, wanted_members
+from ops.machine.etcd.peer_relay import start_relays
+from ops.machine.etcd.program import cluster_version, describe_mismatch, require_compatible_program
 from ops.machine.first_scheme import scheme_for_machines
-from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings
 from ops.machine.joining import Ask, Door, EtcdMismatch, NotYet
 from ops.machine.moving import plan_member_changes, require_own_address
-from ops.machine.others import NOT_FOUND, Absences, addresses_of
-from ops.machine.peer_relay import start_relays
+from ops.machine.peers import NOT_FOUND, Absences, addresses_of
 from ops.machine.tokens import TokenRefused
-from ops.map_store import MapStore
 from ops.processes.event_loop import run_event_loop
-from ops.processes.node_drives import cluster_of
-from ops.serve import complain, say
-from ops.serve_config import ConfigError, checked_credentials
-from ops.store_clients import log_to_stderr
-from ops.store_directory import write_durably
-from placement.clock import SystemClock, SystemRandomness
+from ops.processes.node.drives import cluster_of
+from ops.processes.serve import complain, say
+from ops.store.clients import log_to_stderr
+from ops.store.cluster_settings import open_cluster
+from ops.store.directory import write_durably
+from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.map_changes import MapRefused, add_drives
-from placement.membership import (
+from placement.membership.records import (
     MACHINES,
     ClusterRecord,
     MachineRecord,
@@ -50,12 +49,13 @@ from placement.membership import (
     encode,
     has_key,
 )
-from placement.membership_view import LiveView
+from placement.membership.view import LiveView
 from placement.metastore.etcd import EtcdMember, EtcdMetastore
-from placement.metastore.port import DeleteRange, Put, Range, Txn, prefix_end
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.supervised_tasks import gather_all
+from placement.runtime.tls import TlsFiles, client_context
 from placement.schemes import Scheme
-from placement.supervised_tasks import gather_all
-from placement.tls import TlsFiles, client_context
 
 LOOK_SECONDS = 0.3
 CALM_SECONDS = 3.0

@@ -5,7 +5,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from storage_node.checked_fields import has_checksum, is_intact, with_checksum
+from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
 
 _Value = TypeVar("_Value")
 

@@ -5,9 +5,8 @@ import os
 from ipaddress import ip_address
 from pathlib import Path
 
-from ops.machine.folder import MachineFolder, MachineSettings, MachineState
-from ops.port_options import S3Options
-from ops.serve_config import (
+from ops.config.port_options import S3Options
+from ops.config.serve_config import (
     CLUSTER_KEY_FILE,
     ETCD,
     ETCD_CA,
@@ -19,6 +18,7 @@ from ops.serve_config import (
     ROOT_ACCESS_KEY,
     ROOT_SECRET_KEY,
 )
+from ops.machine.directory import MachineFolder, MachineSettings, MachineState
 from placement.rpc.handshake import format_address
 
 

@@ -16,10 +16,11 @@ from typing import Final
 
 import msgspec
 
+from ops.config.serve_config import ConfigError
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import decode_checked, encode_checked
-from ops.machine.folder import (
+from ops.machine.directory import (
     EndpointsCopy,
     EtcdStart,
     MachineFolder,
@@ -27,11 +28,10 @@ from ops.machine.folder import (
     MachineState,
     decode_settings,
 )
-from ops.serve_config import ConfigError
-from ops.store_directory import write_durably
-from placement.clock import SystemClock
+from ops.store.directory import write_durably
 from placement.rpc.handshake import KEY_SIZE_BYTES, parse_address
-from storage_node.checked_fields import has_checksum
+from placement.runtime.clock import SystemClock
+from storage_node.formats.checked_fields import has_checksum
 
 CHECK_SECONDS: Final = 1.0
 _URL: Final = re.compile(rb"https://[\w.:\[\]%-]+:\d{1,5}")

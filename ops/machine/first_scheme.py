@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from ops.admin.cluster import shards_in_one_domain
 from placement.cluster_map import PARTITIONS_DEFAULT
 from placement.map_changes import first_map
-from placement.membership import DriveRecord
+from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
 
 

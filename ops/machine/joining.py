@@ -17,12 +17,12 @@ from typing import Final
 import msgspec
 
 from ops.machine.certificates import fingerprint
-from ops.machine.etcd_program import describe_mismatch
-from ops.machine.folder import MachineFolder
+from ops.machine.directory import MachineFolder
+from ops.machine.etcd.program import describe_mismatch
 from ops.machine.tokens import Token, TokenRefused, admit, invited
-from placement.clock import Clock, SystemClock
 from placement.rpc.handshake import format_address
-from placement.tls import server_context
+from placement.runtime.clock import Clock, SystemClock
+from placement.runtime.tls import server_context
 
 LINE_SIZE_BYTES_MAX: Final = 16_384
 TIMEOUT_SECONDS: Final = 10.0

@@ -11,22 +11,22 @@ import msgspec
 from ops.admin import cluster as cluster_admin
 from ops.admin import map_edits
 from ops.admin.cluster import DriveView
+from ops.config.serve_config import ConfigError
 from ops.errors import Refused
 from ops.machine.agent import forget_machine, machine_key, machines_of, voters
-from ops.machine.etcd_membership import next_removal
-from ops.machine.folder import MachineFolder, MachineSettings
-from ops.machine.others import Absences
-from ops.map_store import MapStore
-from ops.serve_config import ConfigError
-from ops.store_clients import Clients
-from placement.clock import Clock
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.membership import next_removal
+from ops.machine.peers import Absences
+from ops.store.clients import Clients
+from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
 from placement.map_changes import MapRefused, drain, remove
-from placement.membership import MachineRecord, encode
+from placement.membership.records import MachineRecord, encode
 from placement.metastore.etcd import EtcdMetastore
-from placement.metastore.port import Put, Txn
+from placement.metastore.interface import Put, Txn
+from placement.runtime.clock import Clock
 
 LOOK_SECONDS = 1.0
 REPORT_SECONDS = 30.0

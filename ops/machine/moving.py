@@ -14,11 +14,11 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from ops.config.serve_config import ConfigError
 from ops.errors import Refused
 from ops.machine.commands import etcd_host
-from ops.machine.folder import MachineFolder, MachineSettings
-from ops.machine.peer_relay import CONNECT_SECONDS, identify_machine
-from ops.serve_config import ConfigError
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.peer_relay import CONNECT_SECONDS, identify_machine
 from placement.metastore.etcd import EtcdMember
 from placement.rpc.handshake import parse_address
 

@@ -10,9 +10,9 @@ from typing import Annotated, Any, Final
 import msgspec
 import typer
 
-from ops.machine.folder import PORTS, MachineSettings
-from ops.port_options import S3Options
-from ops.serve_config import ConfigError, is_webhook
+from ops.config.port_options import S3Options
+from ops.config.serve_config import ConfigError, is_webhook
+from ops.machine.directory import PORTS, MachineSettings
 from placement.schemes import Scheme
 
 _FIXED: Final = ("name", "cluster_port")
@@ -134,7 +134,7 @@ class MachineOptions:
 
 
 def _parse_quota(text: str) -> int:
-    from ops.admin.limits_cli import parse_size  # slow to import, and rarely needed
+    from ops.cli.admin.limits import parse_size  # slow to import, and rarely needed
 
     try:
         size_bytes = parse_size(text)
@@ -196,7 +196,7 @@ def changed(
     settings: MachineSettings, said: Mapping[str, Any], s3: Mapping[str, Any]
 ) -> MachineSettings:
     """The settings with what was said now. Raises ConfigError, ValueError."""
-    from ops.gateway_command import ports_of  # other commands need none of it
+    from ops.processes.gateway_command import ports_of  # other commands need none of it
 
     if not said and not s3:
         return settings  # a file that is gone keeps the gateway from starting, not the machine

@@ -8,24 +8,24 @@ from typing import Final
 
 import msgspec
 
-from ops.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
-from ops.cluster_settings import open_cluster_store
+from ops.config.serve_config import ConfigError
 from ops.errors import Refused
 from ops.machine.commands import etcd_command
-from ops.machine.etcd_program import work_with_etcd
-from ops.machine.folder import MachineFolder, MachineSettings
-from ops.machine.others import demand_gone
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.program import work_with_etcd
+from ops.machine.peers import demand_gone
 from ops.machine.set_up import begin_cluster, cut_off, own_address
-from ops.metadata_age import hold
-from ops.processes.node_drives import cluster_of
+from ops.processes.node.drives import cluster_of
+from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.rebuild.from_backup import restore_cluster
 from ops.rebuild.restore import HELD
-from ops.serve_config import ConfigError
-from ops.store_directory import write_durably
-from placement.clock import SystemClock, SystemRandomness
-from placement.membership import MACHINES
-from placement.metastore.port import DeleteRange, Txn, prefix_end
+from ops.store.cluster_settings import open_cluster_store
+from ops.store.directory import write_durably
+from ops.store.metadata_age import hold
+from placement.membership.records import MACHINES
+from placement.metastore.interface import DeleteRange, Txn, prefix_end
 from placement.rpc.handshake import KEY_SIZE_BYTES
+from placement.runtime.clock import SystemClock, SystemRandomness
 
 _ANSWER_SECONDS: Final = 60.0
 _ADVICE: Final = (

@@ -12,9 +12,9 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from ops.machine.folder import MachineFolder, MachineSettings
-from ops.port_options import S3Options
-from ops.serve_config import ConfigError, is_webhook
+from ops.config.port_options import S3Options
+from ops.config.serve_config import ConfigError, is_webhook
+from ops.machine.directory import MachineFolder, MachineSettings
 
 NAME: Final = "ostraka-up"
 USER: Final = "ostraka"

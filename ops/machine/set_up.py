@@ -12,24 +12,24 @@ from typing import Final
 
 import msgspec
 
+from ops.config.serve_config import ConfigError, Credentials
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import encode_checked
-from ops.machine.etcd_program import version_of
-from ops.machine.folder import (
+from ops.machine.directory import (
     ETCD_QUOTA_DEFAULT,
     EtcdStart,
     MachineFolder,
     MachineSettings,
     MachineState,
 )
+from ops.machine.etcd.program import version_of
 from ops.machine.joining import Ask, NotYet, ask_to_join, own_address_towards
 from ops.machine.tokens import Token, TokenRefused, invite
-from ops.processes.node_drives import cluster_of
-from ops.root_credentials import new_credentials
-from ops.serve_config import ConfigError, Credentials
-from ops.store_directory import write_durably
-from placement.clock import SystemClock, SystemRandomness
+from ops.processes.node.drives import cluster_of
+from ops.store.directory import write_durably
+from ops.store.root_credentials import new_credentials
+from placement.runtime.clock import SystemClock, SystemRandomness
 
 _SIOCGIFADDR: Final = 0x8915
 _RETRY_SECONDS: Final = 1.0

@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ops.machine.folder import MachineFolder, MachineSettings
+from ops.config.serve_config import ConfigError
+from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.options import StartOptions, changed, new_machine, refuse_fixed, with_address
-from ops.serve_config import ConfigError
 
 
 class Start(NamedTuple):

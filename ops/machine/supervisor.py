@@ -17,20 +17,20 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
+from ops.config.serve_config import ConfigError
 from ops.machine.commands import (
     environment_of,
     gateway_command,
     keeper_command,
     node_command,
 )
-from ops.machine.etcd_runner import run_member
+from ops.machine.directory import MachineFolder, MachineSettings, MachineState
+from ops.machine.etcd.runner import run_member
 from ops.machine.file_repair import FileWatch
-from ops.machine.folder import MachineFolder, MachineSettings, MachineState
-from ops.machine.others import NOT_FOUND
+from ops.machine.peers import NOT_FOUND
 from ops.processes.forks import Fork, fork
-from ops.serve import complain
-from ops.serve_config import ConfigError
-from ops.systemd import STOPPING, notify
+from ops.processes.serve import complain
+from ops.processes.systemd import STOPPING, notify
 
 LOOK_SECONDS: Final = 0.1
 STOP_SECONDS: Final = {"gateway": 75.0, "node": 60.0}

@@ -13,14 +13,14 @@ from collections.abc import Callable
 
 import msgspec
 
+from ops.config.serve_config import ConfigError
 from ops.errors import Refused
 from ops.machine.commands import etcd_command
-from ops.machine.etcd_program import work_with_etcd
-from ops.machine.folder import MachineFolder, MachineSettings
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.program import work_with_etcd
 from ops.machine.set_up import begin_cluster, own_address
-from ops.migration import Place, migrate
-from ops.serve_config import ConfigError
-from ops.store_directory import Directory, DirectoryRefused, Stage, open_moving
+from ops.rebuild.migration import Place, migrate
+from ops.store.directory import Directory, DirectoryRefused, Stage, open_moving
 from placement.metastore.etcd import write_limit_bytes
 
 

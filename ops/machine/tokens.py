@@ -12,8 +12,8 @@ from typing import Final
 
 import msgspec
 
-from ops.store_directory import write_durably
-from placement.clock import Randomness
+from ops.store.directory import write_durably
+from placement.runtime.clock import Randomness
 
 LIFETIME_SECONDS = 3600.0
 _SECRET_SIZE_BYTES: Final = 16

@@ -3,11 +3,11 @@
 import socket
 
 from gateway.http.audit_log import AuditLog
-from ops.admin.api import Backend, admin_app
-from ops.admin.port import AdminPort, authorizer
-from ops.process_settings import ProcessSettings
+from ops.admin.api.app import Backend, admin_app
+from ops.admin.api.server import AdminPort, authorizer
+from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_at_signal
-from ops.store_clients import Clients
+from ops.store.clients import Clients
 
 
 class AdminApiPort(AdminPort):

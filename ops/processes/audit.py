@@ -6,10 +6,10 @@ from pathlib import Path
 
 from gateway.http.access_log import AccessLog
 from gateway.http.audit_log import AuditLog, WebhookLines
-from gateway.http.webhook import Webhook
-from ops.process_settings import ProcessSettings
-from ops.serve_config import is_webhook
-from ops.store_clients import Clients
+from gateway.http_client.webhook import Webhook
+from ops.config.process_settings import ProcessSettings
+from ops.config.serve_config import is_webhook
+from ops.store.clients import Clients
 
 
 def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | None:

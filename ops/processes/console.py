@@ -4,9 +4,9 @@ import asyncio
 import socket
 from collections.abc import Callable
 
-from ops.console.command import serve
+from ops.config.process_settings import ProcessSettings
 from ops.console.store import Place
-from ops.process_settings import ProcessSettings
+from ops.processes.console_command import serve
 
 
 async def run_console(

@@ -5,12 +5,12 @@ import signal
 import socket
 from collections.abc import Callable
 
-from ops.admin.cluster_backend import ClusterBackend, WaitingBackend
+from ops.admin.api.cluster_backend import ClusterBackend, WaitingBackend
 from ops.canary.canary import Canary
-from ops.process_settings import ProcessSettings
+from ops.config.process_settings import ProcessSettings
 from ops.processes.admin_port import AdminApiPort
-from ops.processes.counts import ProcessWatch
-from ops.store_clients import Clients, connect, log_to_stderr
+from ops.runtime.process_metrics import ProcessWatch
+from ops.store.clients import Clients, connect, log_to_stderr
 
 BUFFERS = 1
 

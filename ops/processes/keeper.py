@@ -5,16 +5,16 @@ import contextlib
 import socket
 from collections.abc import Callable
 
-from ops.admin.serve_backend import AdminBackend
-from ops.asked_scheme import apply_scheme
+from ops.admin.api.serve_backend import AdminBackend
 from ops.canary.canary import Canary
-from ops.map_store import MapStore
-from ops.process_settings import ProcessSettings
+from ops.config.process_settings import ProcessSettings
+from ops.keeper.jobs import Duties
 from ops.processes.admin_port import AdminApiPort
-from ops.processes.counts import ProcessWatch
-from ops.processes.duties import Duties
-from ops.store_clients import connect, log_to_stderr
-from placement.cpu_pressure import RunQueueDelay
+from ops.runtime.process_metrics import ProcessWatch
+from ops.store.clients import connect, log_to_stderr
+from ops.store.map_store import MapStore
+from ops.store.requested_scheme import apply_scheme
+from placement.runtime.cpu_pressure import RunQueueDelay
 from placement.schemes import Scheme
 
 BUFFERS = 2

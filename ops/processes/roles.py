@@ -8,13 +8,13 @@ import gc
 import os
 from collections.abc import Awaitable, Callable
 
+from ops.config.process_settings import ProcessSettings
 from ops.errors import Refused
-from ops.process_settings import ProcessSettings
 from ops.processes.event_loop import run_event_loop
 from ops.processes.forks import STOP
 from ops.processes.heartbeats import Pulse
-from placement.descriptors import raise_descriptor_limit
-from placement.malloc import SpareHeap, tune_allocator
+from placement.runtime.descriptors import raise_descriptor_limit
+from placement.runtime.malloc import SpareHeap, tune_allocator
 
 GC_THRESHOLD = 100_000
 """Allocations between collections of the youngest generation: requests make no cycles to speak of,
@@ -29,7 +29,7 @@ def main_of(role: str) -> Main:
     """A role's main, with all that it needs loaded."""
     # Imported here: a process has in memory what its role needs.
     if role == "storage":
-        from ops.processes.storage import run_storage
+        from ops.processes.storage.process import run_storage
 
         return run_storage
     if role == "worker":

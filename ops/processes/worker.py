@@ -20,12 +20,12 @@ from gateway.http.trusted_proxies import TrustedProxies
 from gateway.metrics import DriveReads, RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.website import WebsitePort
-from ops.process_settings import ProcessSettings
+from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_at_signal
-from ops.processes.counts import PROCESS_VERB, ProcessWatch
-from ops.store_clients import Clients, connect, context_of, log_to_stderr
-from placement.descriptors import raise_descriptor_limit
+from ops.runtime.process_metrics import PROCESS_VERB, ProcessWatch
+from ops.store.clients import Clients, connect, context_of, log_to_stderr
 from placement.rpc.server import Request, RpcServer
+from placement.runtime.descriptors import raise_descriptor_limit
 
 COUNTS_VERB = 96
 DRAIN_SECONDS = 25.0

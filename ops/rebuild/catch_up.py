@@ -10,11 +10,11 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import encode
-from ops.metadata_age import present
 from ops.rebuild.newer_shards import later_shards, put_all_back
 from ops.rebuild.restore import Tell
-from ops.store_clients import Clients
-from placement.metastore.port import Put, Txn
+from ops.store.clients import Clients
+from ops.store.metadata_age import present
+from placement.metastore.interface import Put, Txn
 
 log = logging.getLogger("ostraka.rebuild")
 

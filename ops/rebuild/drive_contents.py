@@ -4,17 +4,17 @@ import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Set
 from dataclasses import dataclass, field
 
-from gateway.domain.ranges import Geometry, steps_of
+from gateway.domain.storage.ranges import Geometry, steps_of
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
 from gateway.objects.reader import plain_views, verified
 from placement.errors import PeerUnavailable
-from placement.fragment_places import place_of
+from placement.fragment_binding import place_of
 from placement.ids import BlobId, DriveId
-from storage_node.blob_lookup import BLOBS_AT_ONCE
-from storage_node.node import Node
-from storage_node.port import (
+from storage_node.formats.shard import ShardEnvelope, decode_envelope
+from storage_node.index.blob_lookup import BLOBS_AT_ONCE
+from storage_node.interface import (
     LOST,
     SNAPSHOT_MARK,
     Buffer,
@@ -24,7 +24,7 @@ from storage_node.port import (
     ShardId,
     ShardInfo,
 )
-from storage_node.shard import ShardEnvelope, decode_envelope
+from storage_node.node import Node
 
 PAGE_SHARDS = 500
 

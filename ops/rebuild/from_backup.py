@@ -3,14 +3,14 @@
 from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metadata.snapshots import RebuiltRecord
-from ops.backup_file import KEY_NAME, BackupFile
-from ops.cluster_settings import open_cluster_store
+from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
-from ops.process_settings import ClusterSettings
+from ops.rebuild.backup_file import KEY_NAME, BackupFile
 from ops.rebuild.restore import Identity, claim_store, put_changes
-from placement.clock import SystemClock, SystemRandomness
-from placement.membership import CLUSTER
-from placement.metastore.port import Metastore, Put, Txn
+from ops.store.cluster_settings import open_cluster_store
+from placement.membership.records import CLUSTER
+from placement.metastore.interface import Metastore, Put, Txn
+from placement.runtime.clock import SystemClock, SystemRandomness
 
 _SET_APART = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
 """Written by the restoring itself: without a current map no gateway begins."""

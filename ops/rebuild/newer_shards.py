@@ -29,19 +29,19 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import RebuiltRecord, digest_of
-from gateway.objects.port import Stored
+from gateway.objects.interface import Stored
 from gateway.s3.message import Principal
 from ops.errors import Refused
 from ops.keeper.blob_usage import Usage, usage_of
 from ops.rebuild.drive_contents import shards
-from ops.store_clients import Clients
+from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, UploadId
+from placement.metastore.interface import Put, Txn, absent, unchanged
 from placement.metastore.pages import all_under
-from placement.metastore.port import Put, Txn, absent, unchanged
 from placement.schemes import Scheme
-from storage_node.port import NodePort, ShardInfo
-from storage_node.shard import ShardEnvelope, decode_envelope, encode_envelope
+from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
+from storage_node.interface import NodePort, ShardInfo
 
 MARGIN_MS = 300_000
 """Clocks of gateways and keeper may differ by so much: what is older was known, and has ended."""

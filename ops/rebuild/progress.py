@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ops.rebuild.restore import Tell
-from storage_node.port import LOST, NodePort
+from storage_node.interface import LOST, NodePort
 
 TELL_SECONDS: Final = 5.0
 

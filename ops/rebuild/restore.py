@@ -20,7 +20,7 @@ from gateway.metadata.snapshots import (
     is_copied,
 )
 from ops.errors import Refused
-from ops.keeper.orphan_ledger import accept_orphans
+from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
     Unreadable,
@@ -31,7 +31,7 @@ from ops.rebuild.drive_contents import (
 from ops.rebuild.plan import Plan, plans
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId, Epoch
-from placement.membership import (
+from placement.membership.records import (
     CLUSTER,
     DRIVES,
     LEADERS,
@@ -44,9 +44,9 @@ from placement.membership import (
     cluster_record,
     has_key,
 )
-from placement.membership import decode as decode_membership
-from placement.membership import encode as encode_membership
-from placement.metastore.port import (
+from placement.membership.records import decode as decode_membership
+from placement.membership.records import encode as encode_membership
+from placement.metastore.interface import (
     DeleteRange,
     Metastore,
     Operation,
@@ -56,8 +56,8 @@ from placement.metastore.port import (
     prefix_end,
 )
 from placement.metastore.transactions import EVERYTHING_AFTER
+from storage_node.interface import NodePort
 from storage_node.node import Node
-from storage_node.port import NodePort
 
 BATCH_KEYS = 100
 BATCH_SIZE_BYTES = 512 << 10

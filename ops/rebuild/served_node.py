@@ -11,10 +11,10 @@ from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.rpc.client import RpcClient
 from placement.rpc.server import RpcServer
-from storage_node.client import RemoteNodeClient
+from storage_node.interface import LOST, DriveCondition, NodePort
 from storage_node.node import Node
-from storage_node.port import LOST, DriveCondition, NodePort
-from storage_node.server import serve_node
+from storage_node.rpc.client import RemoteNodeClient
+from storage_node.rpc.server import serve_node
 
 POLL_SECONDS = 0.2
 CONNECT_SECONDS = 10.0

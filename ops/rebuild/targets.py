@@ -8,32 +8,32 @@ from dataclasses import replace
 from pathlib import Path
 
 from ops.admin.cluster import session
-from ops.cluster_settings import node_tls, open_cluster_store
+from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
 from ops.errors import Refused
-from ops.metadata_age import present
-from ops.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
 from ops.rebuild.restore import Identity, Restored, Tell, claim_store, restore
 from ops.rebuild.served_node import served, settled
-from ops.store_clients import Clients, connect, dialler
-from ops.store_directory import (
+from ops.store.clients import Clients, connect, dialler
+from ops.store.cluster_settings import node_tls, open_cluster_store
+from ops.store.directory import (
     Directory,
     DirectoryRefused,
     load_directory,
     open_directory,
     write_marker,
 )
-from ops.store_survey import Survey, survey_directory
-from placement.clock import SystemClock, SystemRandomness
+from ops.store.metadata_age import present
+from ops.store.survey import Survey, survey_directory
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.membership_view import LiveView
-from placement.metastore.sqlite import SqliteOwner
-from storage_node.drive_supervisor import DriveConfig, NodeConfig
-from storage_node.files import RealFiles
-from storage_node.identity import DriveIdentity, DriveRefused, read_identity
-from storage_node.metadata_mark import newest_mark
+from placement.membership.view import LiveView
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive.supervisor import DriveConfig, NodeConfig
+from storage_node.formats.identity import DriveIdentity, DriveRefused, read_identity
+from storage_node.formats.metadata_mark import newest_mark
+from storage_node.interface import LOST, NodePort
+from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from storage_node.node_directory import NodeDirectory
-from storage_node.port import LOST, NodePort
+from storage_node.rpc.node_directory import NodeDirectory
 
 POLL_SECONDS = 0.2
 

@@ -26,10 +26,10 @@ from ops.rebuild.served_node import settled
 from placement.cluster_map import ClusterMap
 from placement.errors import NewerFormat
 from placement.ids import Epoch
-from placement.membership import CLUSTER, ClusterRecord, MembershipRefused, cluster_record
-from placement.membership import decode as decode_membership
-from placement.membership import encode as encode_membership
-from placement.metastore.port import (
+from placement.membership.records import CLUSTER, ClusterRecord, MembershipRefused, cluster_record
+from placement.membership.records import decode as decode_membership
+from placement.membership.records import encode as encode_membership
+from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Metastore,
@@ -40,7 +40,7 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
-from storage_node.port import NodePort
+from storage_node.interface import NodePort
 
 ANY_INCARNATION = 1 << 62
 """Copies of any incarnation are older than this one."""

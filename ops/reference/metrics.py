@@ -9,10 +9,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from gateway.metrics import RequestCounts
 from ops.canary.result import CanaryResult, StepResult
 from ops.health.result import Health, Severity, State, Tolerance
-from ops.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
-from ops.processes.counts import MetadataFacts, ProcessCounts
+from ops.monitoring.metrics import BucketHeld, CommitCounts, DriveCounts, StoreCounts, render
+from ops.runtime.process_metrics import MetadataFacts, ProcessCounts
 from placement.ids import DriveId
-from storage_node.port import DriveCondition, DriveReport
+from storage_node.interface import DriveCondition, DriveReport
 
 
 def _listed(values: type[Enum]) -> str:

@@ -6,9 +6,9 @@ from typing import Any
 
 import typer
 
-from ops.admin.cli import admin
-from ops.cli import app
-from ops.serve_config import (
+from ops.cli.admin.main import admin
+from ops.cli.main import app
+from ops.config.serve_config import (
     CANARY_SECONDS,
     HUNG_SECONDS,
     LIFECYCLE_DAY_SECONDS,

@@ -14,11 +14,11 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
-from placement.batch_delay import BatchDelay
-from placement.cpu_pressure import CpuPressure, no_cpu_pressure
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
-from placement.metastore.port import OPERATIONS_MAX, DeleteRange, Put, Range, Txn
+from placement.metastore.interface import OPERATIONS_MAX, DeleteRange, Put, Range, Txn
 from placement.metastore.transactions import EVERYTHING_AFTER
+from placement.runtime.batch_delay import BatchDelay
+from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 BATCH_SIZE_BYTES_MAX = 1 << 20
 """Of the members together; etcd takes 1.5 MiB a request, and every member has its frame."""

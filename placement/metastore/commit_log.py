@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from placement.errors import PlacementError
-from placement.metastore.port import KeyValue
+from placement.metastore.interface import KeyValue
 
 _VERSION = b"\x01"
 AT_ONCE = 256

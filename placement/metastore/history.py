@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple
 
 from placement.errors import Compacted, MetastoreUnavailable
-from placement.metastore.port import Event, KeyValue, WatchBatch
+from placement.metastore.interface import Event, KeyValue, WatchBatch
 
 CHANGES_MAX = 100_000
 SIZE_BYTES_MAX = 32 << 20

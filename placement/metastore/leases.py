@@ -3,9 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 
-from placement.clock import Clock, Randomness
 from placement.errors import LeaseNotFound
-from placement.supervised_tasks import end
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import end
 
 TTL_SECONDS_MIN = 2
 TTL_SECONDS_MAX = 9_000_000_000

@@ -3,11 +3,9 @@
 from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Sequence
 
-from placement.clock import Clock, Randomness, SystemRandomness
 from placement.errors import LeaseNotFound, MetastoreUnavailable, RequestTooLarge
 from placement.metastore.history import Change, History, Watches
-from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
-from placement.metastore.port import (
+from placement.metastore.interface import (
     OPERATIONS_MAX,
     UNGUARDED,
     Guarded,
@@ -19,6 +17,7 @@ from placement.metastore.port import (
     TxnResult,
     WatchBatch,
 )
+from placement.metastore.leases import LEASES_MAX, Leases, clamp_ttl
 from placement.metastore.transactions import (
     EVERYTHING_AFTER,
     check_revision,
@@ -28,6 +27,7 @@ from placement.metastore.transactions import (
     read_range,
     without_value,
 )
+from placement.runtime.clock import Clock, Randomness, SystemRandomness
 
 
 class MemorySpace:

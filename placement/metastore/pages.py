@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable
 
-from placement.metastore.port import KeyValue, Metastore, Range, RangeResult, prefix_end
+from placement.metastore.interface import KeyValue, Metastore, Range, RangeResult, prefix_end
 
 
 async def all_under(

@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 from placement.errors import MetastoreUnavailable, OutcomeUnknown, RequestTooLarge
-from placement.metastore.port import KeyValue, Range, RangeResult, Txn, TxnResult, WatchBatch
+from placement.metastore.interface import KeyValue, Range, RangeResult, Txn, TxnResult, WatchBatch
 from placement.metastore.rpc_handlers import serve_metastore
-from placement.metastore.sqlite_reading import CommittedReads
+from placement.metastore.sqlite.reading import CommittedReads
 from placement.metastore.wire import (
     Verb,
     decode_range_results,

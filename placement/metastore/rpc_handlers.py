@@ -6,8 +6,8 @@ from contextlib import aclosing
 from functools import partial
 
 from placement.errors import PlacementError, ProtocolError
-from placement.metastore.port import TxnResult
-from placement.metastore.sqlite import SqliteOwner
+from placement.metastore.interface import TxnResult
+from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.wire import (
     Verb,
     decode_ranges,

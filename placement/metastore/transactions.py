@@ -10,7 +10,7 @@ from typing import Protocol, assert_never
 
 from placement.errors import Compacted, DuplicateKey, LeaseNotFound, RequestTooLarge
 from placement.metastore.history import Change, History
-from placement.metastore.port import (
+from placement.metastore.interface import (
     OPERATIONS_MAX,
     REQUEST_SIZE_BYTES_MAX,
     Compare,

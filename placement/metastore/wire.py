@@ -1,6 +1,6 @@
 """Messages of the embedded metastore between processes: versioned MessagePack arrays.
 
-Verbs 64 to 71. Golden bytes: tests/unit/test_metastore_wire.py.
+Verbs 64 to 71. Golden bytes: tests/unit/placement/metastore/test_metastore_wire.py.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,7 +20,7 @@ from placement.errors import (
     ProtocolError,
     RequestTooLarge,
 )
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     DeleteResult,
     Event,

@@ -8,7 +8,6 @@ from contextlib import suppress
 
 import msgspec
 
-from placement.clock import Randomness, SystemRandomness
 from placement.errors import PeerUnavailable, ProtocolError
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
@@ -24,6 +23,7 @@ from placement.rpc.frames import (
 )
 from placement.rpc.handshake import Handshake, Role, TcpEndpoint
 from placement.rpc.sockets import watch_peer
+from placement.runtime.clock import Randomness, SystemRandomness
 
 _log = logging.getLogger(__name__)
 

@@ -12,7 +12,6 @@ import ssl
 from dataclasses import dataclass, field
 from enum import Enum
 
-from placement.clock import Randomness, SystemRandomness
 from placement.errors import ProtocolError
 from placement.rpc.frames import (
     AUTHENTICATES,
@@ -22,6 +21,7 @@ from placement.rpc.frames import (
     decode_hello,
     encode_hello,
 )
+from placement.runtime.clock import Randomness, SystemRandomness
 
 KEY_SIZE_BYTES = 32
 _PURPOSE = b"ostraka wire 1"

@@ -12,7 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from ops.cpu_limit import usable_cpus
+from ops.runtime.cpu_limit import usable_cpus
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

@@ -5,7 +5,7 @@ import subprocess
 import threading
 from pathlib import Path
 
-from ops.local_cluster import descendants
+from tests.support.local_cluster import descendants
 
 TICKS = os.sysconf("SC_CLK_TCK")
 

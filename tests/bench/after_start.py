@@ -16,7 +16,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from tests.bench import _load as load
-from tests.functional.store_process import StoreProcess, served
+from tests.support.store_process import StoreProcess, served
 
 BODY = bytes(1000)
 CONNECTIONS = 16

@@ -11,13 +11,13 @@ import time
 
 import uvloop
 
-from placement.clock import SystemClock
-from placement.metastore.port import Put, Range, Txn, absent, exists, unchanged
+from placement.metastore.interface import Put, Range, Txn, absent, exists, unchanged
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.rpc_handlers import serve_metastore
-from placement.metastore.sqlite import SqliteOwner
+from placement.metastore.sqlite.store import SqliteOwner
 from placement.rpc.client import RpcClient
 from placement.rpc.server import RpcServer
+from placement.runtime.clock import SystemClock
 
 TXNS = 20_000
 CONCURRENCY = 16

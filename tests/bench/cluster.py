@@ -14,7 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tests.bench.store import COLUMNS, EndToEnd, Row, print_row
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 
 COMMAND = ("--etcd", "1", "--nodes", "2", "--drives", "3", "--gateways", "1", "--workers", "2")
 
@@ -29,7 +29,7 @@ class ClusterProcess(StoreProcess):
             [
                 sys.executable,
                 "-m",
-                "ops.local_cluster",
+                "tests.support.local_cluster",
                 str(self.directory),
                 "--port",
                 "0",

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 
 from placement.codec import Codec, checksum, fragment_size_bytes
-from placement.malloc import tune_allocator
+from placement.runtime.malloc import tune_allocator
 
 SECONDS_A_CASE = 0.2
 SCHEMES = ((4, 2), (8, 3), (10, 4))

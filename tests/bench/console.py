@@ -19,10 +19,10 @@ import httpx
 
 from gateway.metadata import keys
 from gateway.metadata.records import BucketRecord, decode, encode
-from placement.clock import SystemRandomness
-from placement.metastore.port import Metastore, Operation, Put, Txn
-from tests.functional.store_metadata import metadata_of
-from tests.functional.store_process import StoreProcess
+from placement.metastore.interface import Metastore, Operation, Put, Txn
+from placement.runtime.clock import SystemRandomness
+from tests.support.store_metadata import metadata_of
+from tests.support.store_process import StoreProcess
 
 BUCKETS = 10_000
 OBJECTS = 1_000_000

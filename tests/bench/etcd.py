@@ -16,8 +16,8 @@ from collections.abc import Awaitable, Callable
 import uvloop
 
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
-from placement.metastore.port import Put, Range, Txn, absent, exists, unchanged
-from tests.contract.etcd_process import EtcdCluster, etcd_binary
+from placement.metastore.interface import Put, Range, Txn, absent, exists, unchanged
+from tests.support.etcd_process import EtcdCluster, etcd_binary
 
 CALLS = {1: 1500, 16: 12_000, 64: 20_000}
 """Concurrency → calls."""

@@ -29,14 +29,14 @@ from gateway.http.settings import HttpSettings
 from gateway.http.worker_state import WorkerState
 from gateway.metrics import RequestCounts
 from gateway.operations.registry import OPERATIONS
-from ops.cluster_settings import cluster_settings
-from ops.process_settings import ClusterSettings, ProcessSettings
+from ops.config.process_settings import ClusterSettings, ProcessSettings
 from ops.processes.roles import GC_THRESHOLD
-from ops.store_clients import connect
-from placement.malloc import tune_allocator
+from ops.store.clients import connect
+from ops.store.cluster_settings import cluster_settings
+from placement.runtime.malloc import tune_allocator
 from tests.bench import _load as load
 from tests.bench.cluster import ClusterProcess
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 KIB, MIB = 1 << 10, 1 << 20
 BUCKET = "bench"

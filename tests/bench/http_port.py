@@ -18,7 +18,7 @@ from gateway.http.message import HttpRequest
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.s3.message import S3Response
-from placement.clock import SystemClock, SystemRandomness
+from placement.runtime.clock import SystemClock, SystemRandomness
 
 REQUESTS = 40_000
 CONNECTIONS = 16

@@ -20,7 +20,7 @@ from statistics import median
 
 from tests.bench import _load as load
 from tests.bench import _watch as watch
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 BODY = bytes(range(256)) * 4
 CASES = (("16 connections", 16, 0.0), ("16, 2 ms a flush", 16, 2.0), ("1, 8 ms a flush", 1, 8.0))
@@ -30,10 +30,10 @@ HERE = Path(__file__).parents[2]
 SLOW = """
 import sqlite3, time
 try:
-    import placement.metastore.sqlite_commits as metastore
+    import placement.metastore.sqlite.commits as metastore
 except ImportError:  # an earlier tree
-    import placement.metastore.sqlite as metastore
-import storage_node.flush as flush, storage_node.node as node
+    import placement.metastore.sqlite.store as metastore
+import storage_node.io.flush as flush, storage_node.node as node
 
 SECONDS = {seconds}
 commit, flush_one = metastore._commit, flush._flush_one

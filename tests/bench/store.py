@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from placement.clock import SystemClock
+from placement.runtime.clock import SystemClock
 from tests.bench import _load as load
 from tests.bench import _watch as watch
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 KIB, MIB = 1 << 10, 1 << 20
 SCENARIOS = (("1k", KIB, 16), ("64k", 64 * KIB, 16), ("8m", 8 * MIB, 4), ("256m", 256 * MIB, 1))
@@ -31,8 +31,8 @@ Row = dict[str, Any]
 
 def bench_commits(folder: Path) -> list[Row]:
     """Durable metadata commits of one owner, alone and with 16 callers at once."""
-    from placement.metastore.port import Put, Txn, absent
-    from placement.metastore.sqlite import SqliteOwner
+    from placement.metastore.interface import Put, Txn, absent
+    from placement.metastore.sqlite.store import SqliteOwner
 
     async def run(callers: int) -> Row:
         owner = SqliteOwner(str(folder / f"bench{callers}.sqlite"), SystemClock())

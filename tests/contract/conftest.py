@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.contract.etcd_process import EtcdCluster, etcd_binary
+from tests.support.etcd_process import EtcdCluster, etcd_binary
 
 
 @pytest.fixture(scope="session")

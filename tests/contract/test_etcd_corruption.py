@@ -9,18 +9,18 @@ from gateway.metadata import keys
 from gateway.metadata.objects.blob_groups import garbage_of
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
 from ops.admin.record_checksums import add_checksums
-from ops.cluster_settings import open_cluster, open_cluster_store
-from ops.keeper.garbage import Garbage
-from ops.process_settings import ClusterSettings
-from placement.clock import SystemClock, SystemRandomness
+from ops.config.process_settings import ClusterSettings
+from ops.keeper.gc.garbage import Garbage
+from ops.store.cluster_settings import open_cluster, open_cluster_store
 from placement.errors import MetastoreUnavailable
 from placement.ids import BucketId
-from placement.membership import join_cluster
+from placement.membership.records import join_cluster
 from placement.metastore.etcd import EtcdOptions, open_etcd
 from placement.metastore.etcd.checksums import ChecksumMismatch, add_checksum, verified_value
-from placement.metastore.port import DeleteRange, Put, Range, Txn, prefix_end
-from tests.contract.etcd_process import EtcdCluster, etcd_binary
-from tests.unit.test_keeper_repair import Cluster
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.unit.ops.keeper.repair.test_keeper_repair import Cluster
 
 pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="there is no etcd")
 
@@ -113,7 +113,7 @@ def test_a_damaged_record_is_read_from_another_member(three_members):
 
 
 def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(three_members, monkeypatch):
-    monkeypatch.setattr("ops.keeper.garbage.GRACE_SECONDS", 0.0)
+    monkeypatch.setattr("ops.keeper.gc.garbage.GRACE_SECONDS", 0.0)
 
     async def scenario():
         drives = Cluster()

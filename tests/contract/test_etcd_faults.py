@@ -13,7 +13,6 @@ import pytest
 import uvloop
 
 from gateway.metadata.transaction_retry import Transactions
-from placement.clock import SystemClock, SystemRandomness
 from placement.errors import (
     Compacted,
     DuplicateKey,
@@ -24,7 +23,7 @@ from placement.errors import (
     OutcomeUnknown,
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Put,
     Range,
     Txn,
@@ -33,9 +32,10 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
-from placement.tls import TlsFiles
-from tests.contract.etcd_operator import enable_users, make_room, write_certificates
-from tests.contract.etcd_process import EtcdCluster, EtcdMember, etcd_binary
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.tls import TlsFiles
+from tests.support.etcd_operator import enable_users, make_room, write_certificates
+from tests.support.etcd_process import EtcdCluster, EtcdMember, etcd_binary
 
 pytestmark = pytest.mark.skipif(
     etcd_binary() is None, reason="no etcd: install the test dependencies, or name one in TEST_ETCD"

@@ -7,10 +7,10 @@ import pytest
 
 from placement.errors import MetastoreFull, MetastoreUnavailable
 from placement.metastore.etcd import AlarmKind, EtcdOptions, open_etcd
-from placement.metastore.port import DeleteRange, Put, Txn
-from placement.tls import TlsFiles
-from tests.contract.etcd_operator import write_certificates
-from tests.contract.etcd_process import EtcdCluster, etcd_binary
+from placement.metastore.interface import DeleteRange, Put, Txn
+from placement.runtime.tls import TlsFiles
+from tests.support.etcd_operator import write_certificates
+from tests.support.etcd_process import EtcdCluster, etcd_binary
 
 pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="no etcd")
 QUOTA = 1 << 20

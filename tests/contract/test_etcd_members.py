@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from ops.local_cluster import free_ports
-from placement.clock import SystemClock, SystemRandomness
 from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd import EtcdOptions, open_etcd
-from placement.metastore.port import Put, Txn
-from tests.contract.etcd_process import EtcdCluster, etcd_binary
+from placement.metastore.interface import Put, Txn
+from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.support.local_cluster import free_ports
 
 pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="no etcd")
 

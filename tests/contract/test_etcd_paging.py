@@ -9,8 +9,8 @@ import uvloop
 
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.metastore.etcd.paging import LIMIT_MIN, Pages
-from placement.metastore.port import DeleteRange, KeyValue, Put, Range, Txn, prefix_end
-from tests.contract.etcd_process import EtcdCluster
+from placement.metastore.interface import DeleteRange, KeyValue, Put, Range, Txn, prefix_end
+from tests.support.etcd_process import EtcdCluster
 
 
 def run(cluster: EtcdCluster, scene: Callable[[EtcdMetastore], Awaitable[None]]) -> None:

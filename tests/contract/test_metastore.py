@@ -11,7 +11,6 @@ import pytest
 import uvloop
 
 from gateway.metadata.store import ReadsNow
-from placement.clock import SystemClock
 from placement.errors import (
     Compacted,
     DuplicateKey,
@@ -20,8 +19,7 @@ from placement.errors import (
     RequestTooLarge,
 )
 from placement.metastore.etcd import EtcdOptions, open_etcd
-from placement.metastore.memory import MemoryMetastore
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     DeleteRange,
     DeleteResult,
@@ -42,12 +40,14 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.metastore.memory import MemoryMetastore
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.rpc_handlers import serve_metastore
-from placement.metastore.sqlite import SqliteOwner
+from placement.metastore.sqlite.store import SqliteOwner
 from placement.rpc.client import RpcClient
 from placement.rpc.server import RpcServer
-from tests.contract.etcd_process import EtcdCluster
+from placement.runtime.clock import SystemClock
+from tests.support.etcd_process import EtcdCluster
 
 Scene = Callable[[Metastore], Awaitable[None]]
 

@@ -9,17 +9,14 @@ from typing import Any
 import pytest
 import xxhash
 
-from placement.clock import SystemClock, SystemRandomness
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, Slot
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.server import RpcServer
-from storage_node.client import NodeClient
-from storage_node.drive_supervisor import DriveConfig, NodeConfig
-from storage_node.files import RealFiles
-from storage_node.local_node import LocalNodeClient
-from storage_node.node import Node
-from storage_node.port import (
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive.supervisor import DriveConfig, NodeConfig
+from storage_node.formats.shard import ShardEnvelope, encode_envelope
+from storage_node.interface import (
     CommitShard,
     DriveCondition,
     GetShard,
@@ -29,9 +26,12 @@ from storage_node.port import (
     ShardInfo,
     StagedShard,
 )
-from storage_node.server import serve_node
-from storage_node.shard import ShardEnvelope, encode_envelope
-from storage_node.wire import Verb
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from storage_node.rpc.client import NodeClient
+from storage_node.rpc.local_node import LocalNodeClient
+from storage_node.rpc.server import serve_node
+from storage_node.rpc.wire import Verb
 
 CLUSTER = bytes(16)
 

@@ -16,8 +16,8 @@ from typing import Any
 
 import pytest
 
-from ops.local_cluster import free_ports
-from tests.functional.store_process import CLEAN_ENVIRONMENT
+from tests.support.local_cluster import free_ports
+from tests.support.store_process import CLEAN_ENVIRONMENT
 
 START_SECONDS = 90.0
 PLACE = "events"

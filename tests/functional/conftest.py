@@ -12,8 +12,8 @@ from botocore.exceptions import ClientError
 
 from tests.functional.chromium import CHROMEDRIVER, CHROMIUM, Browser
 from tests.functional.console_server import console_of
-from tests.functional.iam_clients import client_of, let_changes_arrive
-from tests.functional.store_process import StoreProcess, served
+from tests.support.iam_clients import client_of, let_changes_arrive
+from tests.support.store_process import StoreProcess, served
 
 PROXY = "127.0.0.2"
 _numbers = itertools.count(1)

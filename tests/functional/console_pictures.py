@@ -13,13 +13,13 @@ from gateway.metadata.records import encode
 from ops.console.store import Place
 from ops.history.sizes import Sample, SizeHistory
 from ops.history.traffic import SPANS, Traffic
-from ops.local_cluster import LocalCluster
-from placement.metastore.port import Put, Txn
+from placement.metastore.interface import Put, Txn
 from tests.functional.chromium import Browser
 from tests.functional.console_server import console_at, console_of
-from tests.functional.iam_clients import client_of
-from tests.functional.store_metadata import metadata_of
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import client_of
+from tests.support.local_cluster import LocalCluster
+from tests.support.store_metadata import metadata_of
+from tests.support.store_process import StoreProcess
 
 FOLDER = Path(__file__).parents[2] / "ops" / "docs" / "pictures"
 HOUR = SPANS["hour"]

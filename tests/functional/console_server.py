@@ -7,10 +7,10 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 
-from ops.console.command import KEY_SIZE_BYTES, serve
-from ops.console.sign_in_settings import SignInSettings
+from ops.config.sign_in_settings import SignInSettings
 from ops.console.store import Place
-from tests.functional.store_process import StoreProcess
+from ops.processes.console_command import KEY_SIZE_BYTES, serve
+from tests.support.store_process import StoreProcess
 
 Provider = Callable[[str], SignInSettings]
 """Makes the settings of a provider for the console at that address."""

@@ -11,18 +11,18 @@ from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.cluster_settings import open_cluster_store
-from ops.local_cluster import etcd_binary
+from ops.machine.directory import MachineFolder
 from ops.machine.file_repair import repair_files
-from ops.machine.folder import MachineFolder
-from placement.clock import SystemClock, SystemRandomness
+from ops.store.cluster_settings import open_cluster_store
 from placement.errors import MetastoreUnavailable
+from placement.runtime.clock import SystemClock, SystemRandomness
 from tests.functional.damaged_store import RUNNING, Outcome
 from tests.functional.machine_files import ETCD_KINDS, machine_files
-from tests.functional.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.functional.stored_files import damages
-from tests.health_oracle import HealthOracle
-from tests.waiting import eventually
+from tests.support.health_oracle import HealthOracle
+from tests.support.local_cluster import etcd_binary
+from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
+from tests.support.waiting import eventually
 
 BUCKET = "kept"
 HEAL_SECONDS = 120.0
@@ -55,7 +55,7 @@ class DamagedCluster:
         for machine in self.machines:
             machine.etcd_program = str(etcd)
             # Only the periodic check finds damage to the database of a running member.
-            machine.constants = {"ops.machine.etcd_runner.CORRUPTION_CHECK_SECONDS": 10}
+            machine.constants = {"ops.machine.etcd.runner.CORRUPTION_CHECK_SECONDS": 10}
         start_cluster(self.machines)
         shutil.copy(self.victim.state / "credentials.json", self.credentials)
         self._clients = [machine.client(self.credentials) for machine in self.machines]

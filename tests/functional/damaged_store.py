@@ -14,22 +14,22 @@ from typing import Any, NamedTuple
 from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from storage_node.checked_fields import is_intact
+from ops.cli.admin.main import admin
+from storage_node.formats.checked_fields import is_intact
 from tests.functional.every_kind import MIB, bytes_of
 from tests.functional.store_contents import contents, differences, fill
-from tests.functional.store_process import StoreProcess
 from tests.functional.stored_files import Kind, damages, fields_of, files_of, kind_of
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 SOON = {
-    "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.5,
-    "ops.keeper.sweep.EVERY_SECONDS": 2.0,
-    "ops.keeper.sweep.GRACE_SECONDS": 0.5,
-    "ops.keeper.orphan_rules.RETENTION_HOURS": 0.0,
+    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.5,
+    "ops.keeper.gc.sweep.EVERY_SECONDS": 2.0,
+    "ops.keeper.gc.sweep.GRACE_SECONDS": 0.5,
+    "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
 }
-AT_ONCE = {"ops.keeper.scrub_plan.REST_SECONDS_MAX": 0.0}
+AT_ONCE = {"ops.keeper.repair.scrub_plan.REST_SECONDS_MAX": 0.0}
 """The scrub does not wait for clients."""
 SCRUBBED = {"OSTRAKA_SCRUB_PASS_SECONDS": "2"}
 GREETING = re.compile(r"ready |admin |no web console|use it with|  export |  aws s3|$")

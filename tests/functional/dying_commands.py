@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tests.functional.killed_starts import PR_SET_CHILD_SUBREAPER
-from tests.functional.store_process import CLEAN_ENVIRONMENT
+from tests.support.store_process import CLEAN_ENVIRONMENT
 
 
 @functools.cache
@@ -58,7 +58,7 @@ def run(
 
 def main() -> None:
     """Run what each line of the standard input says, and answer with its exit status."""
-    from ops.warm_start import _load
+    from tests.support.warm_start import _load
 
     _load()
     gc.freeze()

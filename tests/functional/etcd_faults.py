@@ -6,9 +6,9 @@ from pathlib import Path
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.local_cluster import etcd_binary
-from tests.functional.machines import PORT
-from tests.waiting import eventually
+from tests.support.local_cluster import etcd_binary
+from tests.support.machines import PORT
+from tests.support.waiting import eventually
 
 ETCD_PORT = PORT + 14
 PAGE_SIZE = 4096

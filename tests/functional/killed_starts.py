@@ -17,7 +17,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from tests.functional.store_process import CLEAN_ENVIRONMENT
+from tests.support.store_process import CLEAN_ENVIRONMENT
 
 CALLS = (
     "fdatasync", "fsync", "ftruncate", "link", "mkdir", "posix_fallocate", "pwrite", "pwritev",
@@ -56,7 +56,7 @@ class StepKiller:
 
 def main() -> None:
     """Start what each line of the standard input names, and answer with a count."""
-    from ops.warm_start import _load
+    from tests.support.warm_start import _load
 
     _load()
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
@@ -87,10 +87,10 @@ def _serve(directory: str, last: int, counter: mmap.mmap) -> None:
             die()
 
     _count(step)
-    import ops.serve
-    from ops.cli import main as run
+    import ops.processes.serve
+    from ops.cli.main import main as run
 
-    vars(ops.serve)["notify"] = lambda _: die()  # it is ready
+    vars(ops.processes.serve)["notify"] = lambda _: die()  # it is ready
     sys.argv = ["ostraka", "serve", directory, "--port", "0", "--admin-port", "0"]
     run()
     os._exit(1)

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, cast
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from tests.unit.web_token_maker import TokenMaker
+from tests.support.doubles.web_token_maker import TokenMaker
 
 SECRET = "the+client's secret"
 

@@ -15,8 +15,6 @@ from dataclasses import dataclass
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops import warm_start
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.functional.store_states import (
     BUCKET,
     DIR,
@@ -29,15 +27,17 @@ from tests.functional.store_states import (
     fingerprint,
     paused,
 )
-from tests.waiting import eventually
+from tests.support import warm_start
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.waiting import eventually
 
 DATA_SHARDS = 4
 SOURCES = ("old", "hot", "idle clone", "hot clone", "ahead")
 IMPATIENT = {
-    "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.0,
-    "ops.keeper.sweep.EVERY_SECONDS": 0.2,
-    "ops.keeper.sweep.GRACE_SECONDS": 0.0,
-    "ops.keeper.garbage.GRACE_SECONDS": 0.0,
+    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.0,
+    "ops.keeper.gc.sweep.EVERY_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
+    "ops.keeper.gc.garbage.GRACE_SECONDS": 0.0,
 }
 REFUSALS_MAX = 4
 

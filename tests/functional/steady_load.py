@@ -15,7 +15,7 @@ from typing import Any
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.aws_session import SESSION
+from tests.support.aws_session import SESSION
 
 BUCKET = "steady-load"
 KEYS = 400

@@ -9,8 +9,8 @@ from botocore.exceptions import ClientError
 
 from tests.functional import every_kind
 from tests.functional.every_kind import MIB, bytes_of
-from tests.functional.iam_clients import client_of, policy, trust
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import client_of, policy, trust
+from tests.support.store_process import StoreProcess
 
 CUSTOMER_PREFIX = "customer/"
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}

@@ -18,9 +18,9 @@ from pathlib import Path
 
 import xxhash
 
-from ops.local_cluster import descendants
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from tests.support.local_cluster import descendants
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 DIR = "dir"
 DRIVES = tuple(f"d{number}" for number in range(1, 7))

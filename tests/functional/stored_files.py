@@ -15,13 +15,13 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from storage_node.checked_fields import with_checksum
-from storage_node.files import RealFiles
-from storage_node.index import IndexDamaged, decode_entry
-from storage_node.layout import INDEX_NAME
-from storage_node.port import SNAPSHOT_MARK
-from storage_node.segment_record import HEADER_SIZE_BYTES, RecordKind, scan_segment
-from storage_node.shard import decode_envelope, decode_footer, shard_size_bytes
+from storage_node.formats.checked_fields import with_checksum
+from storage_node.formats.layout import INDEX_NAME
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES, RecordKind, scan_segment
+from storage_node.formats.shard import decode_envelope, decode_footer, shard_size_bytes
+from storage_node.index.index import IndexDamaged, decode_entry
+from storage_node.interface import SNAPSHOT_MARK
+from storage_node.io.files import RealFiles
 
 Regions = Callable[[Path], Iterator[tuple[str, int, int]]]
 """Of a file's parts: name, start and end."""

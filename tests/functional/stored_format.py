@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from tests.functional.store_contents import contents, fill
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 STORES = Path(__file__).parent / "stores"
 ENDINGS = ("stopped", "killed")

@@ -11,9 +11,9 @@ from botocore import UNSIGNED
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from tests.aws_session import SESSION
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.aws_session import SESSION
+from tests.support.store_process import StoreProcess
 
 DENIED = ("AccessDenied", 403)
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"

@@ -10,14 +10,14 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from ops.local_cluster import LocalCluster
+from ops.cli.admin.main import admin
 from tests.functional.conftest import PROXY
-from tests.functional.machines import PORT, killed_at_the_end, new_machines
-from tests.functional.store_process import served
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.unit.certificates import certificate_for_loopback
-from tests.waiting import eventually
+from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.local_cluster import LocalCluster
+from tests.support.machines import PORT, killed_at_the_end, new_machines
+from tests.support.store_process import served
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from ops.admin.client import Refusal, call
-from ops.running_store import running_stores
-from ops.serve_config import ConfigError
-from tests.functional.store_process import StoreProcess
+from ops.cli.admin.client import Refusal, call
+from ops.cli.admin.main import admin
+from ops.config.serve_config import ConfigError
+from ops.store.running_store import running_stores
+from tests.support.store_process import StoreProcess
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 
 pytestmark = pytest.mark.skipif(
     shutil.which("apt-get") is None or shutil.which("dpkg-deb") is None,

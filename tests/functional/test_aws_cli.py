@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from tests.functional.aws_cli import run_aws
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
-from tests.waiting import eventually
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.waiting import eventually
 
 Aws = Callable[..., str]
 

@@ -11,7 +11,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 
 def put(store: StoreProcess, path: str, data: bytes, checksum: str) -> tuple[int, bytes]:

@@ -14,10 +14,10 @@ from tests.functional.broker_servers import (
     RedisServer,
     program,
 )
-from tests.functional.store_process import served
 from tests.functional.test_brokers import events_of
-from tests.functional.webhook_server import notify
-from tests.waiting import eventually
+from tests.support.store_process import served
+from tests.support.waiting import eventually
+from tests.support.webhook_server import notify
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(400)]
 

@@ -17,8 +17,8 @@ from tests.functional.broker_servers import (
     RabbitServer,
     RedisServer,
 )
-from tests.functional.store_process import served
-from tests.functional.webhook_server import notify
+from tests.support.store_process import served
+from tests.support.webhook_server import notify
 
 KEYS, VERSIONS = 50, 10
 CREDENTIALS = {RedisServer: "olive", NatsServer: "ann:olive", RabbitServer: "guest:guest"}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 FIELD = re.compile(r'\[[^\]]*\]|"[^"]*"|\S+')
 

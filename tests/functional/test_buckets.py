@@ -7,9 +7,9 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from tests.aws_session import SESSION
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.aws_session import SESSION
+from tests.support.store_process import StoreProcess
 
 
 def test_a_bucket_is_made_found_and_deleted(s3: Any) -> None:

@@ -9,19 +9,19 @@ import signal
 import pytest
 
 from gateway.metadata import keys
-from gateway.operations import get_object
+from gateway.operations.objects import get_object
 from ops.canary import canary as canary_module
 from ops.canary.bucket import BUCKET
 from ops.canary.canary import Canary, canary_interval
+from ops.config.process_settings import EncryptionSettings, ProcessSettings
 from ops.errors import Refused
-from ops.process_settings import EncryptionSettings, ProcessSettings
-from ops.store_clients import connect
-from placement.metastore.port import Range, prefix_end
+from ops.store.clients import connect
+from placement.metastore.interface import Range, prefix_end
 from placement.metastore.transactions import EVERYTHING_AFTER
 from tests.functional.conftest import error_of
-from tests.functional.store_metadata import metadata_of
-from tests.functional.store_process import StoreProcess, served
-from tests.waiting import eventually_async
+from tests.support.store_metadata import metadata_of
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually_async
 
 pytestmark = pytest.mark.slow
 

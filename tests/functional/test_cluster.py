@@ -24,23 +24,23 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
-from ops import store_clients as clients_module
-from ops import warm_start
 from ops.admin import cluster as cluster_admin
-from ops.admin.cli import admin as admin_commands
 from ops.admin.cluster import DriveView
-from ops.cluster_settings import cluster_settings
+from ops.cli.admin.main import admin as admin_commands
 from ops.console.store import Place
-from ops.local_cluster import ClusterFailed, LocalCluster, etcd_binary, free_ports
-from ops.store_clients import Clients as ClusterClients
+from ops.store import clients as clients_module
+from ops.store.clients import Clients as ClusterClients
+from ops.store.cluster_settings import cluster_settings
 from placement.cluster_map import ClusterMap
-from storage_node.identity import decode_identity
-from tests.aws_session import SESSION
+from storage_node.formats.identity import decode_identity
 from tests.functional.conftest import error_of
 from tests.functional.console_server import console_at
-from tests.functional.store_process import CLEAN_ENVIRONMENT
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support import warm_start
+from tests.support.aws_session import SESSION
+from tests.support.health_oracle import check_health
+from tests.support.local_cluster import ClusterFailed, LocalCluster, etcd_binary, free_ports
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
 
 T = TypeVar("T")
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ops.local_cluster import LocalCluster
-from tests.contract.etcd_process import EtcdCluster
 from tests.functional.test_cluster import BUCKET, NEEDS_ETCD, SIZES, client_of
-from tests.unit.certificates import certificate_for_loopback, documented_certificates
+from tests.support.doubles.certificates import certificate_for_loopback, documented_certificates
+from tests.support.etcd_process import EtcdCluster
+from tests.support.local_cluster import LocalCluster
 
 pytestmark = [
     pytest.mark.slow,

@@ -26,7 +26,7 @@ from tests.functional.test_http_protocol import (  # noqa: F401 - the certificat
     close,
     serving,
 )
-from tests.waiting import eventually_async
+from tests.support.waiting import eventually_async
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 

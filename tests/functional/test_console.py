@@ -18,10 +18,10 @@ from urllib.parse import quote
 import httpx
 import pytest
 
-from tests.functional.iam_clients import User, client_of, let_changes_arrive, policy
-from tests.functional.store_process import StoreProcess
-from tests.unit.certificates import certificate_for_loopback
-from tests.waiting import eventually
+from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.iam_clients import User, client_of, let_changes_arrive, policy
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 ODD = "holidays/a & b <i>é+ %2F\"'.txt"
 
@@ -551,7 +551,7 @@ def test_a_console_of_its_own_serves_any_store(store: StoreProcess, tmp_path: Pa
     key = tmp_path / "key"
     key.write_bytes(bytes(32))
     command = [
-        *(sys.executable, "-P", "-c", "from ops.cli import main; main()", "console"),
+        *(sys.executable, "-P", "-c", "from ops.cli.main import main; main()", "console"),
         *("--endpoint", store.endpoint, "--admin-url", store.admin_url),
         *("--port", "0", "--session-key-file", str(key)),
     ]

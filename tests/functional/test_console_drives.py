@@ -10,9 +10,9 @@ from typing import Any
 import httpx
 
 from tests.functional.console_server import console_of
-from tests.functional.iam_clients import User, client_of, let_changes_arrive, policy
-from tests.functional.store_process import StoreProcess, served
-from tests.waiting import eventually
+from tests.support.iam_clients import User, client_of, let_changes_arrive, policy
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 
 @contextlib.contextmanager

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from ops.console import browse, looking
+from ops.console import search as looking
+from ops.console.pages import browse
 from ops.console.store import Refused, Store
 from tests.functional.chromium import Browser
 

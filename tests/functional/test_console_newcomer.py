@@ -7,8 +7,8 @@ import pytest
 
 from ops.console.store import Store
 from tests.functional.chromium import Browser
-from tests.functional.store_process import StoreProcess
-from tests.unit.health_inputs import document, machine
+from tests.support.doubles.health_inputs import document, machine
+from tests.support.store_process import StoreProcess
 
 
 def test_a_deleted_file_comes_back_in_three_clicks(

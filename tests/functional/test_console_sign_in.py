@@ -8,13 +8,13 @@ from typing import Any
 import httpx
 import pytest
 
-from ops.console.sign_in_settings import SignInSettings
+from ops.config.sign_in_file import read_sign_in_file
+from ops.config.sign_in_settings import SignInSettings
 from ops.console.trust import Trust, trust_policy
-from ops.sign_in_file import read_sign_in_file
 from tests.functional.chromium import Browser
 from tests.functional.console_server import console_of
 from tests.functional.openid_provider import SECRET, OpenIdProvider, openid_provider
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 READ_ONLY = "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"
 TAG = "<img src=x onerror=document.title='run'>"

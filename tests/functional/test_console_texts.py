@@ -5,11 +5,11 @@ from urllib.parse import quote
 
 import pytest
 
-from ops.console import language
-from ops.console.language import LANGUAGE_COOKIE, Text, languages
-from ops.console.pages import size_text
+from ops.console.handlers import size_text
+from ops.text import language
+from ops.text.language import LANGUAGE_COOKIE, Text, languages
 from tests.functional.chromium import Browser
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 PAGES = (
     *(

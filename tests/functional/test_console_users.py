@@ -9,8 +9,8 @@ from typing import Any
 import httpx
 
 from ops.console.access_grants import Grant, folder_policy, former_name, grant_name, granted
-from tests.functional.iam_clients import client_of, let_changes_arrive
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import client_of, let_changes_arrive
+from tests.support.store_process import StoreProcess
 
 
 @contextlib.contextmanager

@@ -6,7 +6,7 @@ import httpx
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 ORIGIN = "http://app.example.com"
 RULES = [

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.store_process import CLEAN_ENVIRONMENT
+from tests.support.store_process import CLEAN_ENVIRONMENT
 
 ROOT = Path(__file__).parents[2]
 
@@ -39,7 +39,7 @@ def test_the_package_holds_a_program_that_serves(tmp_path: Path) -> None:
     program = unpacked / "opt/ostraka/bin/ostraka"
     assert program.read_text().startswith("#!/opt/ostraka/bin/python")
     load_clients = (
-        "from ops.keeper.brokers.clients import client_of\n"
+        "from ops.keeper.notifications.brokers.clients import client_of\n"
         "for system in ('kafka', 'nats', 'amqp', 'redis', 'mqtt'): client_of(system)"
     )
     subprocess.run([program.with_name("python"), "-I", "-c", load_clients], check=True)

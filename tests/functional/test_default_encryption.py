@@ -8,9 +8,9 @@ import httpx
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess, served
 from tests.functional.test_aws_cli import Aws, aws
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 __all__ = ["aws"]
 SSE = "ServerSideEncryption"

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 PAIRS = [(1, 2), (2, 6)]
 """One drive goes again after it came back."""

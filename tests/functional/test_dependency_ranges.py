@@ -24,17 +24,17 @@ TEST_TOOLS = (
 )
 QUICK_TESTS = (
     # Flush errors, kill -9, crashes and power cuts
-    "tests/unit/test_flush_errors.py",
+    "tests/unit/storage_node/io/test_flush_errors.py",
     "tests/probe/test_kill.py",
     "tests/sim/test_drive_crashes.py",
     "tests/sim/test_index_after_power_cuts.py",
     # Stored formats
     "tests/golden",
-    "tests/unit/test_codec.py",
+    "tests/unit/placement/test_codec.py",
     "tests/functional/test_stored_formats.py",
     # Commands, and round trips through `serve`, the console and etcd
-    "tests/unit/test_command_help.py",
-    "tests/unit/test_typing_mistakes.py",
+    "tests/unit/ops/cli/test_command_help.py",
+    "tests/unit/ops/cli/test_typing_mistakes.py",
     "tests/functional/test_serve.py",
     "tests/functional/test_objects.py",
     "tests/functional/test_multipart.py",
@@ -45,12 +45,12 @@ QUICK_TESTS = (
     # Authorization
     "tests/functional/test_access.py",
     # Message brokers
-    "tests/unit/test_broker_connections.py",
-    "tests/unit/test_broker_rejections.py",
+    "tests/unit/ops/keeper/notifications/brokers/test_broker_connections.py",
+    "tests/unit/ops/keeper/notifications/brokers/test_broker_rejections.py",
 )
 SOAK_TESTS = (
     "tests/functional/test_failing_flushes.py",
-    "tests/unit/test_command_help.py",
+    "tests/unit/ops/cli/test_command_help.py",
     "tests/functional/test_brokers.py",
     "tests/functional/test_broker_permissions.py",
 )

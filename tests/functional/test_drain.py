@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from ops.store_directory import load_directory, write_marker
-from ops.store_drive_list import without_drives
+from ops.store.directory import load_directory, write_marker
+from ops.store.drive_list import without_drives
 from placement.ids import Slot
-from tests.functional.store_process import StoreProcess
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 SIZES = (1_000, 40_000, 700_000)
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.store_process import served
 from tests.functional.test_drain import contents, settle
 from tests.functional.test_moved_drives import options
-from tests.waiting import eventually
+from tests.support.store_process import served
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
 from tests.functional.test_bodies import put as put_chunked
-from tests.unit.vault_double import TOKEN, Double
+from tests.support.doubles.vault_double import TOKEN, Double
+from tests.support.store_process import StoreProcess
 
 MIB = 1 << 20
 PART = 5 * MIB + 123

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 MIB = 1 << 20
 NEW = "arn:aws:kms:us-east-1:111122223333:key/update/new"

@@ -12,7 +12,7 @@ from botocore.session import get_session
 
 from gateway.operations.registry import OPERATIONS
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 MODEL = get_session().get_service_model("s3")
 STRANGER = "999999999999"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 pytestmark = [
     pytest.mark.soak,

@@ -19,9 +19,9 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.functional.damaged_store import AT_ONCE, SCRUBBED
-from tests.functional.repair_watch import wait_repaired
-from tests.functional.store_process import StoreProcess
 from tests.functional.stored_files import Kind, files_of, flipped
+from tests.support.repair_watch import wait_repaired
+from tests.support.store_process import StoreProcess
 
 FLIPS = int(os.environ.get("FLIPS", "1000"))
 SECONDS = float(os.environ.get("SECONDS", "3000"))
@@ -35,8 +35,8 @@ SMALL_KEYS = 200
 """So many more stay, whose records lie in the metadata's file: those of a few are always in its log."""
 SMALL_SIZE_BYTES = 900
 OFTEN = {
-    "storage_node.drive_supervisor.NAMES_SECONDS": 5.0,
-    "ops.keeper.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
+    "storage_node.drive.supervisor.NAMES_SECONDS": 5.0,
+    "ops.keeper.repair.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
 }
 """A pass of the scrub asks each drive once, however busy the machine is."""
 SIZES = (0, 1, 900, 16_385, 60_000, 1_100_000, 3_000_000)

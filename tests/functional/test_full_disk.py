@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.functional.store_process import StoreProcess
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -66,7 +66,7 @@ def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Pa
     store = StoreProcess(
         disk / "data",
         options=("--workers", "1", "--drives", "3"),
-        constants={"ops.keeper.garbage.GRACE_SECONDS": 1.0},
+        constants={"ops.keeper.gc.garbage.GRACE_SECONDS": 1.0},
     )
     small, large = os.urandom(2_000), os.urandom(3 << 20)
     try:

@@ -8,12 +8,12 @@ import pytest
 
 from ops.health.problems import Code
 from ops.health.result import State
-from ops.local_cluster import LocalCluster
-from tests import health_oracle
-from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
-from tests.functional.store_process import StoreProcess
 from tests.functional.test_cluster import NEEDS_ETCD, client_of
-from tests.health_oracle import HealthOracle, taken_away
+from tests.support import health_oracle
+from tests.support.health_oracle import HealthOracle, taken_away
+from tests.support.local_cluster import LocalCluster
+from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.store_process import StoreProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 

@@ -3,14 +3,14 @@
 from pathlib import Path
 from typing import Any
 
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 SLOT_UNDER_WAY = {"ops.history.traffic.WRITTEN_WITHIN_SECONDS": -30.0}
 """Shown at once."""
 
 
 def asked(store: StoreProcess, span: str) -> Any:
-    from ops.admin.client import call
+    from ops.cli.admin.client import call
 
     return call(store.admin_url, store.directory, "GET", f"/api/v1/history?span={span}")
 

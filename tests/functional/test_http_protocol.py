@@ -24,7 +24,7 @@ from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import Buffer, S3Response
-from placement.clock import SystemClock, SystemRandomness
+from placement.runtime.clock import SystemClock, SystemRandomness
 
 Application = Callable[[HttpRequest], Awaitable[S3Response]]
 

@@ -8,16 +8,16 @@ import subprocess
 
 import pytest
 
-from ops.local_cluster import LocalCluster
-from tests.functional.store_process import StoreProcess
 from tests.functional.store_states import DRIVES, drive_options
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.local_cluster import LocalCluster
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 IMPATIENT = {
-    "ops.drive_probe.TIMEOUT_SECONDS": 2.0,
-    "storage_node.drive_supervisor.OPEN_SECONDS": 1.0,
+    "ops.store.drive_probe.TIMEOUT_SECONDS": 2.0,
+    "storage_node.drive.supervisor.OPEN_SECONDS": 1.0,
 }
 READY_SECONDS = 40
 """Less than the 45 seconds after which the kernel takes a lease away."""

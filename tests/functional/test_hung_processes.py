@@ -10,11 +10,11 @@ from urllib.parse import urlsplit
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.serve_config import HUNG_SECONDS
-from tests.functional.store_process import StoreProcess
+from ops.config.serve_config import HUNG_SECONDS
 from tests.functional.test_serve import processes_of
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

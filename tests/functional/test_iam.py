@@ -13,8 +13,8 @@ import pytest
 from botocore.config import Config
 
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.iam_clients import User, client_of, policy, session_clients, trust
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import User, client_of, policy, session_clients, trust
+from tests.support.store_process import StoreProcess
 
 _numbers = itertools.count(1)
 READ_ONLY = "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from ops.admin.client import Refusal, call
+from ops.cli.admin.client import Refusal, call
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import client_of
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from tests.support.iam_clients import client_of
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 READ = {
     "Version": "2012-10-17",

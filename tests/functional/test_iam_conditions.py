@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import User, client_of, policy, trust
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import User, client_of, policy, trust
+from tests.support.store_process import StoreProcess
 
 _numbers = itertools.count(1)
 DENIED = ("AccessDenied", 403)

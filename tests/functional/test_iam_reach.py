@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import User, policy
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import User, policy
+from tests.support.store_process import StoreProcess
 
 _numbers = itertools.count(1)
 

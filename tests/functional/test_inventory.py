@@ -15,8 +15,8 @@ from urllib.parse import unquote
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess, served
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 DAY_SECONDS = 3
 ALL_FIELDS = [

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import served
+from tests.support.store_process import served
 
 RULE = {
     "ID": "r",

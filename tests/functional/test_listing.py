@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 KEYS = ["a/1", "a/2", "a+b", "b c/é/1", "b c/é/2", "d", "d/", "d//x", "zz%20", "~"]
 

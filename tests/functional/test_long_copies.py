@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess, served
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 PART = bytes(range(256)) * (20 << 10)
 SOURCE = {"Bucket": "versions", "Key": "large"}
@@ -19,7 +19,7 @@ SOURCE = {"Bucket": "versions", "Key": "large"}
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
     """A store where everything takes long."""
     directory: Path = tmp_path_factory.mktemp("long") / "data"
-    soon = {"gateway.operations.late_answers.PATIENCE_SECONDS": 0.001}
+    soon = {"gateway.operations.keepalive_responses.PATIENCE_SECONDS": 0.001}
     with served(directory, ("--workers", "1"), constants=soon) as running:
         yield running
 

@@ -14,10 +14,10 @@ from typing import Any
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.serve_config import SNAPSHOT_SECONDS
-from tests.functional.iam_clients import client_of
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from ops.config.serve_config import SNAPSHOT_SECONDS
+from tests.support.iam_clients import client_of
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(900)
 

@@ -12,22 +12,22 @@ import msgspec
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops import warm_start
-from ops.cluster_settings import open_cluster_store
-from ops.local_cluster import etcd_binary
+from ops.config.serve_config import SNAPSHOT_SECONDS
 from ops.machine.agent import renew_certificate
 from ops.machine.commands import etcd_command
-from ops.machine.folder import EtcdStart, MachineFolder, MachineSettings, MachineState
+from ops.machine.directory import EtcdStart, MachineFolder, MachineSettings, MachineState
 from ops.machine.set_up import found_cluster
-from ops.serve_config import SNAPSHOT_SECONDS
-from placement.clock import SystemClock, SystemRandomness
-from placement.membership import join_cluster
-from placement.metastore.port import Put, Txn
-from tests.functional.machines import PORT, Machine, killed_at_the_end, new_machines, start_cluster
-from tests.functional.store_process import CLEAN_ENVIRONMENT
+from ops.store.cluster_settings import open_cluster_store
+from placement.membership.records import join_cluster
+from placement.metastore.interface import Put, Txn
+from placement.runtime.clock import SystemClock, SystemRandomness
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.health_oracle import HealthOracle
-from tests.waiting import eventually
+from tests.support import warm_start
+from tests.support.health_oracle import HealthOracle
+from tests.support.local_cluster import etcd_binary
+from tests.support.machines import PORT, Machine, killed_at_the_end, new_machines, start_cluster
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
 

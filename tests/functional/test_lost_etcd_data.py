@@ -10,15 +10,15 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from ops.cluster_settings import open_cluster_store
-from ops.machine.folder import MachineFolder
-from placement.clock import SystemClock, SystemRandomness
+from ops.cli.admin.main import admin
+from ops.machine.directory import MachineFolder
+from ops.store.cluster_settings import open_cluster_store
 from placement.metastore.etcd import EtcdMember
-from tests.functional.machines import Machine, killed_at_the_end, new_machines, start_cluster
+from placement.runtime.clock import SystemClock, SystemRandomness
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.health_oracle import HealthOracle
-from tests.waiting import eventually
+from tests.support.health_oracle import HealthOracle
+from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, NEEDS_ETCD]
 

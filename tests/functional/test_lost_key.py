@@ -9,7 +9,7 @@ import pytest
 
 from tests.functional.test_drain import contents
 from tests.functional.test_moved_drives import fill, new_store
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 HARMS: dict[str, Callable[[Path], object]] = {
     "key gone": lambda directory: (directory / "cluster.key").unlink(),

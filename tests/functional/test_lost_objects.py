@@ -10,8 +10,8 @@ import pytest
 from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from tests.functional.store_process import StoreProcess
+from ops.cli.admin.main import admin
+from tests.support.store_process import StoreProcess
 
 GONE = (1, 3, 6)
 

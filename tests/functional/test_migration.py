@@ -9,20 +9,26 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from ops import warm_start
-from ops.local_cluster import OSTRAKA, ClusterFailed, LocalCluster, etcd_binary, free_ports
 from tests.functional import dying_commands
 from tests.functional.every_kind import fill
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.functional.test_cluster import admin
-from tests.waiting import eventually
+from tests.support import warm_start
+from tests.support.local_cluster import (
+    OSTRAKA,
+    ClusterFailed,
+    LocalCluster,
+    etcd_binary,
+    free_ports,
+)
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 DYING = """
 import os, signal
-import ops.migration as migration
-from ops.cli import main
+import ops.rebuild.migration as migration
+from ops.cli.main import main
 migration.BATCH_KEYS = 20
 put, finish = migration._Migration._put, migration._Migration._finish
 

@@ -14,8 +14,8 @@ from botocore.credentials import Credentials
 
 from gateway.minio_admin.encryption import open_message, seal_message
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import TOLD_SECONDS
-from tests.functional.store_process import StoreProcess
+from tests.support.iam_clients import TOLD_SECONDS
+from tests.support.store_process import StoreProcess
 
 AGENT = "MinIO (linux; amd64) madmin-go/4.1.0 mc/RELEASE.2026-08-01"
 

@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 OLD, OLDER = (str(UUID(int=number << 64 | 4711, version=4)) for number in (7, 9))
 MIB = 1 << 20

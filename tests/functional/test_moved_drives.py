@@ -5,10 +5,10 @@ import shutil
 
 import pytest
 
-from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
-from tests.functional.store_process import StoreProcess
 from tests.functional.test_drain import contents
-from tests.waiting import eventually
+from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 
 def options(mounts):

@@ -11,7 +11,7 @@ import pytest
 from boto3.s3.transfer import TransferConfig
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess, served
+from tests.support.store_process import StoreProcess, served
 
 MIB = 1 << 20
 PART = 5 * MIB
@@ -175,7 +175,7 @@ def test_another_account_sees_nothing_of_an_upload(s3: Any, other_s3: Any, bucke
 
 
 PAGES: dict[str, float] = {
-    "gateway.operations.multipart_listing.PARTS_MAX": 20,
+    "gateway.operations.multipart.listing.PARTS_MAX": 20,
     "gateway.metadata.objects.uploads.PAGE_RECORDS": 15,
     "gateway.metadata.objects.upload_commits.BLOBS_A_GARBAGE_ENTRY": 10,
 }

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess, served
-from tests.functional.webhook_server import WebhookServer, notify
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
+from tests.support.webhook_server import WebhookServer, notify
 
 SECONDS = 30.0
 

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from tests.functional.store_process import StoreProcess
+from ops.cli.admin.main import admin
 from tests.functional.test_lost_objects import fill, wait_up
+from tests.support.store_process import StoreProcess
 
 
 def located(store: StoreProcess, key: str, *options: str, bucket: str = "pots") -> Any:

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 FAR = datetime(2140, 1, 1, tzinfo=UTC)
 FARTHER = datetime(2141, 1, 1, tzinfo=UTC)

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from gateway.domain.new_key_prediction import ENOUGH_WHERE_READS_ARE_CHEAP
+from gateway.domain.storage.new_key_prediction import ENOUGH_WHERE_READS_ARE_CHEAP
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 SIZES = [0, 1, 1024, 16 << 10, (16 << 10) + 1, 300_000, 700_001, (1 << 20) + 1, (9 << 20) + 77]
 

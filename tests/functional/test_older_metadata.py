@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from ops.serve_config import SNAPSHOT_SECONDS
+from ops.config.serve_config import SNAPSHOT_SECONDS
 from tests.functional.damaged_store import status_of
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -6,8 +6,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 
 def test_requests_are_traced_with_the_ids_of_their_answers(

@@ -5,15 +5,15 @@ import json
 import os
 
 from gateway.metadata import keys
-from placement.metastore.port import DeleteRange, Put, Range, Txn, prefix_end
-from tests.functional.store_metadata import metadata_of
-from tests.functional.store_process import served
-from tests.waiting import eventually
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from tests.support.store_metadata import metadata_of
+from tests.support.store_process import served
+from tests.support.waiting import eventually
 
 FAST_SWEEP = {
-    "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.2,
-    "ops.keeper.sweep.EVERY_SECONDS": 0.3,
-    "ops.keeper.sweep.GRACE_SECONDS": 0.0,
+    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.EVERY_SECONDS": 0.3,
+    "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
 }
 
 
@@ -92,7 +92,7 @@ def test_orphans_return_with_their_records_or_by_command_until_their_time_is_up(
 
 
 def test_status_reports_a_halted_sweep_and_its_commands_work(tmp_path):
-    constants = FAST_SWEEP | {"ops.keeper.orphan_rules.RECENT_PER_DRIVE": 1}
+    constants = FAST_SWEEP | {"ops.keeper.gc.orphan_rules.RECENT_PER_DRIVE": 1}
     with served(tmp_path / "store", constants=constants) as store:
         bodies = fill(store, 9)
         lose_records(store, b"lost-")

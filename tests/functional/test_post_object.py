@@ -11,8 +11,8 @@ from xml.etree import ElementTree
 import pytest
 
 from gateway.s3.headers import encoded_words
-from tests.functional.store_process import StoreProcess
-from tests.unit.post_forms import FORM_TYPE, form, signed_v2, signed_v4
+from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
+from tests.support.store_process import StoreProcess
 
 Answer = tuple[int, dict[str, str], bytes]
 

@@ -10,12 +10,12 @@ import pytest
 from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
-from ops.admin.client import call
+from ops.cli.admin.client import call
+from ops.cli.admin.main import admin
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.store_process import StoreProcess, served
 from tests.functional.test_aws_cli import Aws, aws
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 __all__ = ["aws"]
 KIB, MIB = 1 << 10, 1 << 20

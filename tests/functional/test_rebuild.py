@@ -17,13 +17,13 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from ops import warm_start
-from ops.local_cluster import ClusterFailed, LocalCluster, etcd_binary
-from ops.serve_config import SNAPSHOT_SECONDS
-from tests.aws_session import SESSION
+from ops.config.serve_config import SNAPSHOT_SECONDS
 from tests.functional.every_kind import MIB, bytes_of, fill
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
-from tests.waiting import eventually
+from tests.support import warm_start
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import ClusterFailed, LocalCluster, etcd_binary
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -178,7 +178,7 @@ def test_what_root_makes_in_the_folder_of_another_belongs_to_that_one() -> None:
         folder.mkdir(mode=0o700)
         os.chown(folder, 12345, 12346)
         program = (
-            "import os, pathlib, sys; from ops.folder_owner import act_as_owner;"
+            "import os, pathlib, sys; from ops.store.file_owner import act_as_owner;"
             "folder = pathlib.Path(sys.argv[1]); act_as_owner(folder);"
             "(folder / 'made').touch(); print(os.getuid(), os.getgid(), os.getgroups())"
         )

@@ -5,7 +5,7 @@ from typing import Any
 from unittest.mock import ANY
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 
 def test_remotes_are_what_they_should_be(store: StoreProcess, tmp_path: Path) -> None:

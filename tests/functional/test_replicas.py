@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.functional.replicated_buckets import name_remote
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from tests.support.replicated_buckets import name_remote
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 ENABLED, DISABLED = {"Status": "Enabled"}, {"Status": "Disabled"}
 SOURCE, TARGET = "pictures", "copies"
@@ -26,7 +26,7 @@ def stores(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[StoreProc
         StoreProcess(
             tmp_path_factory.mktemp(name) / "data",
             ("--workers", "2", "--drives", "3"),
-            constants={"ops.keeper.replication_backfill.PAGE_RECORDS": 10},
+            constants={"ops.keeper.replication.backfill.PAGE_RECORDS": 10},
         )
         for name in ("near", "far")
     ]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 ROLE = "arn:aws:iam::123456789012:role/replication"
 ENABLED, DISABLED = {"Status": "Enabled"}, {"Status": "Disabled"}

@@ -5,9 +5,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tests.functional.replicated_buckets import name_remote
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from tests.support.replicated_buckets import name_remote
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 ENABLED, DISABLED = {"Status": "Enabled"}, {"Status": "Disabled"}
 STORES = ("near", "left", "right")

@@ -6,12 +6,12 @@ import time
 import pytest
 from botocore.config import Config
 
-from ops.local_cluster import ClusterFailed, LocalCluster
-from ops.serve_config import SNAPSHOT_SECONDS
-from tests.aws_session import SESSION
+from ops.config.serve_config import SNAPSHOT_SECONDS
 from tests.functional.store_states import copy_part
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.waiting import eventually
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import ClusterFailed, LocalCluster
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(400), NEEDS_ETCD]
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import uvloop
 
-from gateway.http.s3_client import S3Client
+from gateway.http_client.s3_client import S3Client
 from gateway.s3.signing import Signatory
-from placement.clock import SystemClock
-from tests.functional.store_process import StoreProcess
+from placement.runtime.clock import SystemClock
+from tests.support.store_process import StoreProcess
 
 MEBIBYTE = 1 << 20
 KEYS = (

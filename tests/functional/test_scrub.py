@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.functional.store_process import StoreProcess, served
+from tests.support.store_process import StoreProcess, served
 
 SMALL = random.Random(1).randbytes(60_000)
 LARGE = random.Random(2).randbytes(3_000_000)

@@ -28,17 +28,17 @@ from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
 from gateway.metadata import keys
-from ops import warm_start
-from ops.admin.client import call as call_admin
-from ops.admin.options import URL_DEFAULT
-from placement.clock import SystemClock
+from ops.cli.admin.client import call as call_admin
+from ops.cli.admin.options import URL_DEFAULT
 from placement.ids import Epoch
-from placement.metastore.port import Put, Txn
-from placement.metastore.sqlite import SqliteOwner
+from placement.metastore.interface import Put, Txn
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import SystemClock
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import client_of
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
-from tests.waiting import eventually
+from tests.support import warm_start
+from tests.support.iam_clients import client_of
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
+from tests.support.waiting import eventually
 
 
 def test_a_first_start_prints_credentials_once_and_a_second_goes_on(directory: Path) -> None:

@@ -6,12 +6,12 @@ import subprocess
 import sys
 from contextlib import closing
 
-from placement.clock import SystemClock
-from storage_node.index import Index
-from storage_node.offload import InlineOffload
-from storage_node.shard_count import ShardCount
-from tests.functional.store_process import served
-from tests.waiting import eventually
+from placement.runtime.clock import SystemClock
+from storage_node.index.index import Index
+from storage_node.index.shard_count import ShardCount
+from storage_node.io.offload import InlineOffload
+from tests.support.store_process import served
+from tests.support.waiting import eventually
 
 QUERY = """
 import sqlite3, sys

@@ -15,15 +15,15 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from ops import warm_start
 from ops.dashboards.pages import ALERTS
-from ops.local_cluster import OSTRAKA, LocalCluster
-from tests.aws_session import SESSION
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_full_disk import fill, run
+from tests.support import warm_start
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import OSTRAKA, LocalCluster
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
+from tests.support.waiting import eventually
 from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
-from tests.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 soak = pytest.mark.soak
@@ -206,7 +206,7 @@ class Cluster(LocalCluster):
         """Restart a process with Python code that runs before it."""
         member = self.members[name]
         member.stop()
-        program = f"{code}\nfrom ops.cli import main; main()"
+        program = f"{code}\nfrom ops.cli.main import main; main()"
         member.command = (sys.executable, "-c", program, *member.command[len(OSTRAKA) :])
         member.start()
 
@@ -377,7 +377,7 @@ def test_doctor_notices_a_gateway_of_an_earlier_release(cluster):
     running = cluster()
     assert "versions: fine" in running.through_gateway("doctor")
     # Earlier releases introduce themselves to nodes without a build.
-    running.restart_with("gateway1", "import ops.store_clients as c; c.client_name = str")
+    running.restart_with("gateway1", "import ops.store.clients as c; c.client_name = str")
     wait_for(
         lambda: running.through_gateway("doctor"), "an earlier release (gateway at", seconds=30
     )

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.store_process import StoreProcess, served
 from tests.functional.test_post_object import upload
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 _numbers = itertools.count(1)
 MIB = 1 << 20

@@ -10,15 +10,15 @@ import pytest
 
 from tests.functional.killed_starts import StepKiller
 from tests.functional.store_contents import contents, differences
-from tests.functional.store_process import StoreProcess, served
 from tests.functional.stored_format import ENDINGS, STORES, TOLD, unpack
-from tests.waiting import eventually
+from tests.support.store_process import StoreProcess, served
+from tests.support.waiting import eventually
 
 SOON = {
-    "ops.keeper.sweep.FIRST_AFTER_SECONDS": 0.2,
-    "ops.keeper.sweep.EVERY_SECONDS": 1.0,
-    "ops.keeper.sweep.GRACE_SECONDS": 0.0,
-    "ops.keeper.orphan_rules.RETENTION_HOURS": 0.0,
+    "ops.keeper.gc.sweep.FIRST_AFTER_SECONDS": 0.2,
+    "ops.keeper.gc.sweep.EVERY_SECONDS": 1.0,
+    "ops.keeper.gc.sweep.GRACE_SECONDS": 0.0,
+    "ops.keeper.gc.orphan_rules.RETENTION_HOURS": 0.0,
 }
 
 

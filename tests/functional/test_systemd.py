@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from ops.serve_config import ConfigError
-from ops.systemd import passed_sockets
-from tests.functional.store_process import StoreProcess
-from tests.waiting import eventually
+from ops.config.serve_config import ConfigError
+from ops.processes.systemd import passed_sockets
+from tests.support.store_process import StoreProcess
+from tests.support.waiting import eventually
 
 LAUNCHER = """
 import os, sys

@@ -8,14 +8,14 @@ import pytest
 from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
-from ops.admin.cli import admin
+from ops.cli.admin.main import admin
 from tests.functional import dying_commands
 from tests.functional.every_kind import fill
-from tests.functional.machines import PORT, Machine, killed_at_the_end, new_machines
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_migration import DYING
-from tests.waiting import eventually
+from tests.support.machines import PORT, Machine, killed_at_the_end, new_machines
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
 

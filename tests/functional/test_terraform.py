@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import client_of, policy, trust
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.iam_clients import client_of, policy, trust
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 
 PLUGINS = Path(os.environ.get("TERRAFORM_PLUGINS", "/usr/local/share/terraform/plugins"))
 _IS_THERE = (PLUGINS / "registry.terraform.io/hashicorp/aws").is_dir()

@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from tests.functional.conftest import PROXY
-from tests.functional.store_process import StoreProcess
+from tests.support.store_process import StoreProcess
 
 CLIENT = "203.0.113.9"
 TOLD = {

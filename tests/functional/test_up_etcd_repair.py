@@ -17,10 +17,10 @@ from tests.functional.etcd_faults import (
     status_of,
     voter_ids,
 )
-from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.health_oracle import HealthOracle
-from tests.waiting import eventually
+from tests.support.health_oracle import HealthOracle
+from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), NEEDS_ETCD]
 KEY = "precious-object"
@@ -130,7 +130,7 @@ def test_damage_under_a_running_leader_is_repaired_and_the_alarm_cleared(machine
     ids = voter_ids(machines[0])
     for machine in machines:
         machine.kill()
-        machine.up(constants={"ops.machine.etcd_runner.CORRUPTION_CHECK_SECONDS": 3})
+        machine.up(constants={"ops.machine.etcd.runner.CORRUPTION_CHECK_SECONDS": 3})
         machine.await_words("ready http://")
         eventually(partial(voter_ids, machine), 60)
     leader = etcdctl(machines[0], "endpoint", "status")[0]["Status"]["leader"]

@@ -17,14 +17,14 @@ from pathlib import Path
 
 import pytest
 
-from ops.local_cluster import etcd_binary
-from ops.machine.etcd_program import version_of
+from ops.machine.etcd.program import version_of
 from placement.metastore.etcd.versions import minor_of
 from tests.functional.etcd_faults import ETCD_PORT, await_success, etcdctl, status_of, voter_ids
-from tests.functional.machines import killed_at_the_end, new_machines, start_cluster
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.unit.test_machine_commands import etcd_of
-from tests.waiting import eventually
+from tests.support.local_cluster import etcd_binary
+from tests.support.machines import killed_at_the_end, new_machines, start_cluster
+from tests.support.waiting import eventually
+from tests.unit.ops.machine.test_commands import etcd_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200), NEEDS_ETCD]
 PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"
@@ -141,7 +141,7 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
 @pytest.mark.soak
 def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
     first, *others = machines
-    idle = {"ops.machine.etcd_upkeep.CHECK_SECONDS": 3600}  # no maintenance until the restart
+    idle = {"ops.machine.etcd.maintenance.CHECK_SECONDS": 3600}  # no maintenance until the restart
     first.up("--scheme", "2+2", "--etcd-quota", "4MiB", constants=idle)
     for machine in others:
         machine.up("--join", first.invite(), constants=idle)

@@ -7,18 +7,18 @@ from functools import partial
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.machine.folder import MachineFolder, MachineSettings
+from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.set_up import found_cluster
-from tests.functional.machines import (
+from tests.functional.test_cluster import NEEDS_ETCD
+from tests.functional.test_lost_etcd_data import members_at
+from tests.support.machines import (
     START_SECONDS,
     Machine,
     killed_at_the_end,
     new_machines,
     start_cluster,
 )
-from tests.functional.test_cluster import NEEDS_ETCD
-from tests.functional.test_lost_etcd_data import members_at
-from tests.waiting import eventually
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), NEEDS_ETCD]
 

@@ -5,10 +5,10 @@ import signal
 
 import pytest
 
-from ops.local_cluster import descendants
-from tests.functional.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.waiting import eventually
+from tests.support.local_cluster import descendants
+from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, NEEDS_ETCD]
 

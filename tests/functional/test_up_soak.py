@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from ops.local_cluster import etcd_binary
 from tests.functional import namespaces
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.waiting import eventually
+from tests.support.local_cluster import etcd_binary
+from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.soak,
@@ -29,7 +29,7 @@ OSTRAKA = (
     sys.executable,
     "-P",
     "-c",
-    "import ops.machine.certificates as c; from ops.cli import main;"
+    "import ops.machine.certificates as c; from ops.cli.main import main;"
     f" c.LIFETIME_SECONDS = {CERTIFICATE_SECONDS}; main()",
 )
 

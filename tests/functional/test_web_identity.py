@@ -11,10 +11,10 @@ from botocore import UNSIGNED
 from botocore.config import Config
 
 from tests.functional.conftest import empty_and_delete, error_of
-from tests.functional.iam_clients import session_clients
 from tests.functional.openid_provider import openid_provider
-from tests.functional.store_process import StoreProcess
-from tests.unit.web_token_maker import TokenMaker
+from tests.support.doubles.web_token_maker import TokenMaker
+from tests.support.iam_clients import session_clients
+from tests.support.store_process import StoreProcess
 
 READ_ONLY = "arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess"
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tests.functional.conftest import error_of
-from tests.functional.store_process import StoreProcess, served
+from tests.support.store_process import StoreProcess, served
 
 CONFIGURATION = {
     "IndexDocument": {"Suffix": "index.html"},

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from gateway.domain.iam import IamRefused
+from gateway.domain.identity.iam import IamRefused
 from gateway.domain.policy.access_request import AccessRequest, Caller
 from gateway.domain.policy.actions import refuse_unknown_actions
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
@@ -24,21 +24,19 @@ from gateway.http.proxy_protocol import read_proxy_header
 from gateway.http.request_head import HeadParser
 from gateway.http.trusted_proxies import UNKNOWN, Origin, TrustedProxies, address_of
 from gateway.iam.request_form import read_form as read_iam_form
-from gateway.operations.lifecycle import lifecycle_fields, lifecycle_rule
-from gateway.operations.post_object import form_fields, header_fields
-from gateway.operations.website import website_fields, website_of
-from gateway.s3 import (
-    access_documents,
-    cors_documents,
-    documents,
-    encryption_documents,
-    lifecycle_documents,
-    lock_documents,
-    website_documents,
-)
+from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
+from gateway.operations.buckets.website import website_fields, website_of
+from gateway.operations.objects.post_object import form_fields, header_fields
 from gateway.s3.addressing import locate, parse_query, split_target
 from gateway.s3.authentication import parse_claim
 from gateway.s3.chunked import ChunkedDecoder
+from gateway.s3.documents import access as access_documents
+from gateway.s3.documents import cors as cors_documents
+from gateway.s3.documents import encryption as encryption_documents
+from gateway.s3.documents import lifecycle as lifecycle_documents
+from gateway.s3.documents import lock as lock_documents
+from gateway.s3.documents import requests as documents
+from gateway.s3.documents import website as website_documents
 from gateway.s3.errors import ErrorCode, S3Error, render_error
 from gateway.s3.form import boundary_of, read_form
 from gateway.s3.message import S3Request
@@ -52,8 +50,8 @@ from gateway.s3.signature import (
     Verified,
 )
 from tests.fuzz import seeds
-from tests.unit.post_forms import PlainBody
-from tests.unit.s3_requests import NoBody
+from tests.support.doubles.post_forms import PlainBody
+from tests.support.doubles.s3_requests import NoBody
 
 NOW_SECONDS: Final = 1_700_000_000
 REGION: Final = "us-east-1"

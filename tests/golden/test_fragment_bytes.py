@@ -3,7 +3,7 @@
 import pytest
 
 from placement.codec import Codec, checksum_bytes, codec_for
-from placement.fragment_places import belongs, place_of, seed_at
+from placement.fragment_binding import belongs, place_of, seed_at
 
 GOLDEN = [
     (1, 2, 5, "0102030405 0102030405 0102030405"),

@@ -5,9 +5,8 @@ import pytest
 
 from placement.errors import ProtocolError
 from placement.ids import BlobId, DriveId
-from placement.metastore.port import Put, absent
-from storage_node import wire
-from storage_node.port import (
+from placement.metastore.interface import Put, absent
+from storage_node.interface import (
     DriveCondition,
     DriveReport,
     Outcome,
@@ -16,8 +15,9 @@ from storage_node.port import (
     ShardInfo,
     StagedShard,
 )
-from storage_node.put_and_commit import PutAndCommitMessage
-from storage_node.wire import Reader, Verb
+from storage_node.rpc import wire
+from storage_node.rpc.put_and_commit import PutAndCommitMessage
+from storage_node.rpc.wire import Reader, Verb
 
 DRIVE, BLOB = DriveId(b"d" * 16), BlobId(b"b" * 16)
 SHARD = ShardId(BLOB, 3)

@@ -16,8 +16,8 @@ from typing import Any
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from ops.local_cluster import free_ports
-from tests.contract.etcd_process import EtcdCluster
+from tests.support.etcd_process import EtcdCluster
+from tests.support.local_cluster import free_ports
 
 TOKEN = "of-the-test"
 START_SECONDS = 120

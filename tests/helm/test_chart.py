@@ -615,8 +615,8 @@ def test_the_notes_name_secrets_and_services_that_exist(rendered: dict[str, Any]
 
 def command_of(*path: str) -> Any:
     """A command of the program as click sees it; None where it has no such command."""
-    from ops.admin.cli import admin
-    from ops.cli import app
+    from ops.cli.admin.main import admin
+    from ops.cli.main import app
 
     found: Any = typer.main.get_command(admin if path[0] == "admin" else app)
     for name in path[1:] if path[0] == "admin" else path:

@@ -21,9 +21,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.helm.certificate import make_certificate
 from tests.helm.toolbox import toolbox_or_skip
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 
 ROOT = Path(__file__).parents[2]
 DOCKERFILE = ROOT / "Dockerfile"

@@ -14,16 +14,16 @@ from typing import Any
 
 import pytest
 
-from ops.local_cluster import free_ports
-from ops.machine.etcd_program import version_of
-from tests.contract.etcd_operator import write_certificates
-from tests.contract.etcd_process import etcd_binary
-from tests.functional.store_process import CLEAN_ENVIRONMENT
+from ops.machine.etcd.program import version_of
 from tests.helm.generate import CHART
 from tests.helm.test_chart import etcd_config, pod_of, the
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import CLUSTER
-from tests.waiting import eventually
+from tests.support.etcd_operator import write_certificates
+from tests.support.etcd_process import etcd_binary
+from tests.support.local_cluster import free_ports
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
 
 SCRIPT = CHART / "files" / "etcd_member.py"
 SECONDS_MAX = 60

@@ -15,12 +15,12 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.contract.etcd_operator import write_certificates
 from tests.functional.conftest import error_of
-from tests.functional.iam_clients import client_of
-from tests.functional.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.helm.certificate import make_certificate
-from tests.waiting import eventually
+from tests.support.etcd_operator import write_certificates
+from tests.support.iam_clients import client_of
+from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
+from tests.support.waiting import eventually
 
 FILES = Path(__file__).parents[2] / "helm" / "ostraka" / "files"
 POLICY = {

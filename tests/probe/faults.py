@@ -6,10 +6,10 @@ import time
 from collections.abc import Iterable
 from types import TracebackType
 
-from ops.local_cluster import LocalCluster, Member
 from tests.functional.test_cluster import answers
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.local_cluster import LocalCluster, Member
+from tests.support.waiting import eventually
 
 READY_SECONDS = 60.0
 

@@ -18,8 +18,7 @@ import pytest
 
 from ops.admin import cluster as cluster_admin
 from ops.admin.object_locate import ObjectShards
-from ops.local_cluster import ClusterFailed, LocalCluster
-from ops.store_clients import Clients as ClusterClients
+from ops.store.clients import Clients as ClusterClients
 from tests.functional.test_cluster import (
     BUCKET,
     NEEDS_ETCD,
@@ -30,8 +29,9 @@ from tests.functional.test_cluster import (
     look,
     metric,
 )
-from tests.health_oracle import check_health
-from tests.waiting import eventually
+from tests.support.health_oracle import check_health
+from tests.support.local_cluster import ClusterFailed, LocalCluster
+from tests.support.waiting import eventually
 
 OBJECTS = int(os.environ.get("CHANGES_OBJECTS", "90"))
 SIZES = (100, 5_000, 20_000, 60_000, 150_000, 300_000)

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.functional.store_process import StoreProcess
-from tests.health_oracle import check_health
+from tests.support.health_oracle import check_health
+from tests.support.store_process import StoreProcess
 
 WRITERS = 64
 KILLS = int(os.environ.get("KILLS", "10"))

@@ -22,12 +22,12 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.local_cluster import LocalCluster
-from tests.aws_session import SESSION
 from tests.functional.test_cluster import NEEDS_ETCD
-from tests.health_oracle import check_health
 from tests.probe.faults import start_again
-from tests.waiting import eventually
+from tests.support.aws_session import SESSION
+from tests.support.health_oracle import check_health
+from tests.support.local_cluster import LocalCluster
+from tests.support.waiting import eventually
 
 KILLS = int(os.environ.get("LEADER_KILLS", "2"))
 IS_TIMED = "LEADER_KILLS" in os.environ

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from ops.local_cluster import LocalCluster
-from ops.metadata_headroom import OBJECT_SIZE_BYTES
+from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
 from tests.functional.test_cluster import NEEDS_ETCD, client_of
+from tests.support.local_cluster import LocalCluster
 
 OBJECTS = int(os.environ.get("SIZED_OBJECTS", "1000"))
 QUOTA_BYTES = 8 << 30

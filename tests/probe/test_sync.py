@@ -17,12 +17,12 @@ from pathlib import Path
 
 import pytest
 
-from ops.load_balancers import balancer_of
-from ops.local_cluster import LocalCluster, Member, free_ports
-from tests.functional.store_process import CLEAN_ENVIRONMENT
 from tests.functional.test_cluster import NEEDS_ETCD, answers, client_of, fetch
 from tests.probe.faults import Killer, in_turn
-from tests.waiting import eventually
+from tests.support.load_balancers import balancer_of
+from tests.support.local_cluster import LocalCluster, Member, free_ports
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
 
 FILES = int(os.environ.get("SYNC_FILES", "40"))
 RCLONE = os.environ.get("RCLONE") or shutil.which("rclone")

@@ -6,7 +6,7 @@ import os
 import sys
 import time
 
-from ops.cpu_limit import usable_cpus
+from ops.runtime.cpu_limit import usable_cpus
 from tests.sim.broken import RULES
 from tests.sim.caught import run_broken, tell_all
 from tests.sim.run import OPERATIONS, Verdict, run_seed

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
 from placement.map_changes import add_drives
-from placement.membership import DriveRecord
+from placement.membership.records import DriveRecord
 
 if TYPE_CHECKING:
     from tests.sim.drive_faults import DriveFaults

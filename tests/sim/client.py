@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from gateway.http.message import HttpRequest
 from gateway.objects.errors import BlobDamaged, BlobOutOfReach
 from gateway.operations.error_map import to_s3_error
-from gateway.operations.late_answers import LateDocument
+from gateway.operations.keepalive_responses import LateDocument
 from gateway.s3.errors import ClientDisconnected, ErrorCode
 from gateway.s3.message import UNSIZED, S3Response
 from tests.sim.loop import Process

@@ -20,9 +20,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
 
-from storage_node.files import Space
-from storage_node.layout import CLEAN_MARKER_NAME, INDEX_NAME
-from storage_node.port import Buffer
+from storage_node.formats.layout import CLEAN_MARKER_NAME, INDEX_NAME
+from storage_node.interface import Buffer
+from storage_node.io.files import Space
 
 SECTOR_SIZE_BYTES = 512
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TypeVar
 
-from storage_node.files import Space
-from storage_node.flush import Flush
-from storage_node.offload import InlineOffload
-from storage_node.port import Buffer
+from storage_node.interface import Buffer
+from storage_node.io.files import Space
+from storage_node.io.flush import Flush
+from storage_node.io.offload import InlineOffload
 from tests.sim.disk import SimFiles, Status
 from tests.sim.loop import Process
 

@@ -8,16 +8,16 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from ops.errors import Refused
-from ops.map_store import MapStore
+from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.map_changes import MapRefused, add_drives, drain, remove, replace
-from placement.membership import DriveRecord
-from storage_node.identity import read_identity
-from storage_node.index import decode_entry
-from storage_node.segment_record import HEADER_SIZE_BYTES, shard_of
-from storage_node.shard import FOOTER_SIZE_BYTES
+from placement.membership.records import DriveRecord
+from storage_node.formats.identity import read_identity
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_of
+from storage_node.formats.shard import FOOTER_SIZE_BYTES
+from storage_node.index.index import decode_entry
 from tests.sim.disks import Looking
 from tests.sim.etcd import EtcdClient
 from tests.sim.members import patiently

@@ -9,13 +9,12 @@ from typing import TypeVar
 
 import xxhash
 
-from placement.cpu_pressure import no_cpu_pressure
 from placement.ids import BlobId, DriveId, Slot
-from storage_node.drive_supervisor import DriveConfig, NodeConfig
-from storage_node.flush import InlineFlusher
-from storage_node.node import Node
-from storage_node.offload import InlineOffload
-from storage_node.port import (
+from placement.runtime.cpu_pressure import no_cpu_pressure
+from storage_node.drive.supervisor import DriveConfig, NodeConfig
+from storage_node.formats.segment_record import shard_key
+from storage_node.formats.shard import ShardEnvelope, encode_envelope
+from storage_node.interface import (
     CommitShard,
     DriveCondition,
     GetShard,
@@ -24,10 +23,11 @@ from storage_node.port import (
     ShardId,
     StagedShard,
 )
-from storage_node.segment_record import shard_key
-from storage_node.shard import ShardEnvelope, encode_envelope
-from tests.node_calls import put_shards
+from storage_node.io.flush import InlineFlusher
+from storage_node.io.offload import InlineOffload
+from storage_node.node import Node
 from tests.sim.disk import SimFiles
+from tests.support.node_calls import put_shards
 
 T = TypeVar("T")
 

@@ -13,8 +13,7 @@ from typing import Any, TypeVar
 from gateway.metadata import keys as names
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.history import History
-from placement.metastore.memory import MemoryMetastore
-from placement.metastore.port import (
+from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Operation,
@@ -25,6 +24,7 @@ from placement.metastore.port import (
     TxnResult,
     WatchBatch,
 )
+from placement.metastore.memory import MemoryMetastore
 from tests.sim.loop import Process
 from tests.sim.network import Network
 

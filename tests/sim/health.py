@@ -16,16 +16,16 @@ from ops.health import assess
 from ops.health.inputs import Etcd, HealthInputs
 from ops.health.keeper_facts import keeper_facts_of
 from ops.health.result import Health, State
-from ops.keeper.drive_sightings import KEY as SIGHTINGS
-from ops.store_clients import Clients
+from ops.keeper.repair.drive_last_seen import KEY as SIGHTINGS
+from ops.store.clients import Clients
 from placement.errors import MetastoreUnavailable
-from placement.membership import PROGRESS
-from placement.metastore.port import Range, prefix_end
-from storage_node.port import LOST
-from storage_node.segment_record import shard_key
-from tests.health_claims import Evidence, false_claims
+from placement.membership.records import PROGRESS
+from placement.metastore.interface import Range, prefix_end
+from storage_node.formats.segment_record import shard_key
+from storage_node.interface import LOST
 from tests.sim.client import Answer, Connection
 from tests.sim.members import GatewayLife
+from tests.support.health_claims import Evidence, false_claims
 
 if TYPE_CHECKING:
     from tests.sim.world import World

@@ -11,8 +11,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from storage_node.flush import Flush
-from storage_node.offload import InlineOffload
+from storage_node.io.flush import Flush
+from storage_node.io.offload import InlineOffload
 from tests.sim.disk import SimFiles
 from tests.sim.loop import Process
 

@@ -23,14 +23,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from placement.cpu_pressure import no_cpu_pressure
 from placement.ids import BlobId, DriveId
-from storage_node.committer import NodeBusy
-from storage_node.drive import Drive
-from storage_node.index import decode_entry
-from storage_node.layout import file_path, parse_file_name
-from storage_node.node import Node
-from storage_node.port import (
+from placement.runtime.cpu_pressure import no_cpu_pressure
+from storage_node.drive.committer import NodeBusy
+from storage_node.drive.drive import Drive
+from storage_node.formats.layout import file_path, parse_file_name
+from storage_node.formats.segment_record import shard_key, shard_of
+from storage_node.index.index import decode_entry
+from storage_node.interface import (
     CommitShard,
     DriveCondition,
     GetShard,
@@ -39,11 +39,11 @@ from storage_node.port import (
     ShardId,
     StagedShard,
 )
-from storage_node.segment_record import shard_key, shard_of
-from tests.node_calls import put_shards
+from storage_node.node import Node
 from tests.sim.drive_life import body_of, envelope_of, lose_indexes, one_drive
 from tests.sim.late_disk import LateFiles, LateFlusher, StrandOffload
 from tests.sim.loop import Process, VirtualLoop
+from tests.support.node_calls import put_shards
 
 ROOT = "/drive1"
 READY_SECONDS = 300.0

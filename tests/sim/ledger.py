@@ -13,10 +13,10 @@ from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, UploadRe
 from placement.cluster_map import ClusterMap, DriveState
 from placement.hashing import partition_of
 from placement.ids import BlobId, DriveId, Partition, UploadId
-from placement.metastore.port import Put, Txn, prefix_end
+from placement.metastore.interface import Put, Txn, prefix_end
+from storage_node.formats.segment_record import shard_key
+from storage_node.interface import CommitShard, Outcome, PutShard, ShardId, StagedShard
 from storage_node.node import Node
-from storage_node.port import CommitShard, Outcome, PutShard, ShardId, StagedShard
-from storage_node.segment_record import shard_key
 from tests.sim.etcd import writes_of
 
 if TYPE_CHECKING:

@@ -18,23 +18,23 @@ from pathlib import Path
 
 import xxhash
 
-from placement.clock import SystemClock
-from placement.cpu_pressure import no_cpu_pressure
 from placement.errors import OutcomeUnknown, PlacementError
 from placement.ids import BlobId, DriveId, Slot
 from placement.metastore.commit_log import CargoLost, Place
-from placement.metastore.port import DeleteRange, Operation, Put, Txn, TxnResult
-from placement.metastore.sqlite import SqliteOwner
-from placement.metastore.sqlite_draft import MetadataDraft
-from placement.metastore.sqlite_log_use import Position
-from storage_node import log_recovery
-from storage_node.drive_supervisor import DriveConfig, NodeConfig
-from storage_node.flush import InlineFlusher
-from storage_node.metadata_log import MetadataLog, ShardCargo
+from placement.metastore.interface import DeleteRange, Operation, Put, Txn, TxnResult
+from placement.metastore.sqlite.draft import MetadataDraft
+from placement.metastore.sqlite.log_use import Position
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import SystemClock
+from placement.runtime.cpu_pressure import no_cpu_pressure
+from storage_node.drive.supervisor import DriveConfig, NodeConfig
+from storage_node.formats.shard import ShardEnvelope, encode_envelope
+from storage_node.interface import GetShard, Outcome, PutShard, ShardId
+from storage_node.io.flush import InlineFlusher
+from storage_node.io.offload import InlineOffload
+from storage_node.metadata_log import recovery as log_recovery
+from storage_node.metadata_log.log import MetadataLog, ShardCargo
 from storage_node.node import Node
-from storage_node.offload import InlineOffload
-from storage_node.port import GetShard, Outcome, PutShard, ShardId
-from storage_node.shard import ShardEnvelope, encode_envelope
 from tests.sim.disk import SimFiles
 from tests.sim.drive_life import SimClock, SimRandomness
 

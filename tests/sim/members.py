@@ -6,7 +6,7 @@ from typing import Any
 
 from gateway.app import Gateway
 from gateway.context import Context
-from gateway.domain.new_key_prediction import NewKeyPrediction
+from gateway.domain.storage.new_key_prediction import NewKeyPrediction
 from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
 from gateway.objects.topology import Topology
@@ -14,20 +14,20 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.authentication import Claim
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
-from ops.keeper_command import LedDuties
-from ops.processes.node import _register, _tell_until
-from ops.processes.node_drives import UNASSIGNED_SLOT
-from ops.store_clients import Clients, Member, _complete, _reach, _started
-from placement.cpu_pressure import no_cpu_pressure
+from ops.processes.keeper_command import LedDuties
+from ops.processes.node.drives import UNASSIGNED_SLOT
+from ops.processes.node.process import _register, _tell_until
+from ops.store.clients import Clients, Member, _complete, _reach, _started
 from placement.errors import MetastoreUnavailable
-from placement.leadership import Leadership
-from placement.membership import NodeRecord, join_cluster
-from placement.membership_view import LiveView
-from storage_node.client import RemoteNodeClient
-from storage_node.drive_supervisor import DriveConfig, NodeConfig
-from storage_node.identity import read_identity
-from storage_node.node_directory import NodeDirectory
-from storage_node.server import serve_node
+from placement.membership.leadership import Leadership
+from placement.membership.records import NodeRecord, join_cluster
+from placement.membership.view import LiveView
+from placement.runtime.cpu_pressure import no_cpu_pressure
+from storage_node.drive.supervisor import DriveConfig, NodeConfig
+from storage_node.formats.identity import read_identity
+from storage_node.rpc.client import RemoteNodeClient
+from storage_node.rpc.node_directory import NodeDirectory
+from storage_node.rpc.server import serve_node
 from tests.sim.disks import DelayedFlusher, Disk, LateOffload, MountedFiles
 from tests.sim.etcd import Etcd, EtcdClient
 from tests.sim.ledger import Ledger, WatchedNode
@@ -168,7 +168,7 @@ class NodeLife:
 
 
 async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
-    """What `ops.store_clients.connect_cluster` does, over the simulated network."""
+    """What `ops.store.clients.connect_cluster` does, over the simulated network."""
     metastore = EtcdClient(etcd, process)
     record = await patiently(lambda: join_cluster(metastore, CLUSTER_KEY, process))
     view = LiveView(metastore, process)

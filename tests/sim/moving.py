@@ -17,16 +17,16 @@ from typing import Any
 
 import msgspec
 
-import ops.keeper.scheme_change
+import ops.keeper.repair.scheme_change
 from gateway.domain.lifecycle import LifecycleRule, Transition
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord
-from ops.keeper.lifecycle import Lifecycle
-from ops.keeper.scheme_change import SchemeChange
-from ops.map_store import MapStore
+from ops.keeper.buckets.lifecycle import Lifecycle
+from ops.keeper.repair.scheme_change import SchemeChange
+from ops.store.map_store import MapStore
 from placement.map_changes import with_class
-from placement.membership import CLUSTER
-from placement.metastore.port import exists
+from placement.membership.records import CLUSTER
+from placement.metastore.interface import exists
 from placement.schemes import Scheme
 from tests.sim.__main__ import tell
 from tests.sim.etcd import EtcdClient
@@ -106,13 +106,13 @@ def objects_move(world: World) -> None:
 def moves_ignore_what_they_replace(world: World) -> None:
     """The record that was judged is not compared when it is swapped."""
     objects_move(world)
-    ops.keeper.scheme_change.unchanged = lambda key, revision: ALWAYS
+    ops.keeper.repair.scheme_change.unchanged = lambda key, revision: ALWAYS
 
 
 def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
     """What an object leaves behind is not queued."""
     objects_move(world)
-    ops.keeper.scheme_change.end_of = lambda *_: ()
+    ops.keeper.repair.scheme_change.end_of = lambda *_: ()
 
 
 RULES: dict[str, Callable[[World], None]] = {

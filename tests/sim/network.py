@@ -13,7 +13,7 @@ from typing import Any
 from placement.errors import PeerUnavailable
 from placement.rpc.client import Reply
 from placement.rpc.frames import RemoteError
-from storage_node.port import Buffer
+from storage_node.interface import Buffer
 from tests.sim.loop import Process, VirtualLoop
 
 log = logging.getLogger("sim.network")

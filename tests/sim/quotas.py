@@ -14,7 +14,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
 from gateway.metadata.settings.limit_records import QuotaRecord, UsageRecord
 from placement.ids import BucketId
-from placement.metastore.port import Put, Range, Txn, prefix_end
+from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.sim.client import Answer
 from tests.sim.model import Wrong
 

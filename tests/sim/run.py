@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import ops.keeper.garbage
-import ops.keeper.write_windows
-from storage_node.identity import DriveRefused
+import ops.keeper.gc.garbage
+import ops.keeper.gc.write_windows
+from storage_node.formats.identity import DriveRefused
 from tests.sim.buckets import check_all_versions
 from tests.sim.drive_life import Loss, live
 from tests.sim.health import HealthWatch
@@ -83,10 +83,10 @@ def run_scenario(name: str, broken: Callable[[World], None] | None = None) -> Ve
         world = World(loop, Path(folder), 0, 0, script.shape)
         world.partitions = script.partitions
         prepare(world)
-        ops.keeper.garbage.GRACE_SECONDS = script.garbage_seconds
+        ops.keeper.gc.garbage.GRACE_SECONDS = script.garbage_seconds
         if script.window_seconds is not None:
-            ops.keeper.garbage.RETENTION_SECONDS = 0.0
-            ops.keeper.write_windows.WINDOW_SECONDS = script.window_seconds
+            ops.keeper.gc.garbage.RETENTION_SECONDS = 0.0
+            ops.keeper.gc.write_windows.WINDOW_SECONDS = script.window_seconds
         world.keeper_count = script.keepers
         world.sweep_seconds = SWEEP_SECONDS if script.sweeps else SWEEPLESS_SECONDS
         world.quiet_seconds = BROKEN_QUIET_SECONDS

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from storage_node.port import DriveCondition
+from storage_node.interface import DriveCondition
 from tests.sim.drive_life import World, lose_indexes
 
 

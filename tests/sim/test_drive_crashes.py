@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from storage_node.committer import Part
-from storage_node.identity import DriveRefused
-from storage_node.layout import file_folder, file_path
-from storage_node.port import DriveCondition, GetShard, Outcome, PutShard, ShardInfo
-from storage_node.segment_record import RecordKind, shard_key
-from tests.node_calls import put_shards
+from storage_node.drive.committer import Part
+from storage_node.formats.identity import DriveRefused
+from storage_node.formats.layout import file_folder, file_path
+from storage_node.formats.segment_record import RecordKind, shard_key
+from storage_node.interface import DriveCondition, GetShard, Outcome, PutShard, ShardInfo
 from tests.sim.drive_life import Loss, World, envelope_of, live, lose_indexes
+from tests.support.node_calls import put_shards
 
 
 @pytest.mark.parametrize("seed", range(25))

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from storage_node.port import DriveCondition
+from storage_node.interface import DriveCondition
 from tests.sim.drive_life import Loss, World, lose_indexes
 
 SEEDS = range(6)

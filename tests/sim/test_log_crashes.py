@@ -9,15 +9,16 @@ from typing import Any
 import pytest
 
 from placement.errors import MetastoreUnavailable
-from placement.metastore import sqlite
 from placement.metastore.commit_log import LogRecord
-from placement.metastore.port import KeyValue, Put, Txn
-from placement.metastore.sqlite_log_use import LogUse
-from storage_node import log_recovery, metadata_log
-from storage_node.committer import Committer
-from storage_node.metadata_log import MetadataLog
+from placement.metastore.interface import KeyValue, Put, Txn
+from placement.metastore.sqlite import store as sqlite
+from placement.metastore.sqlite.log_use import LogUse
+from storage_node.drive.committer import Committer
+from storage_node.metadata_log import log as metadata_log
+from storage_node.metadata_log import recovery as log_recovery
+from storage_node.metadata_log.log import MetadataLog
 from tests.sim.log_life import ROOTS, SECRET, World, live, move
-from tests.unit.test_metastore_sqlite import FailingConnection
+from tests.unit.placement.metastore.sqlite.test_metastore_sqlite import FailingConnection
 
 Patch = pytest.MonkeyPatch
 

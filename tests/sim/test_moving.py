@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from ops.keeper.scheme_change import LEASE_SECONDS
-from ops.keeper.sweep import GRACE_SECONDS as SWEEP_GRACE_SECONDS
+from ops.keeper.gc.sweep import GRACE_SECONDS as SWEEP_GRACE_SECONDS
+from ops.keeper.repair.scheme_change import LEASE_SECONDS
 from tests.sim.run import QUIET_SECONDS
 from tests.sim.tilt import TILTS
 

@@ -4,25 +4,25 @@ import dataclasses
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from gateway.domain.storage.write_plan import scheme_for
 from gateway.domain.storage_classes import scheme_named
-from gateway.domain.write_plan import scheme_for
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, UploadRecord
 from gateway.metadata.records import decode as decode_record
 from gateway.metadata.snapshots import is_copied
 from ops.errors import Refused
-from ops.keeper.inventory import blobs
+from ops.keeper.repair.shard_scan import blobs
 from ops.rebuild.restore import Identity, restore
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
-from placement.membership import CLUSTER, ClusterRecord, decode
+from placement.membership.records import CLUSTER, ClusterRecord, decode
+from placement.metastore.interface import Range, prefix_end
 from placement.metastore.memory import MemoryMetastore
-from placement.metastore.port import Range, prefix_end
 from placement.metastore.transactions import EVERYTHING_AFTER
-from storage_node.index import decode_entry
-from storage_node.segment_record import shard_of
-from storage_node.shard_verification import verify_shard
+from storage_node.drive.shard_verification import verify_shard
+from storage_node.formats.segment_record import shard_of
+from storage_node.index.index import decode_entry
 from tests.sim.disks import Looking
 from tests.sim.ledger import refs_in
 from tests.sim.members import CLUSTER_KEY

@@ -11,18 +11,18 @@ from pathlib import Path
 
 import gateway.objects.store
 import gateway.objects.topology
-import ops.keeper.garbage
-import ops.keeper.orphan_rules
+import ops.keeper.gc.garbage
+import ops.keeper.gc.orphan_rules
 import placement.balance_tuning  # noqa: F401 - numpy, once for all seeds that are forked from here
-import storage_node.drive_supervisor
+import storage_node.drive.supervisor
 from gateway.metadata import keys
 from gateway.metadata.records import AccountRecord, encode
-from ops.map_store import MapStore
-from ops.store_clients import Clients
+from ops.store.clients import Clients
+from ops.store.map_store import MapStore
 from placement.ids import DriveId
 from placement.map_changes import first_map
-from placement.membership import DRIVES, DriveRecord, decode
-from placement.metastore.port import Put, Range, Txn, prefix_end
+from placement.membership.records import DRIVES, DriveRecord, decode
+from placement.metastore.interface import Put, Range, Txn, prefix_end
 from placement.schemes import Scheme
 from tests.sim.buckets import Version, make_bucket, make_versioned
 from tests.sim.client import Answer
@@ -282,10 +282,10 @@ def prepare(world: World) -> None:
     gc.disable()  # the process ends with the seed
     gateway.objects.store.ThreadPoolExecutor = InlineExecutor  # type: ignore[attr-defined,assignment]
     gateway.objects.topology.POLL_SECONDS = POLL_SECONDS
-    ops.keeper.garbage.GRACE_SECONDS = world.tilt.garbage_seconds
-    ops.keeper.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
-    storage_node.drive_supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
-    storage_node.drive_supervisor.TEND_TICKS = 2
+    ops.keeper.gc.garbage.GRACE_SECONDS = world.tilt.garbage_seconds
+    ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
+    storage_node.drive.supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
+    storage_node.drive.supervisor.TEND_TICKS = 2
     root = logging.getLogger()
     root.handlers[:] = [_Complaints(world)]
     root.setLevel(logging.ERROR)

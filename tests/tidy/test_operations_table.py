@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from ops.operations_table import PAGE, with_table
+from ops.operations_table.table import PAGE, with_table
 
 
 def test_the_page_of_operations_is_the_registry() -> None:

@@ -6,6 +6,7 @@ import re
 import sys
 import tokenize
 import tomllib
+from collections import Counter
 from collections.abc import Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -15,13 +16,14 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from ops.keeper.brokers.clients import REQUIREMENTS
+from ops.keeper.notifications.brokers.clients import REQUIREMENTS
 from tests.conftest import LONGEST_FIRST, TESTS
 
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("placement", "storage_node", "gateway", "ops")
 LINES_MAX = 700
 """A ratchet: it may only go down. Aim at 400."""
+MODULES_MAX = 28
 VAGUE_NAMES = {"utils", "util", "common", "helpers", "helper", "manager", "base", "misc"}
 CLOCKS = {
     "time": {"time", "time_ns"},
@@ -31,7 +33,7 @@ CLOCKS = {
     "os": {"urandom"},
 }
 """Modules and names (None: all) through which time of day and chance come in."""
-CLOCK_DOOR = Path("placement/clock.py")
+CLOCK_DOOR = Path("placement/runtime/clock.py")
 BROUGHT_BY_FASTAPI = {"pydantic"}
 """Part of FastAPI's own interface: its versions fit them."""
 
@@ -169,11 +171,9 @@ def test_nothing_is_left_for_later() -> None:
     assert found == []
 
 
-def test_the_packages_named_are_the_packages_there() -> None:
-    tool = project()["tool"]
-    assert isinstance(tool, dict)
-    there = {".".join(path.parent.parts) for path in source_files(*PACKAGES)}
-    assert sorted(tool["setuptools"]["packages"]) == sorted(there)
+def test_no_source_directory_is_crowded() -> None:
+    counts = Counter(path.parent for path in FILES if path.name != "__init__.py")
+    assert {directory: count for directory, count in counts.items() if count > MODULES_MAX} == {}
 
 
 def test_every_package_is_typed_and_begins_with_a_docstring() -> None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml  # type: ignore[import-untyped]
 
-from ops.local_cluster import free_ports
+from tests.support.local_cluster import free_ports
 
 FETCH_SECONDS_MAX = 120
 

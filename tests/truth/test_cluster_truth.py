@@ -15,15 +15,15 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.dashboards.pages import ALERTS
-from ops.local_cluster import ClusterFailed, LocalCluster, etcd_binary
-from tests.aws_session import SESSION
-from tests.functional.replicated_buckets import SOURCE, replicate
-from tests.functional.webhook_server import WebhookServer, notify
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import ClusterFailed, LocalCluster, etcd_binary
+from tests.support.replicated_buckets import SOURCE, replicate
+from tests.support.waiting import eventually
+from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds
 from tests.truth.prometheus import Prometheus, PrometheusMissing, binary
 from tests.truth.table import table
 from tests.truth.test_truth import values
-from tests.waiting import eventually
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(240)]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ops.dashboards import pages as dashboards
-from ops.metrics import LIFECYCLE_OUTCOMES
+from ops.monitoring.metrics import LIFECYCLE_OUTCOMES
 from ops.reference import metrics, pages
 from tests.truth.expressions import panel_expressions, rules
 

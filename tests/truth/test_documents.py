@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from ops.config.serve_config import _KNOWN_VARIABLES
 from ops.reference.options import commands, variables
-from ops.serve_config import _KNOWN_VARIABLES
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "ops" / "docs"

@@ -21,11 +21,11 @@ import yaml  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.dashboards.pages import ALERTS, DASHBOARDS
-from tests.contract.etcd_process import EtcdCluster, etcd_binary
-from tests.functional.replicated_buckets import SOURCE, replicate
-from tests.functional.store_process import StoreProcess
 from tests.functional.test_full_disk import DISK_SIZE_BYTES, fill, run
-from tests.functional.webhook_server import WebhookServer, notify
+from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.support.replicated_buckets import SOURCE, replicate
+from tests.support.store_process import StoreProcess
+from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds
 from tests.truth.picture import draw
 from tests.truth.prometheus import Prometheus, PrometheusMissing, binary

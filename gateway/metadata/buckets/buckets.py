@@ -35,9 +35,8 @@ from gateway.metadata.records import (
 from gateway.metadata.settings.limit_records import UsageRecord
 from gateway.metadata.transaction_retry import Doubt, Transactions
 from gateway.s3.message import Principal
-from placement.clock import Clock, Randomness
 from placement.ids import BucketId
-from placement.metastore.port import (
+from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Metastore,
@@ -52,6 +51,7 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.runtime.clock import Clock, Randomness
 
 BUCKETS_CACHED_MAX = 10_000
 BUCKETS_OWNED_MAX = 10_000

@@ -23,7 +23,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, Record, decode, encode
-from placement.metastore.port import Put
+from placement.metastore.interface import Put
 
 _PACKED: CompressedSetting[Replication] = CompressedSetting(Replication, "replication", 4 << 20)
 pack_replication = _PACKED.pack

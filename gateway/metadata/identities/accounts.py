@@ -23,10 +23,8 @@ from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from gateway.metadata.transaction_retry import Transactions
 from gateway.s3.message import Principal
-from placement.clock import Clock, Randomness
 from placement.errors import OutcomeUnknown
-from placement.metastore.pages import all_under
-from placement.metastore.port import (
+from placement.metastore.interface import (
     DeleteRange,
     Metastore,
     Operation,
@@ -38,6 +36,8 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.metastore.pages import all_under
+from placement.runtime.clock import Clock, Randomness
 
 IDENTITIES_CACHED_MAX = 10_000
 IDENTITY_AGE_SECONDS_MAX = 5.0

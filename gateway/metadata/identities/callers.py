@@ -5,15 +5,15 @@ from typing import Final
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.managed_policies import managed_policy
+from gateway.domain.identity import iam
+from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.policy.document import DENY_ALL_OF_IDENTITY, Policy
 from gateway.metadata import keys
 from gateway.metadata.identities.policies import stored_identity_policy
 from gateway.metadata.identities.records import IamRecord, SessionRecord
 from gateway.metadata.records import AccountRecord, decode
 from gateway.s3.message import Principal, Session
-from placement.metastore.port import Metastore
+from placement.metastore.interface import Metastore
 
 _FORBIDS_ALL: Final = (DENY_ALL_OF_IDENTITY,)
 

@@ -6,8 +6,8 @@ from typing import Final
 from gateway.metadata import keys
 from gateway.metadata.records import AccessKeyRecord, encode
 from gateway.metadata.sealing import SealingKey
-from placement.clock import Clock, Randomness
-from placement.metastore.port import Put
+from placement.metastore.interface import Put
+from placement.runtime.clock import Clock, Randomness
 
 ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"

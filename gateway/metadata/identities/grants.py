@@ -4,16 +4,24 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.iam import IamRefused, Kind, Refusal
-from gateway.domain.managed_policies import managed_policy
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
 from gateway.metadata.errors import Contended
 from gateway.metadata.identities.identities import Change, Entity, Identities
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.identities.records import IamRecord
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
-from placement.metastore.port import DeleteRange, Operation, Put, Txn, absent, exists, unchanged
+from placement.metastore.interface import (
+    DeleteRange,
+    Operation,
+    Put,
+    Txn,
+    absent,
+    exists,
+    unchanged,
+)
 
 _TRIES: Final = 8
 

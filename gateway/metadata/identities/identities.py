@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import IamRefused, Kind, Refusal
 from gateway.metadata import keys
 from gateway.metadata.errors import Contended
 from gateway.metadata.identities.credentials import ACCESS_KEY_ALPHABET, Credentials
@@ -15,8 +15,7 @@ from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import decode, encode
 from gateway.metadata.transaction_retry import Transactions
 from placement.errors import OutcomeUnknown
-from placement.metastore.pages import all_under
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     DeleteRange,
     Metastore,
@@ -30,6 +29,7 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.metastore.pages import all_under
 
 _TRIES = 8
 _PAGE = 500
@@ -79,7 +79,7 @@ Decide = Callable[[Entity], Awaitable[Change | None]]
 
 
 class Identities:
-    """The repository of one process. Refusals are `gateway.domain.iam.IamRefused`."""
+    """The repository of one process. Refusals are `gateway.domain.identity.iam.IamRefused`."""
 
     def __init__(
         self,

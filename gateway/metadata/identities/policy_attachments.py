@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from gateway.domain import iam
+from gateway.domain.identity import iam
 from gateway.metadata import keys
 from gateway.metadata.identities.identities import Entity, Identities
 

@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from gateway.domain import iam
-from gateway.domain.iam import IamRefused, Refusal
-from gateway.domain.policy_versions import PolicyVersion, PolicyVersions, number_of
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.domain.identity.policy_versions import PolicyVersion, PolicyVersions, number_of
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import Change, Entity, Identities
 from gateway.metadata.identities.records import IamRecord, PolicyVersionRecord

@@ -13,7 +13,7 @@ class PolicyVersionRecord(Record, frozen=True, kw_only=True):
 
 class IamRecord(Record, frozen=True, kw_only=True):
     """One of an account's users, groups, roles, managed policies or identity providers, as `kind`
-    says (`gateway.domain.iam`). Policies are compressed, as in a bucket's record.
+    says (`gateway.domain.identity.iam`). Policies are compressed, as in a bucket's record.
 
     `attached` are managed policies: ids of the account's own, ARNs of those that come with the
     store. `groups` are ids. `document` is a role's trust policy, or what a managed policy says: its

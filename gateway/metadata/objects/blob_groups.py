@@ -33,7 +33,7 @@ from gateway.metadata.records import (
     encode,
 )
 from placement.errors import MetastoreUnavailable
-from placement.metastore.port import (
+from placement.metastore.interface import (
     OPERATIONS_MAX,
     Compare,
     DeleteRange,

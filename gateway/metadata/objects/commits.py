@@ -26,9 +26,8 @@ from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
 from gateway.metadata.transaction_retry import Doubt, Transactions
 from gateway.metadata.unreadable import entry_in_place
-from gateway.objects.port import Stored
-from placement.clock import Clock, Randomness
-from placement.metastore.port import (
+from gateway.objects.interface import Stored
+from placement.metastore.interface import (
     Compare,
     Metastore,
     Operation,
@@ -37,6 +36,7 @@ from placement.metastore.port import (
     unchanged,
 )
 from placement.metastore.transactions import matches
+from placement.runtime.clock import Clock, Randomness
 
 _KEYS_A_READ = 100
 

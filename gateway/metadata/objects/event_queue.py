@@ -11,7 +11,7 @@ from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, etag_text
 from gateway.metadata.records import ObjectRecord, Record, encode
-from placement.metastore.port import Put
+from placement.metastore.interface import Put
 
 TEST_EVENT = "TestEvent"
 DELETED = "Delete"

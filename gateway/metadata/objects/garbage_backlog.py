@@ -3,17 +3,17 @@
 The keeper publishes how many entries wait, and through which revision it counted. To that a process adds
 what it queued itself since, or is about to queue. So without a keeper, too, each process stops of itself;
 what others queued since the keeper last published is what it does not know. The keeper publishes again
-before that is much (`ops.keeper.garbage_counts`).
+before that is much (`ops.keeper.gc.garbage_counts`).
 """
 
 from collections import deque
 
-from gateway.domain import garbage_backlog
+from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.errors import GarbageBacklogged
 from gateway.metadata.settings.limit_records import GarbageWaiting
-from placement.clock import Clock
-from placement.metastore.port import Operation, Put, Txn
+from placement.metastore.interface import Operation, Put, Txn
+from placement.runtime.clock import Clock
 
 UNPUBLISHED_MAX = 4096
 """Own transactions that are kept one by one until the keeper has counted them; older ones are merged,

@@ -17,13 +17,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord
 from gateway.s3.message import Buffer, Stream
-from placement.clock import Clock
 from placement.errors import LeaseNotFound, MetastoreUnavailable
-from placement.metastore.port import DeleteRange, Metastore, Operation, Put, Txn
-from placement.supervised_tasks import end
+from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import end
 
 ANNOUNCED_AFTER_SECONDS = 6.0
-"""Far below the time that garbage waits (`ops.keeper.garbage.GRACE_SECONDS`): the metadata may be away
+"""Far below the time that garbage waits (`ops.keeper.gc.garbage.GRACE_SECONDS`): the metadata may be away
 for a while."""
 ROUND_SECONDS = 2.0
 READ_SECONDS_MAX = 86_400.0

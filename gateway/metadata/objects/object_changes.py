@@ -15,7 +15,14 @@ from gateway.metadata.records import ObjectRecord
 from gateway.metadata.unreadable import record_in_place
 from placement.errors import Compacted
 from placement.ids import BucketId
-from placement.metastore.port import OPERATIONS_MAX, Event, KeyValue, Metastore, Range, prefix_end
+from placement.metastore.interface import (
+    OPERATIONS_MAX,
+    Event,
+    KeyValue,
+    Metastore,
+    Range,
+    prefix_end,
+)
 
 FOLLOWERS_MAX: Final = 200
 """Of a process. Each holds a batch of changes at most, some 4 MB."""

@@ -25,9 +25,9 @@ from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
 from gateway.metadata.transaction_retry import Doubt, Transactions
 from gateway.metadata.unreadable import demand_readable, entry_in_place
-from placement.clock import Clock
 from placement.errors import OutcomeUnknown
-from placement.metastore.port import DeleteRange, Metastore, Operation, Put, Txn, unchanged
+from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn, unchanged
+from placement.runtime.clock import Clock
 
 Judge = Callable[[BucketEntry, ObjectEntry | None, ObjectEntry | None], None]
 """Raises what refuses a rename; asked of the bucket, source and destination as each try reads them."""

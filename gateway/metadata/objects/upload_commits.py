@@ -41,10 +41,10 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from gateway.metadata.transaction_retry import Doubt
-from gateway.objects.port import Stored
+from gateway.objects.interface import Stored
 from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
-from placement.metastore.port import (
+from placement.metastore.interface import (
     DeleteRange,
     KeyValue,
     Operation,

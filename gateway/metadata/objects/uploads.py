@@ -49,10 +49,8 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from gateway.metadata.unreadable import entry_in_place
-from placement.clock import Randomness
 from placement.ids import UploadId
-from placement.metastore.pages import pages_under
-from placement.metastore.port import (
+from placement.metastore.interface import (
     OPERATIONS_MAX,
     Compare,
     DeleteRange,
@@ -67,6 +65,8 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.metastore.pages import pages_under
+from placement.runtime.clock import Randomness
 
 OPEN = "open"
 COMPLETING = "completing"

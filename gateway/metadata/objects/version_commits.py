@@ -52,11 +52,9 @@ from gateway.metadata.records import (
 from gateway.metadata.settings.quotas import Quotas, growth_of
 from gateway.metadata.transaction_retry import Doubt, Transactions
 from gateway.metadata.unreadable import entry_in_place, record_in_place
-from gateway.objects.port import Carrier
-from placement.clock import Clock, Randomness
+from gateway.objects.interface import Carrier
 from placement.errors import OutcomeUnknown
-from placement.metastore.pages import all_under
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     KeyValue,
     Metastore,
@@ -68,7 +66,9 @@ from placement.metastore.port import (
     prefix_end,
     unchanged,
 )
+from placement.metastore.pages import all_under
 from placement.metastore.transactions import matches
+from placement.runtime.clock import Clock, Randomness
 
 RACES_MAX = 40
 """Races that one commit may lose before the client is told to slow down."""

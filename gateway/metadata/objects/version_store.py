@@ -20,7 +20,15 @@ from gateway.metadata.records import ListedVersion, ObjectRecord, encode
 from gateway.metadata.transaction_retry import Transactions
 from gateway.metadata.unreadable import listed_versions
 from gateway.s3.message import Principal
-from placement.metastore.port import KeyValue, Put, Range, RangeResult, Txn, prefix_end, unchanged
+from placement.metastore.interface import (
+    KeyValue,
+    Put,
+    Range,
+    RangeResult,
+    Txn,
+    prefix_end,
+    unchanged,
+)
 
 _REFRESHES_MAX = 8
 

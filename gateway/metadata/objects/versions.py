@@ -19,7 +19,7 @@ from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import ObjectRecord, encode
-from placement.metastore.port import Compare, DeleteRange, Operation, Put, unchanged
+from placement.metastore.interface import Compare, DeleteRange, Operation, Put, unchanged
 
 
 class Slot(NamedTuple):

@@ -13,7 +13,7 @@ window was ever opened (`m/windowed` is absent) is the first of them.
 from collections.abc import Collection, Iterable
 
 from gateway.metadata import keys
-from placement.metastore.port import Compare, absent, exists
+from placement.metastore.interface import Compare, absent, exists
 
 
 def window_compare(open_windows: Collection[int]) -> Compare:

@@ -16,7 +16,7 @@ from gateway.metadata.identities.credentials import Credentials
 from gateway.metadata.settings.named_records import NamedRecord, NamedRecords
 from gateway.metadata.settings.web_address import is_web_address
 from gateway.metadata.transaction_retry import Transactions
-from placement.metastore.port import DeleteRange, Metastore, prefix_end
+from placement.metastore.interface import DeleteRange, Metastore, prefix_end
 
 DESTINATIONS_MAX: Final = 100
 _HEADER: Final = re.compile(r"[\x21-\x7e][\x20-\x7e]{0,4095}")

@@ -9,7 +9,7 @@ from gateway.metadata.errors import BucketBusy, Contended, QuotaInvalid
 from gateway.metadata.records import decode, encode
 from gateway.metadata.settings.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.store import Metadata
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     DeleteRange,
     Operation,

@@ -5,7 +5,7 @@ from typing import Generic, TypeVar
 
 from gateway.metadata.records import Record, RecordError, decode, encode
 from gateway.metadata.transaction_retry import Transactions
-from placement.metastore.port import (
+from placement.metastore.interface import (
     DeleteRange,
     Metastore,
     Operation,

@@ -24,9 +24,9 @@ from gateway.metadata.settings.limit_records import (
 )
 from gateway.metadata.transaction_retry import Applied, Transactions
 from gateway.metadata.watched_cache import WatchedCache
-from gateway.objects.port import Carrier
-from placement.clock import Clock, Randomness
-from placement.metastore.port import Metastore, Txn
+from gateway.objects.interface import Carrier
+from placement.metastore.interface import Metastore, Txn
+from placement.runtime.clock import Clock, Randomness
 
 K = TypeVar("K")
 

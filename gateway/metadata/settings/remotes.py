@@ -11,7 +11,7 @@ from gateway.metadata.identities.credentials import Credentials
 from gateway.metadata.settings.named_records import NamedRecord, NamedRecords
 from gateway.metadata.settings.web_address import is_web_address
 from gateway.metadata.transaction_retry import Transactions
-from placement.metastore.port import Metastore
+from placement.metastore.interface import Metastore
 
 REMOTES_MAX: Final = 100
 REGION_DEFAULT: Final = "us-east-1"

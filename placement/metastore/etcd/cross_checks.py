@@ -10,7 +10,7 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd.checksums import ChecksumMismatch
 from placement.metastore.etcd.members import Members, Unary
 from placement.metastore.etcd.messages import decode_range, encode_range, encode_reads
-from placement.metastore.port import Range, RangeResult
+from placement.metastore.interface import Range, RangeResult
 
 log = logging.getLogger("ostraka.etcd")
 

@@ -14,14 +14,14 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
-from placement.clock import Clock
 from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd.calls import Http2Calls, Metadata
 from placement.metastore.etcd.errors import CallFailed, Verdict, verdict_of
 from placement.metastore.etcd.members import Members, Unary
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.tls import client_context
+from placement.runtime.clock import Clock
+from placement.runtime.tls import client_context
 
 STATUS_TIMEOUT_SECONDS: Final = 2.0
 SCAN_TIMEOUT_SECONDS: Final = 600.0

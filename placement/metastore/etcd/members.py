@@ -14,14 +14,14 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 
-from placement.clock import Clock, Randomness
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.etcd.calls import Http2Calls, Metadata
 from placement.metastore.etcd.errors import CallFailed, Verdict, failure_of, refusal, verdict_of
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.supervised_tasks import is_given_up
-from placement.tls import Renewed, TlsFiles, client_context, system_authorities, watched
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.supervised_tasks import is_given_up
+from placement.runtime.tls import Renewed, TlsFiles, client_context, system_authorities, watched
 
 Attempt = Callable[["Member", Metadata, float], Awaitable[Any]]
 """One try at a member within so many seconds."""

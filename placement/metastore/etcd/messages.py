@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from placement.metastore.etcd.checksums import MAGIC, ChecksumMismatch, add_checksum, verified_value
-from placement.metastore.port import (
+from placement.metastore.interface import (
     Compare,
     DeleteRange,
     DeleteResult,

@@ -8,11 +8,11 @@ does not send was surely not applied.
 
 import logging
 
-from placement.clock import Clock
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable
 from placement.metastore.etcd.members import Members, NoSpace, Unary
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.metastore.port import Put, Txn
+from placement.metastore.interface import Put, Txn
+from placement.runtime.clock import Clock
 
 _log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from placement.tls import NO_FILES, TlsFiles
+from placement.runtime.tls import NO_FILES, TlsFiles
 
 _PORT_DEFAULT = 2379
 

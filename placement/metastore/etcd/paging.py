@@ -10,7 +10,7 @@ right.
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from placement.metastore.port import KeyValue, Range
+from placement.metastore.interface import KeyValue, Range
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 LIMIT_MIN = 32

@@ -6,8 +6,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from placement.clock import Clock, Randomness, SystemClock, SystemRandomness
-from placement.cpu_pressure import RunQueueDelay
 from placement.errors import (
     Compacted,
     DuplicateKey,
@@ -46,8 +44,7 @@ from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.paging import Pages
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.etcd.write_limit import WriteLimit, write_limit_bytes
-from placement.metastore.leases import clamp_ttl
-from placement.metastore.port import (
+from placement.metastore.interface import (
     OPERATIONS_MAX,
     KeyValue,
     Range,
@@ -56,7 +53,10 @@ from placement.metastore.port import (
     TxnResult,
     WatchBatch,
 )
+from placement.metastore.leases import clamp_ttl
 from placement.metastore.transactions import check_txn
+from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandomness
+from placement.runtime.cpu_pressure import RunQueueDelay
 
 SHARED_READ_KEYS_MAX = 16
 """Reads that may find more keys than this travel alone: the others need not wait for them."""

@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 import grpc
 import grpc.aio
 
-from placement.clock import Clock
 from placement.errors import Compacted, MetastoreDenied, MetastoreUnavailable
 from placement.metastore.etcd.errors import CallFailed, Verdict, failure_of, refusal, verdict_of
 from placement.metastore.etcd.members import (
@@ -27,8 +26,9 @@ from placement.metastore.etcd.members import (
 from placement.metastore.etcd.messages import decode_event
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.metastore.port import Event, WatchBatch
-from placement.supervised_tasks import is_given_up
+from placement.metastore.interface import Event, WatchBatch
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import is_given_up
 
 _log = logging.getLogger(__name__)
 

@@ -11,10 +11,10 @@ import logging
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from placement.clock import Clock
 from placement.errors import MetastoreFull
 from placement.metastore.etcd.maintenance import Maintenance, MemberStatus
-from placement.metastore.port import DeleteRange, Operation, Put, Txn
+from placement.metastore.interface import DeleteRange, Operation, Put, Txn
+from placement.runtime.clock import Clock
 
 _CHECK_SECONDS_MIN: Final = 0.25
 _CHECK_SECONDS_MAX: Final = 30.0

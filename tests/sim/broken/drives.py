@@ -7,13 +7,13 @@ import dataclasses
 from collections.abc import Iterator
 from typing import Any
 
-import storage_node.committer
-import storage_node.drive_supervisor
-import storage_node.recovery
-import storage_node.segment_replay
-from storage_node.committer import Committer
-from storage_node.drive import Drive
-from storage_node.segment_record import ALIGNMENT, ScannedRecord
+import storage_node.drive.committer
+import storage_node.drive.recovery
+import storage_node.drive.segment_replay
+import storage_node.drive.supervisor
+from storage_node.drive.committer import Committer
+from storage_node.drive.drive import Drive
+from storage_node.formats.segment_record import ALIGNMENT, ScannedRecord
 from tests.sim.broken.registry import DRIVE, rule
 
 
@@ -44,7 +44,7 @@ def failed_flushes_are_retried(world: object) -> None:
 @rule("recovery skips past bad records and goes on", DRIVE)
 def recovery_stops_at_bad_records(world: object) -> None:
     """What comes after a damaged record is not looked for."""
-    scan = storage_node.recovery.scan_segment
+    scan = storage_node.drive.recovery.scan_segment
 
     def until_bad(
         files: Any, fd: int, segment: int, start: int, end: int
@@ -56,16 +56,16 @@ def recovery_stops_at_bad_records(world: object) -> None:
             yield record
             expected = record.offset + record.size_bytes
 
-    storage_node.recovery.scan_segment = until_bad
-    storage_node.segment_replay.scan_segment = until_bad
+    storage_node.drive.recovery.scan_segment = until_bad
+    storage_node.drive.segment_replay.scan_segment = until_bad
 
 
 @rule("only folders of --drives are adopted empty", DRIVE)
 def empty_folders_are_adopted(world: object) -> None:
     """A given drive that comes back empty gets a new identity by itself."""
-    identify = storage_node.drive_supervisor.identify
+    identify = storage_node.drive.supervisor.identify
 
     def adopt(files: Any, randomness: Any, folder: Any) -> Any:
         return identify(files, randomness, dataclasses.replace(folder, may_adopt=True))
 
-    storage_node.drive_supervisor.identify = adopt
+    storage_node.drive.supervisor.identify = adopt

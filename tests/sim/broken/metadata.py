@@ -7,7 +7,7 @@ import contextvars
 from collections.abc import Sequence
 from typing import Any
 
-import gateway.domain.garbage_backlog
+import gateway.domain.storage.garbage_backlog
 import gateway.metadata.identities.accounts
 import gateway.metadata.objects.blob_groups
 import gateway.metadata.objects.commits
@@ -17,8 +17,8 @@ import gateway.metadata.store
 import gateway.metadata.transaction_retry
 import gateway.objects.commit
 import ops.keeper.blob_usage
-import ops.keeper.garbage
-import ops.keeper.orphan_search
+import ops.keeper.gc.garbage
+import ops.keeper.gc.orphan_search
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.entries import BucketEntry
@@ -30,14 +30,14 @@ from gateway.metadata.store import Metadata
 from gateway.metadata.transaction_retry import Applied, Transactions
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.keeper.orphan_search import OrphanSearch
-from ops.keeper.write_windows import Windows
-from ops.processes.duties import Duties
+from ops.keeper.gc.orphan_search import OrphanSearch
+from ops.keeper.gc.write_windows import Windows
+from ops.keeper.jobs import Duties
 from placement.errors import OutcomeUnknown
 from placement.ids import BucketId
-from placement.metastore.port import KeyValue, Put, Range, RangeResult, Txn
-from storage_node.metadata_mark import MetadataMark
-from storage_node.shard import ShardEnvelope
+from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn
+from storage_node.formats.metadata_mark import MetadataMark
+from storage_node.formats.shard import ShardEnvelope
 from tests.sim.broken.registry import ALWAYS, Nothing, always, rule
 from tests.sim.world import World
 
@@ -156,8 +156,8 @@ def copies_ignore_their_source(world: World) -> None:
 
 def _claim_by(claim: Any) -> None:
     for module in (
-        ops.keeper.garbage,
-        ops.keeper.orphan_search,
+        ops.keeper.gc.garbage,
+        ops.keeper.gc.orphan_search,
         ops.keeper.blob_usage,
         gateway.metadata.objects.blob_groups,
     ):
@@ -174,7 +174,7 @@ def garbage_is_not_claimed(world: World) -> None:
         )
         return Txn((), (Put(keys.garbage(group), encode(entry)),))
 
-    ops.keeper.garbage.claim = grab
+    ops.keeper.gc.garbage.claim = grab
 
 
 @rule("the sweep claims a group before it deletes it", "late commits")
@@ -186,7 +186,7 @@ def the_sweep_does_not_claim(world: World) -> None:
         return None if txn is None else Txn((), (Put(keys.SCRUB, b""),))
 
     claim = gateway.metadata.objects.blob_groups.claim
-    ops.keeper.orphan_search.claim = nothing
+    ops.keeper.gc.orphan_search.claim = nothing
 
 
 @rule("the transaction that ends a record queues its group", "power")
@@ -225,7 +225,7 @@ def snapshots_are_swept(world: World) -> None:
 
     OrphanSearch._is_named = only_objects_name
     ops.keeper.blob_usage._usage_of_part = orphan
-    ops.keeper.orphan_search.claim_part = claimed
+    ops.keeper.gc.orphan_search.claim_part = claimed
 
 
 @rule("a claim looks for references", "copies")
@@ -349,7 +349,7 @@ def groups_that_moved_on_are_not_recognised(world: World) -> None:
 @rule("garbage entries outlive the longest retry", "late commits")
 def garbage_is_forgotten_at_once(world: World) -> None:
     """An entry goes with the shards."""
-    ops.keeper.garbage.RETENTION_SECONDS = 0.0
+    ops.keeper.gc.garbage.RETENTION_SECONDS = 0.0
     Windows.closed_since = lambda self, revision: True
 
 
@@ -454,4 +454,4 @@ def versions_are_ordered_by_the_clock(world: World) -> None:
 @rule("the backlog of garbage is bounded", "copies")
 def garbage_grows_without_bound(world: World) -> None:
     """Whatever waits, more is queued at once."""
-    gateway.domain.garbage_backlog.delay_seconds = lambda waiting, slowed, most: 0.0
+    gateway.domain.storage.garbage_backlog.delay_seconds = lambda waiting, slowed, most: 0.0

@@ -141,7 +141,7 @@ PROMISES = (
     Promise("recovery skips past bad records", ("recovery_stops_at_bad_records",)),
     Promise(
         "checksums cover segment and offset",
-        otherwise="bytes of another life of a place: tests/unit/test_segments.py",
+        otherwise="bytes of another life of a place: tests/unit/storage_node/formats/test_segments.py",
     ),
     # Leaving
     Promise(
@@ -159,7 +159,7 @@ PROMISES = (
     # Restore and rebuild
     Promise(
         "drives store the cluster's id and incarnation; restoring raises the incarnation",
-        otherwise="held without a simulation: tests/unit/test_incarnations.py",
+        otherwise="held without a simulation: tests/unit/storage_node/drive/test_incarnations.py",
     ),
     Promise(
         "garbage and sweep stay off until the operator confirms",
@@ -179,11 +179,11 @@ PROMISES = (
     Promise(
         "one connection writes, no read transaction spans an await, old revisions are compacted",
         otherwise="the simulation's metadata is in memory: tests/contract and"
-        " tests/unit/test_metastore_sqlite.py",
+        " tests/unit/placement/metastore/sqlite/test_metastore_sqlite.py",
     ),
     Promise(
         "the supervisor holds the listening sockets",
-        otherwise="the simulation has no sockets: tests/unit/test_listening_sockets.py",
+        otherwise="the simulation has no sockets: tests/unit/ops/processes/test_listening_sockets.py",
     ),
     # Invariants
     Promise(

@@ -7,7 +7,7 @@ from typing import Any
 
 from gateway.domain.quotas import NOTHING, Amount
 from gateway.metadata.settings.quotas import Quotas
-from ops.keeper.bucket_accounting import BucketAccounting
+from ops.keeper.buckets.accounting import BucketAccounting
 from tests.sim.broken.registry import rule
 from tests.sim.world import World
 

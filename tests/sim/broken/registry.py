@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from placement.membership import CLUSTER
-from placement.metastore.port import exists
+from placement.membership.records import CLUSTER
+from placement.metastore.interface import exists
 
 ALWAYS = exists(CLUSTER)
 """A compare that holds."""

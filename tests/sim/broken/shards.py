@@ -11,38 +11,38 @@ from typing import Any
 import gateway.objects.local_small_reads
 import gateway.objects.reader
 import gateway.objects.store
-import gateway.operations.get_object
-import ops.keeper.absent_drives
-import ops.keeper.epoch_closing
-import ops.keeper.garbage
-import ops.keeper.orphan_search
-import ops.keeper.width_restoration
+import gateway.operations.objects.get_object
+import ops.keeper.gc.garbage
+import ops.keeper.gc.orphan_search
+import ops.keeper.repair.absent_drives
+import ops.keeper.repair.epoch_closing
+import ops.keeper.repair.width_restoration
 import placement.map_changes
-import storage_node.committer
-import storage_node.drive
+import storage_node.drive.committer
+import storage_node.drive.drive
 from gateway.metadata import keys
 from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.long_reads import LongReads
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
-from ops.keeper.absent_drives import Absences
-from ops.keeper.blob_envelopes import BlobEnvelopes, envelopes_of
-from ops.keeper.epoch_closing import EpochClosing
-from ops.keeper.garbage import Garbage
-from ops.keeper.inventory import Found
-from ops.keeper.orphan_search import OrphanSearch
-from ops.keeper.repair import Repair
-from ops.keeper.width_restoration import WidthRestoration
-from ops.keeper_command import LedDuties
+from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.orphan_search import OrphanSearch
+from ops.keeper.repair.absent_drives import Absences
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, envelopes_of
+from ops.keeper.repair.epoch_closing import EpochClosing
+from ops.keeper.repair.repair import Repair
+from ops.keeper.repair.shard_scan import Found
+from ops.keeper.repair.width_restoration import WidthRestoration
+from ops.processes.keeper_command import LedDuties
 from placement.cluster_map import MapDrive
 from placement.codec import CHECKSUM_SIZE_BYTES
 from placement.ids import BlobId, DriveId
-from placement.leadership import NO_TERM
 from placement.map_changes import close_epochs
+from placement.membership.leadership import NO_TERM
 from storage_node.fencing import FencingTerms
-from storage_node.port import ShardId
-from storage_node.segment_record import HEADER_SIZE_BYTES
-from storage_node.shard_place import Span
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES
+from storage_node.index.shard_location import Span
+from storage_node.interface import ShardId
 from tests.sim.broken.registry import Nothing, always, rule
 from tests.sim.world import World
 
@@ -68,7 +68,7 @@ def skip_one_flush(world: World) -> None:
     async def unflushed(self: Any, drives: Any) -> None:
         return None
 
-    storage_node.committer.Committer._flush_all = unflushed
+    storage_node.drive.committer.Committer._flush_all = unflushed
 
 
 @rule("what moves is deleted when it is stored", "moves")
@@ -124,8 +124,8 @@ def one_shard_decides(world: World) -> None:
         return BlobEnvelopes(tuple(h for h in found.shards if h.envelope == told.get(blob)), 0)
 
     OrphanSearch._unclear = remembered
-    storage_node.drive.read_envelope = unverified
-    ops.keeper.orphan_search.envelopes_of = the_one
+    storage_node.drive.drive.read_envelope = unverified
+    ops.keeper.gc.orphan_search.envelopes_of = the_one
 
 
 @rule("a commit compares the map that it was placed by", "moves")
@@ -185,7 +185,7 @@ def epochs_closed_unverified(world: World) -> None:
 @rule("an epoch closes when an inventory counted on every drive that shards belong on", "moves")
 def epochs_closed_before_homes_are_known(world: World) -> None:
     """A new drive that the keeper has not asked yet is passed over."""
-    ops.keeper.epoch_closing.uncounted = lambda *_: frozenset()
+    ops.keeper.repair.epoch_closing.uncounted = lambda *_: frozenset()
 
 
 @rule(
@@ -237,7 +237,7 @@ def nothing_ever_fits_again(world: World) -> None:
         await reencode(self, entry, walk)
 
     WidthRestoration._reencode = waiting
-    ops.keeper.width_restoration.FUTILE_SECONDS = float("inf")
+    ops.keeper.repair.width_restoration.FUTILE_SECONDS = float("inf")
 
 
 @rule("a copy is queued for re-encoding as its source is", "copies")
@@ -275,7 +275,7 @@ def moves_do_not_wait_for_each_other(world: World) -> None:
 @rule("nobody is put out while two failure domains are missing", "absent drives")
 def put_out_in_twos(world: World) -> None:
     """Whoever is away for long is put out."""
-    ops.keeper.absent_drives.may_put_out = lambda now, lost: None
+    ops.keeper.repair.absent_drives.may_put_out = lambda now, lost: None
 
 
 @rule("grace counts only while etcd is well", "absent drives")
@@ -294,19 +294,19 @@ def absences_are_counted_unseen(world: World) -> None:
 @rule("who was put out for an absence is taken in again", "absent drives")
 def absent_drives_stay_out(world: World) -> None:
     """An operator has to say so."""
-    ops.keeper.absent_drives._back = lambda now, there: []
+    ops.keeper.repair.absent_drives._back = lambda now, there: []
 
 
 @rule("a GET that misses shards reads its record again", "copies")
 def records_are_not_read_again(world: World) -> None:
     """Shards that are not there are lost, it says."""
-    gateway.operations.get_object.BlobDamaged = Nothing
+    gateway.operations.objects.get_object.BlobDamaged = Nothing
 
 
 @rule("garbage waits longer than a GET", "power")
 def garbage_does_not_wait(world: World) -> None:
     """What was replaced is deleted under its readers."""
-    ops.keeper.garbage.GRACE_SECONDS = 0.0
+    ops.keeper.gc.garbage.GRACE_SECONDS = 0.0
 
 
 @rule("who reads for long says so, and gets all", "power")

@@ -10,7 +10,7 @@ import msgspec
 
 import gateway.metadata.objects.upload_commits
 import gateway.metadata.objects.uploads
-import gateway.operations.multipart_complete
+import gateway.operations.multipart.complete
 from gateway.metadata import keys
 from gateway.metadata.objects.uploads import COMPLETING
 from gateway.metadata.records import UploadRecord
@@ -93,7 +93,7 @@ def refused_completions_stay(world: World) -> None:
 @rule("a completion that was cut off is resumed by its token", "uploads")
 def cut_off_completions_block(world: World) -> None:
     """Whoever finds an upload being completed leaves it to him who began."""
-    find = gateway.operations.multipart_complete._find
+    find = gateway.operations.multipart.complete._find
 
     async def wary(*arguments: Any) -> Any:
         bucket, upload, current = await find(*arguments)
@@ -101,4 +101,4 @@ def cut_off_completions_block(world: World) -> None:
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return bucket, upload, current
 
-    gateway.operations.multipart_complete._find = wary
+    gateway.operations.multipart.complete._find = wary

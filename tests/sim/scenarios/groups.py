@@ -2,10 +2,10 @@
 
 import asyncio
 
-from gateway.domain import garbage_backlog
+from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.records import GarbageRecord, decode
-from placement.metastore.port import Range, prefix_end
+from placement.metastore.interface import Range, prefix_end
 from tests.sim.model import Wrong
 from tests.sim.scenarios.scene import Scene, scenario
 from tests.sim.truth import untold

@@ -2,7 +2,7 @@
 
 from gateway.metadata import keys
 from placement.errors import MetastoreUnavailable
-from placement.metastore.port import Put
+from placement.metastore.interface import Put
 from tests.sim.etcd import writes_of
 from tests.sim.health import SETTLE_SECONDS, HealthWatch
 from tests.sim.scenarios.scene import Scene, scenario

@@ -5,7 +5,7 @@ import asyncio
 from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
 from placement.map_changes import add_drives
-from storage_node.wire import Verb
+from storage_node.rpc.wire import Verb
 from tests.sim.model import Wrong
 from tests.sim.scenarios.scene import Scene, scenario
 from tests.sim.scenarios.writes import MEDIUM

@@ -1,6 +1,6 @@
 """Scenarios: reads during other changes."""
 
-from ops.keeper.sweep import GRACE_SECONDS
+from ops.keeper.gc.sweep import GRACE_SECONDS
 from tests.sim.model import Wrong
 from tests.sim.scenarios.scene import Scene, scenario
 from tests.sim.workload import LONG_KEY

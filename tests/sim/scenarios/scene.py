@@ -18,14 +18,14 @@ from gateway.metadata.store import Metadata
 from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
 from placement.ids import BlobId, DriveId
-from placement.leadership import NO_TERM
 from placement.map_changes import drain, remove
-from placement.metastore.port import DeleteRange, Put, Range, Txn, prefix_end
+from placement.membership.leadership import NO_TERM
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from placement.schemes import Scheme
-from storage_node.drive import Drive
-from storage_node.index import Entry, decode_entry, encode_entry
-from storage_node.port import ShardId
-from storage_node.segment_record import HEADER_SIZE_BYTES, shard_key, shard_of
+from storage_node.drive.drive import Drive
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_key, shard_of
+from storage_node.index.index import Entry, decode_entry, encode_entry
+from storage_node.interface import ShardId
 from tests.sim.client import Answer, etag_of
 from tests.sim.drive_faults import DriveFaults
 from tests.sim.etcd import Ambush, EtcdClient

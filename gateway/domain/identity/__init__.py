@@ -1,0 +1,1 @@
+"""Rules for IAM entities and web identity tokens."""

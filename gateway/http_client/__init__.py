@@ -1,0 +1,1 @@
+"""HTTP clients for requests to other servers."""

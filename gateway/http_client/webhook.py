@@ -1,0 +1,100 @@
+"""Posts messages to webhooks over persistent connections."""
+
+import asyncio
+import contextlib
+from typing import Final, NamedTuple
+from urllib.parse import SplitResult, urlsplit
+
+from gateway.http_client.client import (
+    CONNECTION_CLOSED,
+    FAILURES,
+    USER_AGENT,
+    Answer,
+    Connection,
+    Connections,
+    Place,
+    connect,
+)
+
+TIMEOUT_SECONDS: Final = 10.0
+"""Until the answer's head is there."""
+_REST_SECONDS: Final = 0.5
+"""For the rest of an answer. It does not matter, but without it the connection cannot be kept."""
+_REST_SIZE_BYTES_MAX: Final = 64 << 10
+
+
+class DeliveryFailed(Exception):
+    """The webhook could not be reached, or did not take the message. It may have got it."""
+
+
+class Webhook(NamedTuple):
+    """Where messages go, and what they say in their Authorization header ("" for nothing)."""
+
+    url: str
+    authorization: str = ""
+
+    def __repr__(self) -> str:
+        return f"Webhook({self.url!r})"
+
+
+class Webhooks:
+    """One a process."""
+
+    def __init__(self) -> None:
+        self._connections = Connections()
+
+    async def post(self, webhook: Webhook, message: bytes) -> None:
+        """Raises DeliveryFailed unless the answer is one of success."""
+        try:
+            async with asyncio.timeout(TIMEOUT_SECONDS):
+                status = await self._post(webhook, message)
+        except TimeoutError:
+            raise DeliveryFailed(f"no answer within {TIMEOUT_SECONDS:.0f} s") from None
+        except FAILURES as error:
+            raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
+        if not 200 <= status < 300:
+            raise DeliveryFailed(f"it answered {status}")
+
+    def close(self) -> None:
+        """After the last post."""
+        self._connections.close()
+
+    async def _post(self, webhook: Webhook, message: bytes) -> int:
+        place = Place.of(webhook.url)
+        request = _head(urlsplit(webhook.url), webhook.authorization, len(message)) + message
+        kept = self._connections.kept(place)
+        if kept is not None:
+            with contextlib.suppress(*CONNECTION_CLOSED):  # the message may arrive twice
+                return await self._over(kept, place, request)
+        return await self._over(await connect(place), place, request)
+
+    async def _over(self, connection: Connection, place: Place, request: bytes) -> int:
+        answer = Answer()
+        try:
+            connection.begin(answer)
+            await connection.send(request)
+            await connection.until(lambda: answer.status)
+            with contextlib.suppress(*FAILURES):
+                async with asyncio.timeout(_REST_SECONDS):
+                    await connection.until(lambda: _is_over(answer))
+        finally:
+            self._connections.give_back(place, connection, answer)
+        return answer.status
+
+
+def _is_over(answer: Answer) -> bool:
+    return answer.is_complete or answer.size_bytes > _REST_SIZE_BYTES_MAX
+
+
+def _head(parts: SplitResult, authorization: str, size_bytes: int) -> bytes:
+    path = f"{parts.path or '/'}?{parts.query}" if parts.query else parts.path or "/"
+    lines = [
+        f"POST {path} HTTP/1.1",
+        f"Host: {parts.netloc}",
+        f"User-Agent: {USER_AGENT}",
+        "Content-Type: application/json",
+        f"Content-Length: {size_bytes}",
+    ]
+    if authorization:
+        lines.append(f"Authorization: {authorization}")
+    return "\r\n".join((*lines, "", "")).encode()

@@ -1,0 +1,1 @@
+"""S3 operations on buckets and their configuration."""

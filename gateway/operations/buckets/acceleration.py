@@ -1,0 +1,71 @@
+"""Transfer acceleration settings of a bucket. They can only be suspended."""
+
+from dataclasses import dataclass
+
+import msgspec
+
+from gateway.context import Context
+from gateway.metadata.records import BucketRecord
+from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
+from gateway.s3.documents.fixed import SUSPENDED, asks_for_acceleration
+from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
+from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.message import S3Request, S3Response
+from gateway.s3.xml import element, xml_response
+
+
+@dataclass(frozen=True, slots=True)
+class SetAcceleration:
+    """Input of put."""
+
+    named: BucketNamed
+    enables: bool
+
+
+def _decode_put(request: S3Request) -> SetAcceleration:
+    return SetAcceleration(bucket_named(request), asks_for_acceleration(request.document))
+
+
+async def _set(context: Context, asked: SetAcceleration) -> None:
+    def change(record: BucketRecord) -> BucketRecord:
+        if asked.enables:
+            raise S3Error(
+                ErrorCode.NOT_IMPLEMENTED,
+                "Transfer acceleration is not implemented by this server.",
+            )
+        return msgspec.structs.replace(record, acceleration_suspended=True)
+
+    await change_bucket(context, asked.named, change)
+
+
+async def _get(context: Context, asked: BucketNamed) -> bool:
+    entry = await find_bucket(context, asked)
+    return entry.record.acceleration_suspended
+
+
+def _encode(suspended: bool) -> S3Response:
+    return xml_response(
+        "AccelerateConfiguration", [element("Status", SUSPENDED)] if suspended else []
+    )
+
+
+OPERATIONS: tuple[AnyOperation, ...] = (
+    Operation(
+        name="PutBucketAccelerateConfiguration",
+        match=Match("PUT", Resource.BUCKET, ("accelerate",)),
+        permission="s3:PutAccelerateConfiguration",
+        decode=_decode_put,
+        handle=_set,
+        encode=lambda _: S3Response(200),
+        document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
+    ),
+    Operation(
+        name="GetBucketAccelerateConfiguration",
+        match=Match("GET", Resource.BUCKET, ("accelerate",)),
+        permission="s3:GetAccelerateConfiguration",
+        decode=bucket_named,
+        handle=_get,
+        encode=_encode,
+    ),
+)

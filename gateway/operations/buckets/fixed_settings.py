@@ -1,0 +1,90 @@
+"""Bucket settings with one possible value. Writing that value succeeds; any other is not supported."""
+
+from dataclasses import dataclass
+
+from gateway.context import Context
+from gateway.metadata.entries import BucketEntry
+from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
+from gateway.s3.documents.fixed import (
+    BUCKET_OWNER,
+    DISABLED,
+    asks_for_access_by_tags,
+    asks_for_requester_pays,
+)
+from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
+from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.message import S3Request, S3Response
+from gateway.s3.xml import element, xml_response
+
+
+def _encode_payer(_: BucketEntry) -> S3Response:
+    return xml_response("RequestPaymentConfiguration", [element("Payer", BUCKET_OWNER)])
+
+
+def _encode_access_by_tags(_: BucketEntry) -> S3Response:
+    return xml_response("AbacStatus", [element("Status", DISABLED)])
+
+
+@dataclass(frozen=True, slots=True)
+class SetFixed:
+    """Input of a put. `unoffered` names what it asks for beside what holds anyway; "" for nothing."""
+
+    named: BucketNamed
+    unoffered: str
+
+
+def _decode_payer(request: S3Request) -> SetFixed:
+    asks = asks_for_requester_pays(request.document)
+    return SetFixed(bucket_named(request), "That requesters pay" if asks else "")
+
+
+def _decode_access_by_tags(request: S3Request) -> SetFixed:
+    asks = asks_for_access_by_tags(request.document)
+    return SetFixed(bucket_named(request), "Access by a bucket's tags" if asks else "")
+
+
+async def _set(context: Context, asked: SetFixed) -> None:
+    await find_bucket(context, asked.named)
+    if asked.unoffered:
+        raise S3Error(
+            ErrorCode.NOT_IMPLEMENTED, f"{asked.unoffered} is not implemented by this server."
+        )
+
+
+OPERATIONS: tuple[AnyOperation, ...] = (
+    Operation(
+        name="GetBucketRequestPayment",
+        match=Match("GET", Resource.BUCKET, ("requestPayment",)),
+        permission="s3:GetBucketRequestPayment",
+        decode=bucket_named,
+        handle=find_bucket,
+        encode=_encode_payer,
+    ),
+    Operation(
+        name="PutBucketRequestPayment",
+        match=Match("PUT", Resource.BUCKET, ("requestPayment",)),
+        permission="s3:PutBucketRequestPayment",
+        decode=_decode_payer,
+        handle=_set,
+        encode=lambda _: S3Response(200),
+        document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
+    ),
+    Operation(
+        name="GetBucketAbac",
+        match=Match("GET", Resource.BUCKET, ("abac",)),
+        permission="s3:GetBucketAbac",
+        decode=bucket_named,
+        handle=find_bucket,
+        encode=_encode_access_by_tags,
+    ),
+    Operation(
+        name="PutBucketAbac",
+        match=Match("PUT", Resource.BUCKET, ("abac",)),
+        permission="s3:PutBucketAbac",
+        decode=_decode_access_by_tags,
+        handle=_set,
+        encode=lambda _: S3Response(200),
+        document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
+    ),
+)

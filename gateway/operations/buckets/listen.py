@@ -1,0 +1,250 @@
+"""ListenNotification and ListenBucketNotification: MinIO's stream of events, which `mc watch` reads.
+
+Sources: MinIO, cmd/listen-notification-handlers.go and internal/event/event.go; minio-go,
+api-bucket-notification.go.
+"""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+from urllib.parse import parse_qsl, quote_plus
+
+from gateway.authorization import as_now, demand_service_too
+from gateway.caller_identity import identify, session_token_of
+from gateway.context import Context
+from gateway.domain.notifications import EVENTS_OF_MINIO
+from gateway.domain.versions import version_text
+from gateway.metadata import keys
+from gateway.metadata.entries import BucketEntry, etag_text
+from gateway.metadata.errors import MetadataError
+from gateway.metadata.objects.object_changes import ObjectChange, TooManyFollowers
+from gateway.metadata.records import BucketRecord, decode
+from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.headers import format_iso8601, parse_digits
+from gateway.s3.message import ENDLESS, Buffer, Principal, S3Request, S3Response
+from placement.errors import PlacementError
+from placement.ids import BucketId
+from placement.metastore.interface import Range, prefix_end
+
+KEEP_ALIVE_SECONDS: Final = 0.5
+"""Between blanks, and between looks whether the client is still there."""
+BUCKET_SECONDS: Final = 10.0
+"""How long a stream may outlive its bucket, or the permission to listen there."""
+_PERMISSION: Final = "s3:ListenNotification"
+_PING_SECONDS_MAX: Final = 3600
+_NAMES_MAX: Final = 20_000
+_NOTHING: Final = b'{"Records":null}\n'
+_HEADERS: Final = (
+    ("Content-Type", "text/event-stream"),
+    ("Cache-Control", "no-cache"),
+    ("X-Accel-Buffering", "no"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Listen:
+    """`bucket` is None for all that the caller's account owns. `ping_seconds` > 0: empty documents at that
+    pace, in place of blanks. `token` is that of the caller's session."""
+
+    principal: Principal
+    bucket: str | None
+    events: frozenset[str]
+    prefix: str
+    suffix: str
+    ping_seconds: int
+    token: str | None = None
+
+    def asks_for(self, change: ObjectChange) -> bool:
+        """Whether the change is to be told."""
+        family = change.event.partition(":")[0]
+        return (
+            not self.events.isdisjoint((f"s3:{change.event}", f"s3:{family}:*"))
+            and change.key.startswith(self.prefix)
+            and change.key.endswith(self.suffix)
+        )
+
+
+def _decode(request: S3Request) -> Listen:
+    said = parse_qsl(request.raw_query.decode("latin-1"), keep_blank_values=True)
+    events = frozenset(value for name, value in said if name == "events")
+    for event in events - EVENTS_OF_MINIO:
+        raise invalid_argument("events", event, "A specified event is not supported.")
+    ping = request.query.get("ping", "0")
+    ping_seconds = parse_digits(ping, 4)
+    if ping_seconds is None or ping_seconds > _PING_SECONDS_MAX:
+        raise invalid_argument("ping", ping, "ping is a number of seconds.")
+    return Listen(
+        principal_of(request),
+        request.bucket,
+        events,
+        request.query.get("prefix", ""),
+        request.query.get("suffix", ""),
+        ping_seconds,
+        session_token_of(request),
+    )
+
+
+class EventStream:
+    """Implements `gateway.s3.message.Stream`. It ends when its connection does, when the store cannot tell
+    whether it missed something, and when the bucket is gone or closed to the caller: clients then ask again,
+    and learn why."""
+
+    def __init__(self, context: Context, asked: Listen, entry: BucketEntry | None) -> None:
+        """`entry` is that of the bucket which was named."""
+        self.size_bytes = ENDLESS
+        self._context = context
+        self._asked = asked
+        self._entry = entry
+        self._names = _BucketNames(context, asked.principal.account_id)
+        if entry is not None:
+            self._names.known[entry.bucket_id] = entry.name, entry.record
+
+    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+        """The head goes out with the first group: once nothing will be missed. Empty groups write nothing,
+        and show whether the client has left."""
+        clock, ping_seconds = self._context.clock, self._asked.ping_seconds
+        bucket_id = None if self._entry is None else self._entry.bucket_id
+        changes = self._context.metadata.object_changes.follow(bucket_id)
+        waiting: asyncio.Future[list[ObjectChange]] | None = None
+        told_at = looked_at = clock.monotonic()
+        try:
+            while True:
+                waiting = waiting or asyncio.ensure_future(anext(changes))
+                await asyncio.wait((waiting,), timeout=KEEP_ALIVE_SECONDS)
+                lines: list[Buffer] = []
+                if waiting.done():
+                    found, waiting = waiting.result(), None
+                    lines = await self._lines(found)
+                now = clock.monotonic()
+                if not lines and now >= told_at + (ping_seconds or KEEP_ALIVE_SECONDS):
+                    lines = [_NOTHING if ping_seconds else b" "]
+                if lines:
+                    told_at = now
+                yield lines
+                if now >= looked_at + BUCKET_SECONDS:
+                    looked_at = now
+                    if not await self._may_go_on():
+                        return
+        except (PlacementError, MetadataError, TooManyFollowers, StopAsyncIteration):
+            return
+        finally:
+            if waiting is not None:
+                waiting.cancel()
+                await asyncio.gather(waiting, return_exceptions=True)
+            await changes.aclose()
+
+    async def _lines(self, changes: list[ObjectChange]) -> list[Buffer]:
+        found: list[Buffer] = []
+        for change in changes:
+            if self._asked.asks_for(change):
+                named = await self._names.of(change.bucket_id)
+                if named is not None:
+                    now_ms = self._context.metadata.now_ms()
+                    found.append(line_of(change, *named, now_ms=now_ms))
+        return found
+
+    async def _may_go_on(self) -> bool:
+        """Judged by what the caller's key and policies are now."""
+        asked, metadata = self._asked, self._context.metadata
+        principal = asked.principal
+        try:
+            if principal.access_key:
+                known = await identify(metadata, principal.access_key, asked.token)
+                principal = as_now(principal, known.principal)
+            if self._entry is None:
+                demand_service_too(principal, _PERMISSION)
+                return True
+            entry = await metadata.bucket(self._entry.name, principal)
+        except S3Error:
+            return False
+        return entry.bucket_id == self._entry.bucket_id
+
+
+class _BucketNames:
+    """The buckets of one account, by their ids."""
+
+    def __init__(self, context: Context, account_id: str) -> None:
+        self._metastore = context.metadata.metastore
+        self._account_id = account_id
+        self.known: dict[bytes, tuple[str, BucketRecord] | None] = {}
+        """None: another account's."""
+
+    async def of(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
+        """Its name, and its record as it was created; None for another account's."""
+        if bucket_id not in self.known:
+            prefix = keys.owned_buckets(self._account_id)
+            owned = await self._metastore.range(Range(prefix, prefix_end(prefix)))
+            if len(self.known) >= _NAMES_MAX:
+                self.known.clear()
+            for kv in owned.kvs:
+                record = decode(BucketRecord, kv.value)
+                self.known[record.bucket_id] = kv.key[len(prefix) :].decode(), record
+            self.known.setdefault(bucket_id, None)
+        return self.known[bucket_id]
+
+
+def line_of(change: ObjectChange, bucket: str, record: BucketRecord, *, now_ms: int) -> bytes:
+    """The event as MinIO sends it, which is not quite as AWS does."""
+    event = {
+        "eventVersion": "2.0",
+        "eventSource": "ostraka:s3",
+        "awsRegion": record.region,
+        "eventTime": format_iso8601(now_ms),
+        "eventName": f"s3:{change.event}",
+        "userIdentity": {"principalId": ""},
+        "requestParameters": {},
+        "responseElements": {},
+        "s3": {
+            "s3SchemaVersion": "1.0",
+            "configurationId": "Config",
+            "bucket": {
+                "name": bucket,
+                "ownerIdentity": {"principalId": record.owner},
+                "arn": f"arn:aws:s3:::{bucket}",
+            },
+            "object": _object(change),
+        },
+        "source": {"host": "", "port": "", "userAgent": ""},
+    }
+    return json.dumps({"Records": [event]}, separators=(",", ":")).encode() + b"\n"
+
+
+def _object(change: ObjectChange) -> dict[str, Any]:
+    told: dict[str, Any] = {"key": quote_plus(change.key)}
+    record = change.record
+    if record is not None and not change.event.startswith("ObjectRemoved"):
+        told |= {"size": record.size_bytes, "eTag": etag_text(record)}
+        told["contentType"] = record.content_type or "binary/octet-stream"
+    if record is not None and record.version_id:
+        told["versionId"] = version_text(record.version_id)
+    return {**told, "sequencer": f"{change.revision:016X}"}
+
+
+async def _listen(context: Context, asked: Listen) -> EventStream:
+    entry = None
+    if asked.bucket is not None:
+        entry = await context.metadata.bucket(asked.bucket, asked.principal)
+    if context.metadata.object_changes.is_full:
+        raise S3Error(ErrorCode.SLOW_DOWN)
+    return EventStream(context, asked, entry)
+
+
+def _operation(name: str, resource: Resource) -> AnyOperation:
+    return Operation(
+        name=name,
+        # AWS passes over arguments that it does not know, and lists.
+        match=Match("GET", resource, ("events=s3:*",)),
+        permission=f"s3:{name}",
+        decode=_decode,
+        handle=_listen,
+        encode=lambda stream: S3Response(200, list(_HEADERS), stream),
+    )
+
+
+OPERATIONS: tuple[AnyOperation, ...] = (
+    _operation("ListenNotification", Resource.SERVICE),
+    _operation("ListenBucketNotification", Resource.BUCKET),
+)

@@ -1,0 +1,181 @@
+"""Replication configurations: put, get and delete. The keeper applies them.
+
+Source: S3 API Reference, PutBucketReplication.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from gateway.context import Context
+from gateway.domain.replication import (
+    DESTINATIONS_MAX,
+    REMOTE_NAME,
+    Replication,
+    ReplicationRule,
+    Target,
+    destination_id,
+    target_of,
+)
+from gateway.domain.tags import OBJECT_TAGS_MAX, check_tags
+from gateway.domain.versions import ENABLED
+from gateway.metadata import keys
+from gateway.metadata.buckets.replication import ExistingRecord, pack_replication
+from gateway.metadata.records import BucketRecord, encode
+from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operations.bucket_settings import (
+    BucketNamed,
+    bucket_named,
+    change_bucket,
+    find_bucket,
+    required_document,
+    set_in_bucket,
+)
+from gateway.s3.addressing import was_ever_bucket_name
+from gateway.s3.documents.replication import (
+    REPLICATION_DOCUMENT_LIMIT_BYTES,
+    Fields,
+    parse_replication,
+    rule_element,
+)
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.message import S3Request, S3Response
+from gateway.s3.xml import element, xml_response
+from placement.metastore.interface import Put, Txn
+
+PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
+"""Bound of what a bucket's record carries: every read of the bucket reads it."""
+_ID_SIZE_BYTES: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class SetReplication:
+    """Input of put."""
+
+    named: BucketNamed
+    role: str
+    rules: list[Fields]
+
+
+def _decode_put(request: S3Request) -> SetReplication:
+    return SetReplication(bucket_named(request), *parse_replication(required_document(request)))
+
+
+def _rule(context: Context, fields: Fields) -> ReplicationRule:
+    """A rule as it is kept. Raises TagRefused."""
+    check_tags(fields["tags"], count_max=OBJECT_TAGS_MAX)
+    identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
+    return ReplicationRule(**{**fields, "id": identity})
+
+
+async def _demand_destinations(
+    context: Context, owner: str, rules: tuple[ReplicationRule, ...]
+) -> None:
+    """Raises InvalidArgument, InvalidRequest, NotImplemented."""
+    targets = {_target(rule.arn) for rule in rules}
+    if len(targets) > 1 and any(rule.priority is None for rule in rules):
+        raise S3Error(
+            ErrorCode.INVALID_REQUEST, "Number of distinct destination bucket ARNs cannot exceed 1"
+        )
+    if len(targets) > DESTINATIONS_MAX:
+        raise S3Error(
+            ErrorCode.NOT_IMPLEMENTED,
+            f"Replication to more than {DESTINATIONS_MAX} destinations is not implemented.",
+        )
+    for name in sorted({target.remote for target in targets}):
+        is_name = REMOTE_NAME.fullmatch(name) is not None
+        remote = await context.metadata.remotes.read(name) if is_name else None
+        if remote is None or not remote.is_for(owner):
+            raise S3Error(
+                ErrorCode.INVALID_REQUEST,
+                f"The operator has named no store {name!r} to replicate buckets to.",
+            )
+
+
+def _target(arn: str) -> Target:
+    """Raises InvalidArgument, NotImplemented."""
+    target = target_of(arn)
+    if target is None or not was_ever_bucket_name(target.bucket):
+        raise invalid_argument("Bucket", arn, "Invalid bucket ARN")
+    if not target.remote:
+        raise S3Error(
+            ErrorCode.NOT_IMPLEMENTED,
+            "Buckets are replicated to other stores only, which the operator names: their ARNs are "
+            "arn:aws:s3:::STORE/BUCKET.",
+        )
+    return target
+
+
+async def _put(context: Context, asked: SetReplication) -> None:
+    found = await find_bucket(context, asked.named)
+    rules = tuple(_rule(context, fields) for fields in asked.rules)
+    await _demand_destinations(context, found.record.owner, rules)
+    earlier = "" if found.replication is None else found.replication.unnamed
+    packed = pack_replication(Replication(role=asked.role, rules=rules, earlier=earlier))
+    if len(packed) > PACKED_SIZE_BYTES_MAX:
+        raise S3Error(ErrorCode.INVALID_REQUEST, "The replication configuration is too large.")
+
+    def change(record: BucketRecord) -> BucketRecord:
+        if record.versioning != ENABLED:
+            raise S3Error(
+                ErrorCode.INVALID_REQUEST,
+                "Versioning must be 'Enabled' on the bucket to apply a replication configuration",
+            )
+        return msgspec.structs.replace(record, replication=packed)
+
+    entry = await change_bucket(context, asked.named, change)
+    destinations = {rule.destination for rule in rules if rule.existing and rule.is_enabled}
+    queues = [
+        keys.replication_queue(entry.bucket_id, destination_id(each)) for each in destinations
+    ]
+    if queues:
+        anew = encode(ExistingRecord(bucket=entry.name))
+        begun = tuple(Put(keys.existing(queue), anew) for queue in queues)
+        await context.metadata.transactions.run(Txn((), begun))
+
+
+async def _get(context: Context, asked: BucketNamed) -> Replication:
+    entry = await find_bucket(context, asked)
+    if entry.replication is None:
+        raise S3Error(ErrorCode.NO_SUCH_REPLICATION, details={"BucketName": asked.bucket})
+    return entry.replication
+
+
+async def _delete(context: Context, asked: BucketNamed) -> None:
+    """Deleting what is not there succeeds, as at AWS."""
+    await set_in_bucket(context, asked, replication=b"")
+
+
+def _encode(found: Replication) -> S3Response:
+    rules = [rule_element(msgspec.structs.asdict(rule)) for rule in found.rules]
+    return xml_response("ReplicationConfiguration", [element("Role", found.role), *rules])
+
+
+OPERATIONS: tuple[AnyOperation, ...] = (
+    Operation(
+        name="PutBucketReplication",
+        match=Match("PUT", Resource.BUCKET, ("replication",)),
+        permission="s3:PutReplicationConfiguration",
+        decode=_decode_put,
+        handle=_put,
+        encode=lambda _: S3Response(200),
+        document_limit_bytes=REPLICATION_DOCUMENT_LIMIT_BYTES,
+    ),
+    Operation(
+        name="GetBucketReplication",
+        match=Match("GET", Resource.BUCKET, ("replication",)),
+        permission="s3:GetReplicationConfiguration",
+        decode=bucket_named,
+        handle=_get,
+        encode=_encode,
+    ),
+    Operation(
+        name="DeleteBucketReplication",
+        match=Match("DELETE", Resource.BUCKET, ("replication",)),
+        permission="s3:PutReplicationConfiguration",
+        decode=bucket_named,
+        handle=_delete,
+        encode=lambda _: S3Response(204),
+    ),
+)

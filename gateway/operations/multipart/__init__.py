@@ -1,0 +1,1 @@
+"""S3 operations of multipart uploads."""

@@ -1,0 +1,54 @@
+"""Reads ranges of stored objects as plain bytes, for answers and for copies."""
+
+from gateway.context import Context
+from gateway.domain.storage.ranges import pieces_of
+from gateway.metadata.records import BlobRef, ObjectRecord
+from gateway.objects.manifest import parts_of
+from gateway.objects.reader import BlobStream
+from gateway.operations.objects.encryption import read_opened
+from gateway.s3.message import Stream
+
+
+async def read_range(
+    context: Context, record: ObjectRecord, data_key: bytes | None, offset: int, length: int
+) -> bytes | Stream:
+    """A range of an object as plain bytes, which are there to its end whatever becomes of the object.
+    `data_key` when it is encrypted."""
+    if not length:
+        return b""
+    data = record.data
+    if data_key is None and data is not None:
+        stripe = data.stripe_size_bytes
+        if offset // stripe == (offset + length - 1) // stripe:
+            # Read at once, before its stream begins.
+            return await context.objects.read([(data, offset, length)])
+
+    async def opening() -> bytes | Stream:
+        if data_key is not None:
+            return await read_opened(context, record, data_key, offset, length)
+        return await context.objects.read(await _pieces_within(context, record, offset, length))
+
+    return await context.metadata.long_reads.held(record, opening)
+
+
+async def _pieces_within(
+    context: Context, record: ObjectRecord, offset: int, length: int
+) -> list[tuple[BlobRef, int, int]]:
+    """Which bytes of which blobs an object's range is; of one that is stored plain."""
+    assert not record.encryption
+    if record.data is not None:
+        return [(record.data, offset, length)]
+    parts = await parts_of(record, context.objects)
+    sizes = [part.data.size_bytes for part in parts]
+    return [
+        (parts[number].data, start, count)
+        for number, start, count in pieces_of(sizes, offset, length)
+    ]
+
+
+async def stream_range(
+    context: Context, record: ObjectRecord, offset: int, length: int, data_key: bytes | None
+) -> Stream:
+    """The same as a stream in any case."""
+    found = await read_range(context, record, data_key, offset, length)
+    return BlobStream.of(found) if isinstance(found, bytes) else found

@@ -1,0 +1,1 @@
+"""Parsing and rendering of the XML bodies of S3 operations."""

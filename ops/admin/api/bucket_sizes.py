@@ -1,0 +1,118 @@
+"""Tells what buckets hold and how they grow, as far as the keeper follows it: of the largest, or of those that
+are named."""
+
+import contextlib
+import heapq
+import itertools
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+from fastapi import FastAPI
+from fastapi.params import Depends
+
+from gateway.domain.quotas import Quota
+from gateway.metadata import keys
+from gateway.metadata.buckets.buckets import entry_of
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.records import RecordError
+from gateway.metadata.store import Metadata
+from gateway.operations.buckets.policy import is_public_bucket
+from ops.history.sizes import DAY_SECONDS, MONTH_SECONDS, samples_in, size_at
+
+BUCKETS_MAX: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class BucketSize:
+    """A bucket with its quota; None: no limit. It grew by so many bytes in the last day and the last 30;
+    None: it was not counted then."""
+
+    name: str
+    size_bytes: int
+    objects: int
+    max_bytes: int | None
+    max_objects: int | None
+    day_bytes: int | None
+    month_bytes: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class BucketLook:
+    """What its settings say. `versioning`: "", Enabled or Suspended."""
+
+    versioning: str
+    is_public: bool
+
+
+@dataclass(frozen=True, slots=True)
+class BucketSizes:
+    """`all_followed`: a bucket that is missing was made a moment ago. `looks` of those that were named, by
+    name."""
+
+    buckets: tuple[BucketSize, ...]
+    all_followed: bool
+    looks: dict[str, BucketLook]
+
+
+async def bucket_sizes(
+    metadata: Metadata, now_seconds: float, names: Collection[str]
+) -> BucketSizes:
+    """Of these buckets; without names, of the largest. Raises MetastoreUnavailable."""
+    quotas = metadata.quotas
+    if names:
+        wanted = set(itertools.islice(names, BUCKETS_MAX))
+        found = [item for item in quotas.usage.items() if item[1].bucket in wanted]
+    else:
+        found = heapq.nlargest(
+            BUCKETS_MAX, quotas.usage.items(), key=lambda item: item[1].amount.size_bytes
+        )
+        wanted = {usage.bucket for _, usage in found}
+    histories = await metadata.metastore.get_many([keys.sizes(each) for each, _ in found])
+    entries = await _entries(metadata, sorted(wanted))
+    sizes = []
+    for (bucket_id, usage), history in zip(found, histories, strict=True):
+        record = quotas.buckets.get(bucket_id)
+        limit = Quota() if record is None else record.quota
+        amount = usage.amount
+        entry = entries.get(usage.bucket)
+        made = 0.0 if entry is None else entry.record.created_ms / 1000
+        samples = samples_in(history)
+        before = [size_at(samples, made, now_seconds - age) for age in (DAY_SECONDS, MONTH_SECONDS)]
+        sizes.append(
+            BucketSize(
+                usage.bucket,
+                amount.size_bytes,
+                amount.objects,
+                limit.size_bytes_max,
+                limit.objects_max,
+                *(None if size is None else amount.size_bytes - size for size in before),
+            )
+        )
+    looks = {
+        name: BucketLook(entry.record.versioning, is_public_bucket(entry))
+        for name, entry in entries.items()
+        if names
+    }
+    return BucketSizes(tuple(sizes), quotas.settings.bucket_metrics > 0, looks)
+
+
+async def _entries(metadata: Metadata, names: Sequence[str]) -> dict[str, BucketEntry]:
+    """Without those that are gone, or cannot be read."""
+    entries = {}
+    found = await metadata.metastore.get_many([keys.bucket(name) for name in names])
+    for name, stored in zip(names, found, strict=True):
+        if stored is not None:
+            with contextlib.suppress(RecordError):
+                entries[name] = entry_of(name, stored)
+    return entries
+
+
+def bucket_size_routes(
+    app: FastAPI, sizes: Callable[[Collection[str]], Awaitable[BucketSizes]], guard: list[Depends]
+) -> None:
+    """Add the route."""
+
+    @app.get("/api/v1/bucket-sizes", dependencies=guard)
+    async def told(buckets: str = "") -> dict[str, Any]:
+        return asdict(await sizes(buckets.split(",") if buckets else ()))

@@ -1,0 +1,1 @@
+"""The `ostraka admin` commands."""

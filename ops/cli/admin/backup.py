@@ -1,0 +1,216 @@
+"""`ostraka admin backup`: metadata and keys of a store in one file, and back."""
+
+import base64
+import json
+import tempfile
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import typer
+
+from ops.cli.admin.client import find_admin_port
+from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.cluster_gateway import find_gateway
+from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, with_query
+from ops.cli.admin.output import size_text
+from ops.cli.cluster import refuse
+from ops.cli.cluster_options import ClusterOptions
+from ops.cli.option_groups import with_option_groups
+from ops.config.serve_config import CLUSTER_KEY_FILE, ConfigError
+from ops.errors import Refused
+from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, About, BackupFile, write_backup
+from ops.store.directory import DirectoryRefused
+from ops.store.file_owner import act_as_owner
+from placement.errors import MetastoreUnavailable
+
+backup_app = typer.Typer(
+    help="Metadata and keys in one file: objects stay on the drives.", no_args_is_help=True
+)
+KeyFile = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        envvar=CLUSTER_KEY_FILE,
+        help="The cluster key. Default: that of the store's folder.",
+    ),
+]
+
+
+def register(admin: typer.Typer, ask: Ask) -> None:
+    """Add the commands."""
+    admin.add_typer(backup_app, name="backup")
+
+    @backup_app.command()
+    def create(
+        file: Annotated[Path, typer.Argument(metavar="FILE", help="A new file.")],
+        cluster_key_file: KeyFile = None,
+        url: Url = URL_DEFAULT,
+        directory: Dir = None,
+        as_json: Json = False,
+    ) -> None:
+        """Copy metadata and keys of a running store, and try to restore them. The metadata is at most half a
+        minute old. Keep the file as safe as the keys: it opens everything."""
+        if file.exists():
+            raise refuse(f"{file} exists already: name a new file", status=1)
+        if not file.absolute().parent.is_dir():
+            raise refuse(f"there is no folder {file.absolute().parent}: create it first", status=1)
+        try:
+            store = find_admin_port(url, directory).store
+            secrets = _secrets_of(store, cluster_key_file, directory)
+        except (ConfigError, OSError) as error:
+            raise refuse(error) from None
+        about = msgspec.convert(ask(url, directory, "GET", "/api/v1/metadata-copy"), About)
+
+        def parts() -> Iterator[bytes]:
+            for part in about.parts:
+                named = {"number": str(part.number), "part": str(part.part)}
+                path = with_query("/api/v1/metadata-copy-part", named)
+                yield base64.b64decode(ask(url, directory, "GET", path)["data"])
+
+        try:
+            written = write_tried(file, about, parts(), secrets)
+        except (Refused, MetastoreUnavailable, OSError) as error:
+            raise refuse(error, status=1) from None
+        _show(file, about, written, as_json=as_json)
+
+    @backup_app.command()
+    def check(
+        file: Annotated[Path, typer.Argument(metavar="FILE")],
+        as_json: Json = False,
+    ) -> None:
+        """Try to restore a backup, beside it, and remove what that gave."""
+        try:
+            written = _try(file)
+            backup = BackupFile(file)
+            backup.close()
+        except (Refused, MetastoreUnavailable, OSError) as error:
+            raise refuse(error, status=1) from None
+        _show(file, backup.about, written, as_json=as_json)
+
+
+@backup_app.command()
+@with_option_groups
+def restore(
+    cluster: ClusterOptions,
+    file: Annotated[Path, typer.Argument(metavar="FILE")],
+    directory: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="DIR", help="The directory of `serve` or `up`. Without it, etcd is restored."
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Restore metadata and keys into the directory of a stopped store, or metadata into a new, empty etcd. If a
+    directory of `serve` or `up` has lost only its cluster key, restore just the key."""
+    try:
+        if directory is None:
+            written = _restore_cluster(file, cluster)
+            document: dict[str, Any] = {"keys": written}
+            lines = [f"{written} keys are back: start the nodes, then gateways and keepers"]
+        else:
+            document, lines = _restore_directory(file, directory.absolute())
+    except (Refused, DirectoryRefused, ConfigError, MetastoreUnavailable, OSError) as error:
+        raise refuse(error, status=1) from None
+    typer.echo(json.dumps(document) if as_json else "\n".join(lines))
+
+
+def _restore_directory(file: Path, directory: Path) -> tuple[dict[str, Any], list[str]]:
+    """Restore, and describe the result as JSON and as lines of text."""
+    from ops.cli.admin.backup_restore import restore_directory
+
+    with closing(BackupFile(file)) as backup:
+        act_as_owner(directory)
+        result = restore_directory(backup, directory)
+    lines = []
+    if result.former_key is not None:
+        lines.append(f"{KEY_NAME} was not this store's key: it is kept as {result.former_key}")
+    start = (
+        f"`ostraka up --dir {directory}`"
+        if result.is_machine
+        else "`ostraka serve` with its drives"
+    )
+    if result.metadata_keys is None:
+        lines.append(
+            f"the cluster key is back in {directory}, and the metadata is unchanged: start {start}"
+        )
+    else:
+        lines.append(f"{result.metadata_keys} keys are back in {directory}: start {start}")
+    document = {
+        "keys": result.metadata_keys or 0,
+        "cluster_key_restored": result.is_key_restored,
+        "former_cluster_key": result.former_key and str(result.former_key),
+    }
+    return document, lines
+
+
+def _restore_cluster(file: Path, cluster: ClusterOptions) -> int:
+    from ops.rebuild.from_backup import restore_cluster
+
+    backup = BackupFile(file)
+    try:
+        settings = settings_of(cluster)
+        return run(lambda: restore_cluster(backup, settings))
+    finally:
+        backup.close()
+
+
+def _secrets_of(
+    store: Path | None, key_file: Path | None, directory: Path | None
+) -> dict[str, bytes]:
+    """What opens the metadata. Raises ConfigError and OSError."""
+    if store is None and key_file is None and (gateway := find_gateway(directory)) is not None:
+        return {KEY_NAME: gateway.settings.cluster_key}
+    place = key_file or (store / KEY_NAME if store else None)
+    if place is None:
+        raise ConfigError(
+            "name the cluster key: --cluster-key-file FILE, or --dir DIR on one machine"
+        )
+    secrets = {KEY_NAME: place.read_bytes()}
+    if store is not None and (store / CREDENTIALS_NAME).exists():
+        secrets[CREDENTIALS_NAME] = (store / CREDENTIALS_NAME).read_bytes()
+    return secrets
+
+
+def write_tried(
+    file: Path, about: About, parts: Iterable[bytes], secrets: Mapping[str, bytes]
+) -> int:
+    """Write a backup and try it; how many keys it gives back. One that cannot be restored does not stay.
+    Raises Refused and OSError."""
+    write_backup(file, about, parts, secrets)
+    try:
+        return _try(file)
+    except BaseException:
+        file.unlink()
+        raise
+
+
+def _try(file: Path) -> int:
+    """Restore it into a folder beside it that does not stay; how many keys that wrote. Raises Refused."""
+    backup = BackupFile(file)
+    try:
+        with tempfile.TemporaryDirectory(dir=file.absolute().parent, prefix=".ostraka-") as folder:
+            return backup.restore(f"{folder}/metadata.sqlite", backup.read(KEY_NAME), keep=False)
+    finally:
+        backup.close()
+
+
+def _show(file: Path, about: About, written: int, *, as_json: bool) -> None:
+    shown: dict[str, Any] = {
+        "file": str(file),
+        "as_of_ms": about.as_of_ms,
+        "keys": written,
+        "size_bytes": file.stat().st_size,
+    }
+    if as_json:
+        typer.echo(json.dumps(shown))
+        return
+    when = datetime.fromtimestamp(about.as_of_ms / 1000, UTC).isoformat(timespec="seconds")
+    typer.echo(
+        f"{file}: metadata as of {when} and its keys, {size_text(shown['size_bytes'])}; a trial restored"
+        f" {written:,} keys"
+    )

@@ -1,0 +1,106 @@
+"""Restores a backup into the directory of `serve`, or its cluster key into the directory of `up`."""
+
+import asyncio
+import contextlib
+import itertools
+import os
+from dataclasses import dataclass
+from pathlib import Path
+
+from ops.errors import Refused
+from ops.machine.directory import MachineFolder
+from ops.processes.node.drives import cluster_of
+from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
+from ops.store.directory import MACHINE_NAME, lock_store, write_durably
+from placement.rpc.handshake import KEY_SIZE_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreResult:
+    """The outcome of a restore. `metadata_keys` is None if the metadata was left as it is."""
+
+    metadata_keys: int | None
+    is_key_restored: bool
+    former_key: Path | None
+    """Where a different cluster key that was in the directory is kept."""
+    is_machine: bool = False
+
+
+def restore_directory(backup: BackupFile, directory: Path) -> RestoreResult:
+    """Restore what the directory lacks.
+
+    If the cluster key was lost or damaged, metadata that is still there stays: it is newer than the backup. Raises
+    Refused, DirectoryRefused, ConfigError and OSError.
+    """
+    key = backup.read_cluster_key()
+    if (directory / MACHINE_NAME).exists():
+        return _restore_machine_key(backup, key, directory)
+    with contextlib.ExitStack() as held:
+        cluster_id = None
+        if directory.is_dir():
+            lock, cluster_id = lock_store(directory)
+            held.callback(os.close, lock)
+        _require_same_store(backup, key, directory, cluster_id)
+        metadata = directory / "metadata" / "metadata.sqlite"
+        directory.mkdir(parents=True, exist_ok=True)
+        metadata.parent.mkdir(mode=0o700, exist_ok=True)
+        is_restored, former = _put_key(directory / KEY_NAME, key)
+        if CREDENTIALS_NAME in backup.names() and not (directory / CREDENTIALS_NAME).exists():
+            write_durably(directory / CREDENTIALS_NAME, backup.read(CREDENTIALS_NAME))
+        if is_restored and metadata.exists():
+            return RestoreResult(None, is_restored, former)
+        return RestoreResult(backup.restore(str(metadata), key, keep=True), is_restored, former)
+
+
+def _restore_machine_key(backup: BackupFile, key: bytes, directory: Path) -> RestoreResult:
+    settings = MachineFolder(directory).settings()
+    cluster_id = asyncio.run(cluster_of(settings.drives if settings else ()))
+    _require_same_store(backup, key, directory, cluster_id or None)
+    is_restored, former = _put_key(directory / KEY_NAME, key)
+    if not is_restored:
+        raise Refused(
+            f"{directory} is a machine of a cluster, and its cluster key is intact. If the cluster's metadata is"
+            " lost, restore it with `ostraka up --restore FILE`"
+        )
+    return RestoreResult(None, is_restored, former, is_machine=True)
+
+
+def _require_same_store(
+    backup: BackupFile, key: bytes, directory: Path, cluster_id: bytes | None
+) -> None:
+    """Raise Refused if the directory belongs to another store, or may hold another store's key.
+
+    A store keeps one key for life. So if the ids agree, any other key in the directory is a wrong one.
+    """
+    if cluster_id is not None:
+        if cluster_id.hex() != backup.about.cluster_id:
+            raise Refused(
+                f"{directory} is another store than that of the backup: use a backup of this store"
+            )
+        return
+    present = _read(directory / KEY_NAME)
+    if len(present) == KEY_SIZE_BYTES and present != key:
+        raise Refused(
+            f"{directory / KEY_NAME} differs from the backup's key, and may be the only copy of another store's"
+            " key: move it away, or restore into an empty directory"
+        )
+
+
+def _put_key(file: Path, key: bytes) -> tuple[bool, Path | None]:
+    """Write the key unless it is there. Return whether it was written, and where the former content is kept."""
+    present, former = _read(file), None
+    if present == key:
+        return False, None
+    if present:
+        names = (file.with_name(f"{file.name}.replaced-{number}") for number in itertools.count(1))
+        former = next(name for name in names if not name.exists())
+        write_durably(former, present)
+    write_durably(file, key)
+    return True, former
+
+
+def _read(file: Path) -> bytes:
+    try:
+        return file.read_bytes()
+    except FileNotFoundError:
+        return b""

@@ -1,0 +1,203 @@
+"""Signed requests to the admin port, and where it is."""
+
+import http.client
+import json
+import os
+import ssl
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials as SigningCredentials
+
+from gateway.http_client.client import USER_AGENT
+from ops.cli.admin.cluster_gateway import cluster_meant, root_of
+from ops.cli.admin.options import TIMEOUT_SECONDS, URL_DEFAULT
+from ops.config.serve_config import ConfigError, Credentials, check_address, credentials_from
+from ops.store.root_credentials import load_credentials
+from ops.store.running_store import PORTS_NAME, read_ports, running_stores
+
+REGION = "us-east-1"
+_BACKUP_PATH = "/api/v1/metadata-copy"
+_NO_BACKUPS = (
+    "runs an earlier release of Ostraka, which cannot create backups. For a cluster, run `etcdctl snapshot save FILE`"
+    " and copy the cluster key. For `serve`, stop it and copy its directory without the drives."
+    " `ostraka admin backup create` works after the upgrade"
+)
+
+
+class Refusal(Exception):
+    """The admin port said no, or could not be reached."""
+
+
+@dataclass(frozen=True, slots=True)
+class AdminAddress:
+    """Where to ask, and as whom. `tls_cert`: of a store of this machine, which is known by it. `store`: the
+    folder of `serve`, where that is known."""
+
+    url: str
+    credentials: Credentials
+    tls_cert: str = ""
+    store: Path | None = None
+    s3_url: str = ""
+    """Where the same store answers S3, if that is known."""
+    region: str = "us-east-1"
+
+
+def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
+    """Of the store or the cluster's machine in `directory`; else as root of the environment; else of the one
+    store that runs on this machine, or the cluster that it belongs to. A URL other than the default one is
+    taken as it is. Raises ConfigError."""
+    given = credentials_from(os.environ)
+    if directory is None and given is not None:
+        return AdminAddress(url, given)
+    if (gateway := cluster_meant(directory)) is not None:
+        credentials = given or root_of(directory)
+        if not gateway.admin_url or url not in (URL_DEFAULT, gateway.admin_url):
+            return AdminAddress(url, credentials)
+        return AdminAddress(gateway.admin_url, credentials, gateway.tls_cert, s3_url=gateway.s3_url)
+    if directory is None:
+        directory = _only_one(running_stores())
+    try:
+        credentials = load_credentials(directory)
+    except ConfigError:
+        if given is None or not directory.is_dir():
+            raise
+        credentials = given
+    ports = read_ports(directory)
+    if ports is not None and url == URL_DEFAULT and ports.was_copied_to(directory):
+        raise ConfigError(
+            f"the store in {directory} is not running: it is a copy that has not been started."
+            " Start it, or name the original with --dir"
+        )
+    if ports is None or url not in (URL_DEFAULT, ports.admin_url):
+        return AdminAddress(url, credentials, store=directory)
+    return AdminAddress(
+        ports.admin_url, credentials, ports.tls_cert, directory, ports.s3_url, ports.region
+    )
+
+
+def _only_one(stores: list[Path]) -> Path:
+    match stores:
+        case [one]:
+            return one
+        case []:
+            raise ConfigError(
+                "no store of yours runs on this machine: give --dir DIR, or for another machine --url,"
+                " OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY"
+            )
+        case several:
+            names = ", ".join(map(str, several))
+            raise ConfigError(f"several stores run on this machine: say --dir, one of {names}")
+
+
+def call(
+    url: str,
+    directory: Path | None,
+    method: str,
+    path: str,
+    document: dict[str, Any] | None = None,
+    *,
+    timeout_seconds: float = TIMEOUT_SECONDS,
+) -> Any:
+    """One signed request; the decoded answer. Raises Refusal or ConfigError."""
+    check_address("--url", url or " ")
+    admin = find_admin_port(url, directory)
+    url, credentials = admin.url, admin.credentials
+    body = b"" if document is None else json.dumps(document).encode()
+    request = AWSRequest(
+        method, f"{url.rstrip('/')}{path}", headers={"content-type": "application/json"}, data=body
+    )
+    request.context["payload_signing_enabled"] = True
+    S3SigV4Auth(
+        SigningCredentials(credentials.access_key, str(credentials.secret_key)), "s3", REGION
+    ).add_auth(request)
+    headers = {**dict(request.headers.items()), "User-Agent": USER_AGENT}
+    try:
+        status, content = _answer(admin, timeout_seconds, method, path, body, headers)
+    except ConnectionRefusedError as error:
+        raise Refusal(_why_refused(admin)) from error
+    except (OSError, http.client.HTTPException) as error:
+        raise Refusal(f"{url} cannot be reached: {error}") from error
+    if status == 404 and path == _BACKUP_PATH and b'"detail"' in content:
+        raise Refusal(f"{url} {_NO_BACKUPS}")
+    if status >= 300:
+        raise Refusal(_words_of(status, content))
+    try:
+        return json.loads(content) if content else None
+    except ValueError:  # a proxy's page, or another program's
+        raise Refusal(_words_of(status, content)) from None
+
+
+def _answer(admin: AdminAddress, timeout_seconds: float, *request: Any) -> tuple[int, bytes]:
+    """Status and body. The usual port of this machine may speak TLS where nothing tells so, as in a gateway's pod:
+    its certificate is for the names that clients use. Raises OSError and HTTPException."""
+    parts = urlsplit(admin.url)
+    plain = connect(parts.netloc, parts.scheme, admin.tls_cert, timeout_seconds)
+    try:
+        return _asked(plain, request)
+    except (ConnectionRefusedError, TimeoutError):
+        raise
+    except (OSError, http.client.HTTPException):
+        if admin.url != URL_DEFAULT:
+            raise
+        context = ssl._create_unverified_context()  # noqa: S323, SLF001
+        secure = http.client.HTTPSConnection(parts.netloc, timeout=timeout_seconds, context=context)
+        with suppress(ssl.SSLError):
+            return _asked(secure, request)
+        raise
+
+
+def _asked(connection: http.client.HTTPConnection, request: tuple[Any, ...]) -> tuple[int, bytes]:
+    with closing(connection):
+        connection.request(*request)
+        answer = connection.getresponse()
+        return answer.status, answer.read()
+
+
+def connect(
+    address: str, scheme: str, tls_cert: str, timeout_seconds: float
+) -> http.client.HTTPConnection:
+    """To a server of a store; with `tls_cert` one of this machine, which must show that certificate."""
+    if scheme != "https":
+        return http.client.HTTPConnection(address, timeout=timeout_seconds)
+    context = ssl.create_default_context(cafile=tls_cert or None)
+    if tls_cert:
+        context.check_hostname = False  # it is for the name that clients use
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return http.client.HTTPSConnection(address, timeout=timeout_seconds, context=context)
+
+
+def _why_refused(admin: AdminAddress) -> str:
+    if admin.store is not None and admin.store in running_stores():
+        return (
+            f"{admin.url} cannot be reached: name the admin port of the store in {admin.store} with --url, or"
+            f" restart it; its run/{PORTS_NAME}, which tells the ports, is damaged or gone"
+        )
+    if admin.store is not None:
+        return (
+            f"{admin.url} cannot be reached: the store in {admin.store} does not run, start it first"
+            " (or name its admin port with --url)"
+        )
+    return f"{admin.url} cannot be reached: nothing listens there, --url names the admin port"
+
+
+def _words_of(status: int, content: bytes) -> str:
+    if content.startswith(b"<"):
+        return f"no admin port answers there: --url names another port ({status})"
+    try:
+        answer = json.loads(content)
+    except ValueError:
+        answer = {}
+    match answer:
+        case {"code": code, "message": message}:
+            return f"{code}: {message}"
+        case {"detail": [*faults]}:  # of FastAPI, which tells the values too: they may be secrets
+            return "; ".join(f"{fault['loc'][-1]}: {fault['msg']}" for fault in faults)
+    if status in (307, 404):
+        return "nothing there has that name"
+    return f"the admin port answered {status}"

@@ -1,0 +1,100 @@
+"""Finds how commands reach the gateway of this machine, where it is part of a cluster: the cluster key opens
+root's credentials."""
+
+import asyncio
+import os
+from functools import cache
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from gateway.metadata.errors import MetadataError
+from gateway.metadata.sealing import SealingKey
+from gateway.metadata.store import Metadata
+from ops.cli.cluster_options import ClusterOptions
+from ops.config.process_settings import ClusterSettings
+from ops.config.serve_config import (
+    CLUSTER_KEY_FILE,
+    DIRECTORY,
+    ETCD,
+    ConfigError,
+    Credentials,
+    Secret,
+    own_url,
+)
+from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
+from ops.store.cluster_settings import open_cluster_store
+from ops.store.running_store import running_stores
+from placement.errors import MetastoreUnavailable
+from placement.runtime.clock import SystemClock, SystemRandomness
+
+REACH_SECONDS: Final = 10.0
+"""How long etcd may take to answer a command."""
+
+
+class ClusterGateway(NamedTuple):
+    """`admin_url` is empty where only the cluster is known, and not which of its gateways runs here."""
+
+    settings: ClusterSettings
+    admin_url: str = ""
+    s3_url: str = ""
+    tls_cert: str = ""
+
+
+def find_gateway(directory: Path | None) -> ClusterGateway | None:
+    """That of `ostraka up` in this folder, or without one in the usual folder, or what the environment says;
+    None: this is no machine of a cluster. Raises ConfigError."""
+    told = os.environ
+    if directory is None and told.get(ETCD) and told.get(CLUSTER_KEY_FILE):
+        return ClusterGateway(ClusterOptions.from_environment().settings())
+    folder = MachineFolder(directory or Path(told.get(DIRECTORY) or DIRECTORY_DEFAULT))
+    machine = folder.settings()
+    if machine is None:
+        return None
+    certificate = str(machine.s3.tls_cert or "")
+
+    def url(port: int) -> str:
+        return own_url(machine.bind, port, secure=bool(certificate))
+
+    return ClusterGateway(
+        folder.cluster_settings(), url(machine.admin_port), url(machine.port), certificate
+    )
+
+
+def cluster_meant(directory: Path | None) -> ClusterGateway | None:
+    """The cluster that a command is about which names no other place; None: a store of `serve`. Raises
+    ConfigError."""
+    is_named = directory is not None or os.environ.get(ETCD) or os.environ.get(DIRECTORY)
+    return find_gateway(directory) if is_named or not running_stores() else None
+
+
+@cache
+def root_of(directory: Path | None) -> Credentials:
+    """Root's, as the metadata of that gateway's cluster has them; asked once a command. Raises ConfigError."""
+    gateway = find_gateway(directory)
+    assert gateway is not None, "who asks has found one"
+
+    async def read() -> Credentials:
+        clock, randomness = SystemClock(), SystemRandomness()
+        async with asyncio.timeout(REACH_SECONDS):
+            metastore = await open_cluster_store(gateway.settings, clock, randomness)
+            try:
+                metadata = Metadata(
+                    metastore,
+                    clock=clock,
+                    randomness=randomness,
+                    sealing_key=SealingKey(gateway.settings.cluster_key),
+                )
+                for account in await metadata.accounts.list():
+                    for access_key in account.access_keys if account.is_root else ():
+                        identity = await metadata.accounts.identity(access_key)
+                        if identity is not None:
+                            return Credentials(access_key, Secret(identity.secret))
+            finally:
+                await metastore.close()
+        raise ConfigError("the cluster has no root account yet: is it still being set up?")
+
+    try:
+        return asyncio.run(read())
+    except (MetastoreUnavailable, MetadataError, TimeoutError) as error:
+        reason = str(error) or "no answer"
+        raise ConfigError(f"etcd does not tell root's keys ({reason}): is it running?") from error

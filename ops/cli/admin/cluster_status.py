@@ -1,0 +1,85 @@
+"""Reads the status of a cluster from etcd and its nodes, without a gateway."""
+
+import asyncio
+import os
+from pathlib import Path
+from typing import Any, Final
+
+from ops.admin import cluster
+from ops.admin.api.cluster_backend import ClusterBackend
+from ops.admin.observations import etcd_of
+from ops.admin.status import Status, status_document
+from ops.canary.canary import Canary
+from ops.cli.admin.cluster import run
+from ops.cli.admin.cluster_gateway import cluster_meant
+from ops.cli.admin.options import URL_DEFAULT
+from ops.cli.cluster import refuse
+from ops.config.process_settings import ClusterSettings, ProcessSettings
+from ops.config.serve_config import ROOT_ACCESS_KEY, ConfigError
+from ops.health.assess import assess
+from ops.health.inputs import HealthInputs
+from ops.runtime.process_metrics import ProcessWatch
+from ops.store.cluster_settings import etcd_options
+from placement.errors import MetastoreDenied, MetastoreUnavailable
+from placement.membership.records import CLUSTER
+from placement.metastore.etcd import EtcdMetastore
+from placement.runtime.clock import SystemClock, SystemRandomness
+
+_QUORUM_TIMEOUT_SECONDS: Final = 5.0
+"""Long enough for etcd to elect a new leader."""
+_RETRY_SECONDS: Final = 0.5
+
+
+def local_cluster(url: str, directory: Path | None) -> ClusterSettings | None:
+    """Return the cluster that this machine belongs to, unless the command names an admin port or a `serve` store."""
+    if url != URL_DEFAULT or ROOT_ACCESS_KEY in os.environ:
+        return None
+    try:
+        gateway = cluster_meant(directory)
+    except ConfigError as error:
+        raise refuse(error) from None
+    return gateway.settings if gateway else None
+
+
+def read_status(settings: ClusterSettings) -> dict[str, Any]:
+    """Return the same document as `/api/v1/status`. Exits if etcd rejects the credentials or has no cluster."""
+
+    async def work() -> dict[str, Any]:
+        if outage := await _outage(settings):
+            return status_document(outage)
+        async with cluster.session(settings) as clients:
+            own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
+            backend = ClusterBackend(own, clients, ProcessWatch("admin"))
+            canary = Canary(clients)
+            backend.canary_result = canary.result
+            try:
+                await canary.run_once()
+            finally:
+                await canary.close()
+            return status_document(await backend.status())
+
+    return run(work)
+
+
+def read_outage(settings: ClusterSettings) -> Status | None:
+    """Return the status if etcd does not answer reads, and None if it does."""
+    return run(lambda: _outage(settings))
+
+
+async def _outage(settings: ClusterSettings) -> Status | None:
+    clock = SystemClock()
+    store = EtcdMetastore(etcd_options(settings), clock=clock, randomness=SystemRandomness())
+    deadline = clock.monotonic() + _QUORUM_TIMEOUT_SECONDS
+    try:
+        while clock.monotonic() < deadline:
+            try:
+                await store.get_many([CLUSTER])
+                return None
+            except MetastoreDenied:
+                raise
+            except MetastoreUnavailable:
+                await asyncio.sleep(_RETRY_SECONDS)
+        inputs = HealthInputs(metadata=etcd_of(await store.maintenance.statuses(), responds=False))
+        return Status(inputs, assess(inputs))
+    finally:
+        await store.close()

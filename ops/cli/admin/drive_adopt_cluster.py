@@ -1,0 +1,100 @@
+"""`ostraka admin drive adopt` on a machine of a cluster."""
+
+import asyncio
+import os
+import socket
+from collections.abc import Mapping
+from pathlib import Path
+
+from ops.admin.cluster import DriveView, drives_of, session
+from ops.admin.drive_successor import (
+    TAKEN_SECONDS,
+    AdoptionRefused,
+    DeadDrive,
+    Owner,
+    not_taken,
+    owner_of,
+    prepare,
+)
+from ops.config.process_settings import ClusterSettings
+from ops.store.clients import Clients
+from ops.store.drive_reports import SERVED
+from placement.ids import DriveId
+from placement.membership.drive_paths import served_from
+from placement.membership.records import CLUSTER, ClusterRecord, NodeRecord, decode
+from storage_node.drive.recovery import read_boot_id
+from storage_node.formats.identity import IDENTITY_NAME
+
+LOOK_SECONDS = 0.5
+
+
+async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount: bool) -> DriveId:
+    """The new drive, once it is in use. Raises AdoptionRefused, Refused, MetastoreUnavailable."""
+    async with session(settings) as clients:
+        new = prepare(folder, await _dead_drive(clients, folder), no_mount=no_mount)
+        try:
+            async with asyncio.timeout(TAKEN_SECONDS):
+                while not await _is_taken(clients, new):  # noqa: ASYNC110 - no event
+                    await asyncio.sleep(LOOK_SECONDS)
+        except TimeoutError:
+            reasons = [drive.reason for drive in await _drives_in(clients, folder)]
+            raise not_taken("; ".join(filter(None, reasons))) from None
+        return new
+
+
+async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
+    drives = await _drives_in(clients, folder)
+    if not drives:
+        raise AdoptionRefused(
+            f"no node that runs on this machine has the drive {folder}: run this on the drive's machine, with"
+            " its node running"
+        )
+    old = drives[0]
+    served = await served_from(clients.metastore, old.node, old.path)
+    if served is None or served.drive != old.drive:
+        raise AdoptionRefused(
+            f"{folder} was given up already: start the node again, and it takes the new drive"
+        )
+    (cluster,) = await clients.metastore.get_many([CLUSTER])
+    assert cluster is not None, "a cluster with a map has a record"
+    cluster_id = decode(ClusterRecord, cluster.value).cluster_id
+    owner = await _owner_of_drives(clients, old, folder)
+    return DeadDrive(old.drive, served.slot, old.condition, cluster_id, owner)
+
+
+async def _drives_in(clients: Clients, folder: Path) -> list[DriveView]:
+    """What the nodes of this machine have there."""
+    assert clients.member is not None
+    here = nodes_here(clients.member.view.nodes)
+    drives = await drives_of(clients)
+    return [drive for drive in drives if drive.node in here and _is_at(drive.path, folder)]
+
+
+def nodes_here(nodes: Mapping[str, NodeRecord]) -> set[str]:
+    """Names of those that run on this machine. One with `--wire-only` does not tell its machine's boot: it is known
+    by its host's name, which is that of its pod on Kubernetes, where all nodes have drives at the same paths."""
+    boot_id, host = read_boot_id(), socket.gethostname()
+    return {
+        name
+        for name, node in nodes.items()
+        if (node.boot_id == boot_id if node.boot_id else node.host == host)
+    }
+
+
+def _is_at(path: str, folder: Path) -> bool:
+    return bool(path) and os.path.realpath(path) == os.path.realpath(folder)
+
+
+async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Owner:
+    """The user whose files lie on the node's other drives; where it has none, who owns the folder, for root."""
+    for drive in await drives_of(clients):
+        if drive.node == old.node and drive.condition in SERVED:
+            return owner_of(f"{drive.path}/{IDENTITY_NAME}")
+    return owner_of(folder) if os.geteuid() == 0 else Owner(os.geteuid(), os.getegid())
+
+
+async def _is_taken(clients: Clients, new: DriveId) -> bool:
+    """Its node puts it into the map first, and then into use."""
+    return any(
+        drive.drive == new and drive.condition in SERVED for drive in await drives_of(clients)
+    )

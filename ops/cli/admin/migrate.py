@@ -1,0 +1,103 @@
+"""`ostraka admin migrate`: turns a single-machine store into the first node of a cluster."""
+
+import json
+import socket
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.options import Json
+from ops.cli.cluster import refuse
+from ops.cli.cluster_options import ClusterOptions, Etcd, EtcdCa, EtcdCert, EtcdKey
+from ops.config.serve_config import ConfigError
+from ops.errors import Refused
+from ops.machine.directory import MachineFolder
+from ops.store.directory import Stage
+
+
+def register(admin: typer.Typer) -> None:
+    """Add the command to `ostraka admin`."""
+    admin.command("migrate")(migrate)
+
+
+def migrate(
+    directory: Annotated[
+        Path, typer.Argument(metavar="DIR", help="The folder of `serve`, which does not run.")
+    ],
+    host_label: Annotated[
+        str | None,
+        typer.Option(help="As `ostraka node` will have it: this host's name by default."),
+    ] = None,
+    zone: Annotated[str, typer.Option(help="As `ostraka node` will have it.")] = "default",
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Cancel an unfinished copy: `serve` may run again.")
+    ] = False,
+    etcd: Etcd = None,
+    etcd_ca: EtcdCa = None,
+    etcd_cert: EtcdCert = None,
+    etcd_key: EtcdKey = None,
+    as_json: Json = False,
+) -> None:
+    """Copy the metadata of a single-machine store into an empty etcd. Run it again to continue."""
+    from ops.rebuild import migration
+
+    path = directory.absolute()
+    if _becomes_machine(path):
+        if not cancel:
+            raise refuse(f"`ostraka up --dir {path}` goes on with this store", status=1)
+        _keep_store(path)
+        _show_cancelled(path, as_json=as_json)
+        return
+    if not any((path / stage.value).exists() for stage in Stage):
+        raise refuse(f"{path} is no store of `ostraka serve`")
+    settings = settings_of(
+        ClusterOptions(
+            etcd=etcd,
+            etcd_ca=etcd_ca,
+            etcd_cert=etcd_cert,
+            etcd_key=etcd_key,
+            cluster_key_file=path / "cluster.key",
+        )
+    )
+    if cancel:
+        run(lambda: migration.cancel(path, settings))
+        _show_cancelled(path, as_json=as_json)
+        return
+    place = migration.Place(host_label or socket.gethostname(), zone)
+    done = run(
+        lambda: migration.migrate(path, settings, place, lambda words: typer.echo(words, err=True))
+    )
+    if as_json:
+        typer.echo(json.dumps(done.shown()))
+        return
+    typer.echo(f"{done.keys} keys are in etcd, all compared; the map has epoch {done.epoch}")
+    typer.echo("now start, on this host and with the same options of etcd:")
+    options = " ".join(f"--drive {drive}" for drive in done.drives)
+    typer.echo(
+        f"  ostraka node --host-label {place.host} --zone {place.zone}"
+        f" --cluster-key-file {path / 'cluster.key'} {options}"
+    )
+    typer.echo("then `ostraka gateway` and `ostraka keeper`")
+
+
+def _becomes_machine(path: Path) -> bool:
+    """Whether `ostraka up` has begun to make the store a machine of a cluster."""
+    try:
+        return MachineFolder(path).planned() is not None
+    except ConfigError as error:
+        raise refuse(error) from None
+
+
+def _keep_store(path: Path) -> None:
+    from ops.machine.taking_over import keep_store
+
+    try:
+        keep_store(MachineFolder(path))
+    except Refused as error:
+        raise refuse(error, status=1) from None
+
+
+def _show_cancelled(path: Path, *, as_json: bool) -> None:
+    typer.echo(json.dumps({"cancelled": True}) if as_json else f"{path} may be served again")

@@ -1,0 +1,251 @@
+"""`ostraka admin rebuild`: restores lost metadata from the drives."""
+
+import json
+import os
+import shlex
+import time
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.options import Json
+from ops.cli.admin.output import plain
+from ops.cli.cluster import refuse
+from ops.cli.cluster_options import ClusterOptions
+from ops.cli.option_groups import with_option_groups
+from ops.config.process_settings import ClusterSettings
+from ops.config.serve_config import DIRECTORY
+from ops.errors import Refused
+from ops.store.file_owner import act_as_owner
+from ops.store.running_store import running_stores
+
+rebuild_app = typer.Typer(help="Metadata from the drives, when it is lost.", no_args_is_help=True)
+Running = Annotated[
+    Path | None,
+    typer.Option(
+        "--dir",
+        help="The folder of a running `serve`. Default: the one of this machine, if it has one; else a"
+        " cluster is meant.",
+    ),
+]
+
+
+def register(admin: typer.Typer) -> None:
+    """Add these commands to `ostraka admin`."""
+    admin.add_typer(rebuild_app, name="rebuild")
+
+
+def find_store(
+    directory: Path | None, cluster: ClusterOptions
+) -> tuple[Path | None, ClusterSettings | None]:
+    """Return the directory of the `serve` that a command refers to, or else the cluster's settings.
+
+    If the options name neither, and exactly one `serve` runs on this machine, that one is chosen,
+    unless the environment names another directory.
+    """
+    if directory is None and not cluster.etcd and cluster.cluster_key_file is None:
+        named = os.environ.get(DIRECTORY)
+        stores = [s for s in running_stores() if not named or s.resolve() == Path(named).resolve()]
+        directory = stores[0] if len(stores) == 1 else None
+    return directory, settings_of(cluster) if directory is None else None
+
+
+def _tell(words: str) -> None:
+    typer.echo(words, err=True)
+
+
+@rebuild_app.command("directory")
+def rebuild_directory(
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="The folder of `serve`.")],
+    missing: Annotated[
+        int,
+        typer.Option(min=0, help="How many of its drives are gone for good."),
+    ] = 0,
+    as_json: Json = False,
+) -> None:
+    """Rebuild DIR/metadata from the drives of a stopped store. Run as root, it becomes DIR's owner."""
+    from ops.rebuild.targets import rebuild_directory as work
+
+    act_as_owner(directory)
+    _show(run(lambda: work(directory.absolute(), missing, _tell)).shown(), as_json=as_json)
+
+
+@rebuild_app.command("keep")
+def keep(
+    directory: Annotated[Path, typer.Option("--dir", help="The folder of a stopped `serve`.")],
+    drive: Annotated[
+        Path | None,
+        typer.Option(metavar="PATH", help="Keep the state of this drive. Default: that of DIR."),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Choose the state to continue from when DIR and the drives come from different snapshots or clones."""
+    from ops.store.history_choice import record_choice
+
+    try:
+        record_choice(directory.absolute(), drive)
+    except (Refused, OSError) as error:
+        raise refuse(error, status=1) from None
+    chosen = str((drive or directory).absolute())
+    typer.echo(
+        json.dumps({"keep": chosen})
+        if as_json
+        else f"the next start of `ostraka serve` continues from the state of {chosen}"
+    )
+
+
+@rebuild_app.command("cluster")
+@with_option_groups
+def rebuild_cluster(
+    cluster: ClusterOptions,
+    drive: Annotated[
+        Path, typer.Option(metavar="PATH", help="Any drive of the cluster, for the cluster's id.")
+    ],
+    drives: Annotated[int, typer.Option(help="The number of drives; begin when all can be read.")],
+    wait: Annotated[float, typer.Option(help="Seconds to wait for them.")] = 600.0,
+    as_json: Json = False,
+) -> None:
+    """Fill a new, empty etcd from the drives of the nodes that register with it."""
+    from ops.rebuild.targets import rebuild_cluster as work
+
+    settings = settings_of(cluster)
+    restored = run(lambda: work(settings, drive.absolute(), drives, wait, _tell))
+    _show(restored.shown(), as_json=as_json)
+
+
+def _show(restored: dict[str, int], *, as_json: bool) -> None:
+    from ops.rebuild.restore import HELD
+
+    if as_json:
+        typer.echo(json.dumps(restored))
+        return
+    when = datetime.fromtimestamp(restored["as_of_ms"] / 1000, UTC).isoformat(timespec="seconds")
+    typer.echo(
+        f"metadata as of {when}: snapshot {restored['snapshot']}, {restored['parts']} parts,"
+        f" {restored['keys']} writes; incarnation {restored['incarnation']}"
+    )
+    if restored["unreadable_parts"]:
+        typer.echo(f"warning: {restored['unreadable_parts']} parts could not be read")
+    typer.echo(HELD)
+
+
+@rebuild_app.command("later")
+@with_option_groups
+def later(
+    cluster: ClusterOptions,
+    put_back: Annotated[
+        bool, typer.Option("--put-back", help="Restore the objects, instead of only listing them.")
+    ] = False,
+    only: Annotated[
+        list[str] | None,
+        typer.Option(metavar="BUCKET/KEY", help="Only these objects; repeat for each."),
+    ] = None,
+    directory: Running = None,
+    as_json: Json = False,
+) -> None:
+    """What shards tell that the rebuilt metadata does not: one line of JSON each with --json."""
+    counts = list_or_restore(directory, cluster, restore=put_back, only=only or (), as_json=as_json)
+    if not as_json:
+        words = f"{counts.found} found"
+        if put_back:
+            words += f", {counts.restored} put back, {counts.skipped} left"
+            target = f" --dir {shlex.quote(str(directory))}" if directory else ""
+            words += f"; then `ostraka admin rebuild confirm{target}`"
+        typer.echo(words)
+
+
+@dataclass(slots=True)
+class RestoreCounts:
+    """How many objects and parts were found on the drives, and what became of them."""
+
+    found: int = 0
+    restored: int = 0
+    skipped: int = 0
+
+
+def list_or_restore(
+    directory: Path | None,
+    cluster: ClusterOptions,
+    *,
+    since_ms: int | None = None,
+    restore: bool = False,
+    only: Collection[str] = (),
+    as_json: bool,
+) -> RestoreCounts:
+    """Print the objects that exist only as shards, and optionally commit their records again.
+
+    Only objects written since `since_ms` count. The default is the time of the rebuilt metadata.
+    """
+    from ops.rebuild.newer_shards import NewerShards, later_shards, put_all_back
+    from ops.rebuild.progress import Progress, shards_in
+    from ops.rebuild.served_node import settled
+    from ops.rebuild.targets import running
+
+    store = find_store(directory, cluster)
+
+    async def work() -> RestoreCounts:
+        counts = RestoreCounts()
+        async with running(*store) as clients:
+            found: list[NewerShards] = []
+            # A drive that is still rebuilding its index would not list all its shards.
+            await settled(clients.live_nodes, _tell)
+            progress = Progress(await shards_in(clients.nodes), time.monotonic, _tell)
+            async for item in later_shards(clients, progress.looked_at, since_ms):
+                if only and f"{item.bucket}/{item.key}" not in only:
+                    continue
+                counts.found += 1
+                progress.found += 1
+                if restore:
+                    found.append(item)
+                else:
+                    _say(item.shown(), as_json=as_json)
+            async for item, refused in put_all_back(clients, found):
+                counts.skipped += bool(refused)
+                counts.restored += not refused
+                _say(item.shown() | {"refused": refused}, as_json=as_json)
+        return counts
+
+    return run(work)
+
+
+def _say(item: dict[str, Any], *, as_json: bool) -> None:
+    if as_json:
+        typer.echo(json.dumps(item))
+        return
+    when = datetime.fromtimestamp(item["created_ms"] / 1000, UTC).isoformat(timespec="seconds")
+    bucket = item["bucket"] or f"(bucket {item['bucket_id']})"
+    part = f" part {item['part']}" if "part" in item else ""
+    state = "" if item["readable"] else ", too few shards"
+    if "refused" in item:
+        state = f": {item['refused'] or 'put back'}"
+    typer.echo(plain(f"{when} {bucket}/{item['key']}{part}, {item['size_bytes']} bytes{state}"))
+
+
+@rebuild_app.command("confirm")
+@with_option_groups
+def confirm(
+    cluster: ClusterOptions,
+    directory: Running = None,
+    as_json: Json = False,
+) -> None:
+    """The rebuilt metadata is right: from now on what it does not name may go from the drives."""
+    from ops.rebuild.restore import confirm as work
+    from ops.rebuild.targets import running
+
+    store = find_store(directory, cluster)
+
+    async def confirmed() -> int:
+        async with running(*store) as clients:
+            return (await work(clients.metastore)).incarnation
+
+    incarnation = run(confirmed)
+    typer.echo(
+        json.dumps({"incarnation": incarnation})
+        if as_json
+        else f"incarnation {incarnation} is confirmed: deleted data is reclaimed again"
+    )

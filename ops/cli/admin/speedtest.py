@@ -1,0 +1,219 @@
+"""`ostraka admin speedtest`: PUT and GET at rising concurrency, through the S3 port as clients use it."""
+
+import json
+import threading
+import time
+from collections.abc import Callable, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor, wait
+from dataclasses import asdict, dataclass
+from http.client import HTTPException
+from typing import Annotated, Final
+from urllib.parse import urlsplit
+
+import typer
+from botocore.auth import S3SigV4QueryAuth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials as SigningCredentials
+from rich.console import Console
+from rich.table import Table
+
+from gateway.http_client.client import USER_AGENT
+from ops.cli.admin.client import AdminAddress, connect, find_admin_port
+from ops.cli.admin.options import URL_DEFAULT, Dir, Json, Url
+from ops.cli.admin.output import size_text
+from ops.cli.cluster import refuse
+from ops.config.serve_config import ConfigError, check_address
+from placement.runtime.clock import SystemRandomness
+
+KEYS_EACH: Final = 4
+"""Objects that a client writes in turn: what the test takes on the drives is bounded."""
+GAIN_MIN: Final = 1.05
+"""A doubled concurrency that brings less ends the test."""
+TIMEOUT_SECONDS: Final = 60.0
+SIZE_BYTES_MAX: Final = 256 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Level:
+    """What so many clients reached together."""
+
+    operation: str
+    clients: int
+    requests_per_second: float
+    bytes_per_second: float
+    median_ms: float
+    slowest_ms: float
+
+
+class SpeedtestFailed(Exception):
+    """A request was refused, or the store does not answer."""
+
+
+class S3Client:
+    """One client with one connection. Its bodies are not signed: hashing them would be measured, too."""
+
+    def __init__(self, place: AdminAddress, endpoint: str, region: str) -> None:
+        self._endpoint = endpoint.rstrip("/")
+        parts = urlsplit(endpoint)
+        self._connection = connect(parts.netloc, parts.scheme, place.tls_cert, TIMEOUT_SECONDS)
+        keys = SigningCredentials(place.credentials.access_key, str(place.credentials.secret_key))
+        self._signer = S3SigV4QueryAuth(keys, "s3", region, expires=3600)
+
+    def ask(self, method: str, path: str, body: bytes = b"") -> None:
+        """Raises SpeedtestFailed."""
+        request = AWSRequest(method, f"{self._endpoint}{path}")
+        self._signer.add_auth(request)
+        try:
+            target = request.url.removeprefix(self._endpoint)
+            self._connection.request(method, target, body, {"User-Agent": USER_AGENT})
+            answer = self._connection.getresponse()
+            content = answer.read()
+        except (OSError, HTTPException) as error:
+            raise SpeedtestFailed(f"{self._endpoint} cannot be reached: {error}") from error
+        if answer.status >= 300:
+            words = content[:300].decode(errors="replace")
+            said = words.partition("<Message>")[2].partition("</Message>")[0]
+            raise SpeedtestFailed(f"{method} was answered {answer.status}: {said or words}")
+
+    def close(self) -> None:
+        """Let go of the connection."""
+        self._connection.close()
+
+
+def measure(
+    operation: str, clients: Sequence[S3Client], bucket: str, body: bytes, seconds: float
+) -> Level:
+    """All clients at work for so long. None is any more when this ends, with Ctrl-C too. Raises
+    SpeedtestFailed."""
+    taken: list[float] = []
+    failures: list[SpeedtestFailed] = []
+    stopped = threading.Event()
+    began = time.monotonic()
+
+    def work(number: int, client: S3Client) -> None:
+        turn = 0
+        while (now := time.monotonic()) < began + seconds and not stopped.is_set():
+            key = f"/{bucket}/{number}-{turn % KEYS_EACH}"
+            try:
+                client.ask(operation, key, body if operation == "PUT" else b"")
+            except SpeedtestFailed as error:
+                failures.append(error)
+                stopped.set()
+                return
+            taken.append(time.monotonic() - now)
+            turn += 1
+
+    with ThreadPoolExecutor(len(clients)) as pool:
+        try:
+            wait([pool.submit(work, *one) for one in enumerate(clients)])
+        finally:
+            stopped.set()
+    if failures:
+        raise failures[0]
+    rate = len(taken) / (time.monotonic() - began)
+    taken.sort()
+    median, slowest = taken[len(taken) // 2], taken[-1]
+    return Level(
+        operation,
+        len(clients),
+        round(rate, 1),
+        round(rate * len(body)),
+        round(1000 * median, 2),
+        round(1000 * slowest, 2),
+    )
+
+
+def speedtest(
+    make: Callable[[], S3Client], *, size_bytes: int, seconds: float, clients_max: int
+) -> list[Level]:
+    """PUT and GET, each with twice the clients until that brings nothing more; what was stored is deleted.
+    Raises SpeedtestFailed."""
+    randomness = SystemRandomness()
+    bucket, body = f"speedtest-{randomness.token(6).hex()}", randomness.token(size_bytes)
+    clients = [make()]
+    levels: list[Level] = []
+    clients[0].ask("PUT", f"/{bucket}")
+    try:
+        for operation in ("PUT", "GET"):
+            best, count, stored = 0.0, 1, 0
+            limit = clients_max if operation == "PUT" else len(clients)
+            while count <= limit:
+                clients += [make() for _ in range(count - len(clients))]
+                if operation == "GET":
+                    _store(clients, bucket, body, range(stored, count))
+                    stored = count
+                level = measure(operation, clients[:count], bucket, body, seconds)
+                levels.append(level)
+                if level.requests_per_second < best * GAIN_MIN:
+                    break
+                best, count = level.requests_per_second, count * 2
+    finally:
+        cleaner = make()
+        for number in range(len(clients)):
+            for turn in range(KEYS_EACH):
+                cleaner.ask("DELETE", f"/{bucket}/{number}-{turn}")
+        cleaner.ask("DELETE", f"/{bucket}")
+        for client in (*clients, cleaner):
+            client.close()
+    return levels
+
+
+def _store(clients: Sequence[S3Client], bucket: str, body: bytes, numbers: Iterable[int]) -> None:
+    """Every object that these clients will read: a short step may not have written them all."""
+    for number in numbers:
+        for turn in range(KEYS_EACH):
+            clients[number].ask("PUT", f"/{bucket}/{number}-{turn}", body)
+
+
+def register(admin: typer.Typer) -> None:
+    """Add the command."""
+
+    @admin.command("speedtest")
+    def run(
+        size: Annotated[int, typer.Option(help="Bytes of an object.")] = 4 << 20,
+        seconds: Annotated[float, typer.Option(help="How long each step takes.")] = 3.0,
+        clients: Annotated[int, typer.Option(help="At most so many at a time.")] = 64,
+        endpoint: Annotated[
+            str, typer.Option(metavar="URL", help="The S3 port. Default: that of this machine.")
+        ] = "",
+        region: Annotated[str, typer.Option(help="Region that the store signs for.")] = "",
+        url: Url = URL_DEFAULT,
+        directory: Dir = None,
+        as_json: Json = False,
+    ) -> None:
+        """Measure PUT and GET with more and more clients, in a bucket that is deleted afterwards. The clients
+        run in this command: started on the store's machine, they take some of its time."""
+        try:
+            if not 1 <= size <= SIZE_BYTES_MAX or not 1 <= clients <= 256 or not 0 < seconds <= 60:
+                raise ConfigError(
+                    f"--size is up to {SIZE_BYTES_MAX} bytes, --clients up to 256, --seconds up to 60"
+                )
+            check_address("--endpoint", endpoint)
+            place = find_admin_port(url, directory)
+        except ConfigError as error:
+            raise refuse(error) from None
+        where = endpoint or place.s3_url or "http://127.0.0.1:9000"
+        signed_for = region or place.region
+        try:
+            levels = speedtest(
+                lambda: S3Client(place, where, signed_for),
+                size_bytes=size,
+                seconds=seconds,
+                clients_max=clients,
+            )
+        except SpeedtestFailed as error:
+            raise refuse(error, status=1) from None
+        if as_json:
+            typer.echo(json.dumps([asdict(level) for level in levels]))
+            return
+        table = Table("operation", "clients", "requests/s", "throughput", "median", "slowest")
+        for level in levels:
+            table.add_row(
+                level.operation,
+                str(level.clients),
+                f"{level.requests_per_second:,.1f}",
+                f"{size_text(level.bytes_per_second)}/s",
+                f"{level.median_ms:,.1f} ms",
+                f"{level.slowest_ms:,.1f} ms",
+            )
+        Console().print(table)

@@ -1,0 +1,64 @@
+"""The options of `ostraka console`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from ops.cli.cluster import refuse
+from ops.config.port_options import Region, SignInFile, TlsCert, TlsKey
+from ops.config.serve_config import ConfigError, check_address
+
+
+def console(
+    endpoint: Annotated[
+        str, typer.Option(metavar="URL", help="The store's S3 port.")
+    ] = "http://127.0.0.1:9000",
+    admin_url: Annotated[
+        str, typer.Option(metavar="URL", help="Its admin port; '' for none.")
+    ] = "http://127.0.0.1:9001",
+    public_endpoint: Annotated[
+        str,
+        typer.Option(
+            metavar="URL",
+            help="The S3 port as browsers reach it. Default: as the console does; on its own machine,"
+            " that port of the console's host.",
+        ),
+    ] = "",
+    port: Annotated[int, typer.Option(help="The console's port.")] = 9002,
+    bind: Annotated[str, typer.Option(help="Address of that port.")] = "127.0.0.1",
+    region: Region = "us-east-1",
+    tls_cert: TlsCert = None,
+    tls_key: TlsKey = None,
+    session_key_file: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="32 random bytes, the same for all consoles behind one address. Default: new ones.",
+        ),
+    ] = None,
+    sign_in: SignInFile = None,
+) -> None:
+    """Run the web console, in the foreground."""
+    from ops.config.sign_in_file import read_sign_in_file
+    from ops.console.store import Place
+    from ops.processes.console_command import ConsoleConfig, run  # other commands need none of it
+
+    try:
+        if not endpoint:
+            raise ConfigError("--endpoint must name the store")
+        check_address("--endpoint", endpoint)
+        check_address("--admin-url", admin_url)
+        check_address("--public-endpoint", public_endpoint)
+        if (tls_cert is None) != (tls_key is None):
+            raise ConfigError("--tls-cert and --tls-key go together")
+        provider = read_sign_in_file(sign_in)
+    except ConfigError as error:
+        raise refuse(error) from None
+    place = Place(endpoint, admin_url, region, public_endpoint=public_endpoint)
+    certificate = (str(tls_cert or ""), str(tls_key or ""))
+    config = ConsoleConfig(place, bind, port, *certificate, session_key_file, provider)
+    try:
+        run(config)
+    except ConfigError as error:
+        raise refuse(error) from None

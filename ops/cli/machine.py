@@ -1,0 +1,296 @@
+"""The commands `ostraka up`, `ostraka invite`, `ostraka leave` and `ostraka root-keys`."""
+
+import contextlib
+import json
+import os
+import signal
+import sys
+import time
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import typer
+
+from ops.cli.cluster import refuse
+from ops.cli.option_groups import with_option_groups
+from ops.config.port_options import S3Options
+from ops.config.serve_config import DIRECTORY, ConfigError, credentials_from
+from ops.errors import Refused
+from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder, MachineSettings
+from ops.machine.options import MachineOptions, StartOptions, s3_said
+from ops.machine.start import Start, start_of
+
+MACHINES_DEFAULT = 3
+READY_SECONDS = 60.0
+Dir = Annotated[
+    Path,
+    typer.Option(
+        "--dir",
+        envvar=DIRECTORY,
+        help="The machine's settings, keys and metadata, on a disk of its own if you can.",
+    ),
+]
+
+
+@with_option_groups
+def up(
+    context: typer.Context,
+    how: StartOptions,
+    machine: MachineOptions,
+    s3: S3Options,
+    drive: Annotated[
+        list[str] | None, typer.Option(metavar="PATH", help="A drive's mount; repeat for each.")
+    ] = None,
+    directory: Dir = DIRECTORY_DEFAULT,
+) -> None:
+    """Run all that this machine needs to be part of a cluster: as a service where root says so and systemd
+    runs, else in the foreground. Without options it goes on as it was set up. With the folder of a store of
+    `serve` as --dir, that store becomes the first machine of a cluster."""
+    # Log rotation may send SIGHUP during set-up, before the supervisor installs its handler.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+
+    from ops.machine import service
+    from ops.machine.etcd.program import find_etcd
+    from ops.machine.file_repair import repair_files
+    from ops.machine.preflight import check_restart, demand_fit
+    from ops.machine.tokens import TokenRefused
+    from ops.processes.forks import call_itself
+    from ops.processes.node.process import absolute_drives
+    from ops.processes.serve import complain
+
+    if how.join is not None:
+        call_itself("ostraka up")  # lists of processes show no token
+    try:
+        repair_files(MachineFolder(directory), complain)
+        said = machine.said()
+        if drive:
+            said["drives"] = list(absolute_drives(drive))
+        start = start_of(MachineFolder(directory), how, said, s3_said(context, s3))
+        if start.known is None:
+            demand_fit(start)
+        else:
+            check_restart(start, start.known)
+        program = find_etcd(
+            how.etcd_program or start.settings.etcd_program,
+            accept_faulty=how.accept_faulty_etcd or start.known is not None,
+        )
+        start = start.with_etcd(program)
+        if not how.foreground and service.is_possible():
+            _run_service(start)
+        else:
+            _run(start, context.find_root().command)
+    except (ConfigError, TokenRefused, ValueError) as error:
+        raise refuse(error) from None
+    except (Refused, OSError) as error:
+        raise refuse(error, status=1) from None
+
+
+def _run(start: Start, program: Any) -> None:
+    """Set the machine up if it is new, and run it in the foreground."""
+    from ops.machine.supervisor import MachineSupervisor
+    from ops.processes.systemd import READY, notify
+    from ops.store.file_owner import act_as_owner
+
+    act_as_owner(start.folder.path)
+    start.folder.make()
+    lock = start.folder.lock()
+    try:
+        settings = _set_up(start)
+        notify(READY)
+        command_line = partial(program.main, prog_name="ostraka")
+        MachineSupervisor(start.folder, settings, command_line).run()
+    finally:
+        os.close(lock)
+
+
+def _run_service(start: Start) -> None:
+    """Set the machine up if it is new, and start its service."""
+    from ops.machine import service
+
+    folder, settings = start.folder, start.settings
+    text = service.unit(folder, settings, service.own_program())
+    folder.make()
+    if start.known is None or start.how.alone:
+        lock = folder.lock()  # else the service has it
+        try:
+            settings = _set_up(start)
+        finally:
+            os.close(lock)
+    else:
+        _learn(start)
+    service.start_service(folder, settings, text)
+    _say(f"it runs as the service {service.NAME}: journalctl -fu {service.NAME}")
+    if settings.machines <= 1:
+        with contextlib.suppress(KeyboardInterrupt):
+            _await_ready(settings)
+
+
+def _await_ready(settings: MachineSettings) -> None:
+    """For a while: the first object can be put when the command has ended."""
+    import asyncio
+
+    from ops.machine.agent import find_ready_url
+    from placement.runtime.clock import SystemClock
+
+    clock = SystemClock()
+    end = clock.monotonic() + READY_SECONDS
+    _say("waiting until the cluster is ready; the service goes on without this command")
+    while not (url := asyncio.run(find_ready_url(settings))):
+        if clock.monotonic() > end:
+            _say("it still waits for other machines")
+            return
+        time.sleep(0.5)
+    _say(f"ready {url}")
+
+
+def _set_up(start: Start) -> MachineSettings:
+    """Whatever has to be there before the processes start. Raises ConfigError, TokenRefused, Refused."""
+    from ops.machine.agent import renew_certificate
+    from ops.machine.moving import prepare_move
+    from ops.machine.restoring import go_on_alone, restore_machine
+    from ops.machine.set_up import found_cluster, join_cluster, own_address
+    from ops.machine.taking_over import take_over_store
+    from ops.machine.tokens import Token
+    from placement.runtime.clock import SystemClock
+
+    folder, settings = start.folder, start.settings
+    if start.known is not None:
+        _learn(start)
+        if settings.former_addresses:
+            prepare_move(folder, settings)
+        if start.how.alone or folder.state().goes_on_alone:
+            go_on_alone(folder, settings, _say)
+        renew_certificate(folder, settings, SystemClock().now_ns())
+        _introduce(folder, settings)
+        return settings
+    if start.takes_over:
+        settings = take_over_store(folder, settings, _say)
+        _introduce(folder, settings)
+        _show_invitations(folder, settings)
+    elif start.how.restore is not None:
+        settings = restore_machine(folder, settings, start.how.restore, _say)
+        _introduce(folder, settings)
+        _show_invitations(folder, settings)
+    elif (join := start.how.join) is not None:
+        token = Token.parse(_read_token(join))
+        settings = join_cluster(folder, settings, token, _say)
+        _introduce(folder, settings)
+        _say("`ostraka root-keys` prints root's keys")
+    else:
+        settings = msgspec.structs.replace(
+            settings,
+            address=settings.address or own_address(),
+            machines=settings.machines or MACHINES_DEFAULT,
+        )
+        found_cluster(folder, settings, credentials_from(os.environ))
+        _introduce(folder, settings)
+        _show_keys(folder)
+        _show_invitations(folder, settings)
+    return settings
+
+
+def _learn(start: Start) -> None:
+    """What a machine that was set up before is told now."""
+    from ops.machine.moving import parse_peers
+    from ops.machine.set_up import ask_for_members
+
+    if start.how.peer:
+        start.folder.add_endpoints(parse_peers(start.settings, start.how.peer))
+    if start.settings != start.known:
+        start.folder.write_settings(start.settings)
+    if start.how.join is not None:
+        ask_for_members(start.folder, start.settings, _read_token(start.how.join), _say)
+
+
+def _read_token(join: str) -> str:
+    return sys.stdin.readline() if join == "-" else join
+
+
+def _introduce(folder: MachineFolder, settings: MachineSettings) -> None:
+    _say(f"machine {settings.name} at {settings.address}; all that it knows is in {folder.path}")
+
+
+def _show_keys(folder: MachineFolder) -> None:
+    """On a terminal only: what a service says is logged."""
+    if not sys.stdout.isatty():
+        _say(f"root's keys are in {folder.credentials}")
+        return
+    shown = msgspec.json.decode(folder.credentials.read_bytes())
+    _say(f"root's access key  {shown['access_key']}\nroot's secret key  {shown['secret_key']}")
+
+
+def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
+    """For the machines that the first one waits for: they are secrets, too."""
+    from ops.machine.set_up import new_token
+
+    if settings.machines <= 1 or not sys.stdout.isatty():
+        _say("`ostraka invite` lets the next machine in")
+        return
+    _say("on each of the other machines run one of these lines, within an hour:")
+    for _ in range(settings.machines - 1):
+        _say(f"  ostraka up --join {new_token(folder, settings)} --drive …")
+
+
+def _say(words: str) -> None:
+    typer.echo(words)
+    sys.stdout.flush()
+
+
+def _machine(
+    directory: Path, *, may_have_left: bool = False
+) -> tuple[MachineFolder, MachineSettings]:
+    """The machine that was set up there; ends the command where there is none."""
+    from ops.store.file_owner import act_as_owner
+
+    try:
+        act_as_owner(directory)
+        folder = MachineFolder(directory)
+        settings = folder.settings()
+        if settings is None or (folder.has_left() and not may_have_left):
+            raise ConfigError(
+                f"{directory} holds no machine of a cluster: --dir names the folder that `ostraka up` was given"
+            )
+    except (ConfigError, OSError) as error:
+        raise refuse(error) from None
+    return folder, settings
+
+
+def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
+    """Print the command that lets one more machine into the cluster, within an hour."""
+    from ops.machine.set_up import new_token
+
+    folder, settings = _machine(directory)
+    try:
+        token = new_token(folder, settings)
+    except OSError as error:
+        raise refuse(error, status=1) from None
+    _say(f"ostraka up --join {token} --drive …")
+
+
+def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
+    """Print root's access key and secret key as JSON. Works on every machine of a running cluster."""
+    from ops.cli.admin.cluster_gateway import root_of
+
+    _machine(directory)
+    try:
+        root = root_of(directory)
+    except ConfigError as error:
+        raise refuse(error, status=1) from None
+    _say(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))
+
+
+def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
+    """Move everything off this machine's drives, and take it out of its cluster. May be stopped and run again."""
+    import asyncio
+
+    from ops.machine.leaving import leave_cluster
+    from placement.errors import PlacementError
+    from placement.map_changes import MapRefused
+
+    folder, settings = _machine(directory, may_have_left=True)  # and not have told the others
+    try:
+        asyncio.run(leave_cluster(folder, settings, _say))
+    except (Refused, MapRefused, ConfigError, PlacementError) as error:
+        raise refuse(error, status=1) from None

@@ -1,0 +1,189 @@
+"""The `ostraka` command line."""
+
+import functools
+import os
+import sys
+from collections.abc import Sequence
+from importlib.metadata import version
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from ops.cli import cluster as cluster_cli
+from ops.cli import console as console_cli
+from ops.cli import machine as machine_cli
+from ops.cli.option_groups import with_option_groups
+from ops.cli.usage_errors import UsageError, sentence_of
+from ops.config.port_options import AdminPort, Bind, Port, S3Options, SignInFile
+from ops.config.serve_config import ConfigError, ServeConfig, credentials_from, drive_settings
+from placement.schemes import Scheme
+
+app = typer.Typer(
+    name="ostraka",
+    help="An S3-compatible object store with erasure coding.",
+    no_args_is_help=True,
+    add_completion=False,
+    pretty_exceptions_enable=False,
+)
+
+
+def _show_version(wanted: bool) -> None:
+    if wanted:
+        typer.echo(f"ostraka {version('ostraka')}")
+        raise typer.Exit
+
+
+@app.callback()
+def ostraka(
+    _: Annotated[
+        bool,
+        typer.Option("--version", help="Show the version.", callback=_show_version, is_eager=True),
+    ] = False,
+) -> None:
+    """An S3-compatible object store with erasure coding."""
+
+
+@app.command()
+@with_option_groups
+def serve(
+    s3: S3Options,
+    directory: Annotated[str, typer.Argument(metavar="DIR", help="Where the store lives.")],
+    drives: Annotated[
+        int | None, typer.Option(help="Folders drive1 … driveN under DIR (default 6).")
+    ] = None,
+    drive: Annotated[
+        list[str] | None, typer.Option(metavar="PATH", help="A drive's mount; repeat for each.")
+    ] = None,
+    scheme: Annotated[
+        str | None, typer.Option(metavar="K+M", help="Default: what the drives allow; 4+2 at six.")
+    ] = None,
+    less_redundancy: Annotated[
+        bool,
+        typer.Option(
+            "--less-redundancy", help="Accept a --scheme that survives the loss of fewer drives."
+        ),
+    ] = False,
+    port: Port = 9000,
+    admin_port: AdminPort = 9001,
+    console_port: Annotated[
+        int | None, typer.Option(help="The web console, for browsers. Default: none.")
+    ] = None,
+    public_endpoint: Annotated[
+        str,
+        typer.Option(
+            metavar="URL",
+            help="Where browsers reach S3, for the console's links. Default: --port of the console's host.",
+        ),
+    ] = "",
+    sign_in: SignInFile = None,
+    bind: Bind = "127.0.0.1",
+    key_on_drives: Annotated[
+        bool,
+        typer.Option(
+            help="Keep the cluster key and root's credentials on the drives, too: then they are all that a new DIR needs."
+        ),
+    ] = False,
+) -> None:
+    """Run a whole store on this machine, in the foreground."""
+    from ops.config.sign_in_file import read_sign_in_file
+    from ops.processes.serve import serve as run  # other commands need none of it
+
+    try:
+        credentials = credentials_from(os.environ)
+        config = ServeConfig(
+            directory=_folder(directory),
+            drives=drive_settings(_folder(directory), drives, tuple(drive or ())),
+            scheme=Scheme.parse(scheme) if scheme else None,
+            less_redundancy=less_redundancy,
+            bind=bind,
+            port=port,
+            admin_port=admin_port,
+            console_port=console_port,
+            public_endpoint=public_endpoint,
+            sign_in=read_sign_in_file(sign_in),
+            key_on_drives=key_on_drives,
+            **s3.settings(),
+        )
+    except (ConfigError, ValueError) as error:
+        raise cluster_cli.refuse(error) from None
+    raise typer.Exit(run(config, credentials))
+
+
+app.command("up")(machine_cli.up)
+app.command("invite")(machine_cli.invite)
+app.command("leave")(machine_cli.leave)
+app.command("root-keys")(machine_cli.root_keys)
+app.command("node")(cluster_cli.node)
+app.command("gateway")(cluster_cli.gateway)
+app.command("keeper")(cluster_cli.keeper)
+app.command("console")(console_cli.console)
+
+
+def _folder(directory: str) -> Path:
+    if not directory or "\0" in directory:
+        raise ConfigError("DIR must name a folder")
+    if "://" in directory:
+        raise ConfigError(f"DIR is a folder of this machine, not an address like {directory}")
+    if "{" in directory and ".." in directory and not os.path.lexists(directory):
+        raise ConfigError(f"DIR is one folder: name drives with --drive '{directory}'")
+    return Path(directory).absolute()
+
+
+def _open_standard_streams() -> None:
+    """Where the caller closed them (`<&-`): else the next files take their numbers, and what is meant
+    for a stream goes into a lock or a socket."""
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
+        pass
+    os.close(descriptor)
+    sys.stdout = sys.stdout or os.fdopen(1, "w")
+    sys.stderr = sys.stderr or os.fdopen(2, "w")
+
+
+def main() -> None:
+    """Entry point of the `ostraka` script."""
+    _open_standard_streams()
+    sys.exit(run(sys.argv[1:]))
+
+
+@functools.cache
+def parser(*, with_admin: bool) -> Any:
+    """Of all commands; those below `admin` load rich and the HTTP client."""
+    if with_admin:
+        from ops.cli.admin.main import admin
+
+        below = admin
+    else:
+        below = typer.Typer(help="Operator commands.")
+    app.registered_groups.clear()
+    app.add_typer(below, name="admin")
+    return typer.main.get_command(app)
+
+
+def run(words: Sequence[str]) -> int:
+    """Run a command line; the exit status."""
+    try:
+        status = parser(with_admin="admin" in words[:1])(
+            words, prog_name="ostraka", standalone_mode=False
+        )
+    except UsageError as error:
+        if type(error).__name__ == "NoArgsIsHelpError":
+            typer.echo(str(error), err=True)
+        else:
+            typer.echo(f"ostraka: {sentence_of(error, _elsewhere(words))}", err=True)
+        return 2
+    except typer.Abort:
+        typer.echo("ostraka: stopped", err=True)
+        return 1
+    except BrokenPipeError:  # its reader has left, as `head` does
+        sys.stdout = open(os.devnull, "w")  # noqa: SIM115 - what is left to be flushed goes there
+        return 1
+    return status if isinstance(status, int) else 0
+
+
+def _elsewhere(words: Sequence[str]) -> dict[str, str]:
+    """Commands of `admin`, for who leaves that word out."""
+    if "admin" in words[:1]:
+        return {}
+    found = parser(with_admin=True).commands["admin"].commands
+    return {name: f"ostraka admin {name}" for name in found} | {"join": "ostraka up --join TOKEN"}

@@ -1,0 +1,76 @@
+"""The JSON file of `--sign-in FILE`: an OpenID Connect provider that people sign in to the console with.
+
+{"issuer": "https://login.example.com/realms/main", "client_id": "ostraka-console",
+ "client_secret_file": "client-secret", "console_url": "https://console.example.com",
+ "roles": ["arn:aws:iam::000000000000:role/staff"], "name": "Example",
+ "scopes": ["openid", "profile", "email", "groups"]}
+
+The secret, the name and the scopes are optional. Paths may be relative to the file.
+"""
+
+import re
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+import msgspec
+
+from gateway.domain.identity.iam import PROVIDER_URL, role_in_arn
+from gateway.http_client.client import is_own_host
+from ops.config.serve_config import ConfigError, check_address
+from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
+
+_SCOPE: Final = re.compile(r"[!#-\[\]-~]+")
+"""RFC 6749, 3.3: printable ASCII without spaces, quotation marks and backslashes."""
+
+
+class _SignInFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    issuer: str
+    client_id: str
+    console_url: str
+    roles: tuple[str, ...]
+    client_secret_file: str = ""
+    name: str = ""
+    scopes: tuple[str, ...] = DEFAULT_SCOPES
+
+
+def read_sign_in_file(path: Path | None) -> SignInSettings | None:
+    """The settings in the file; None without one. Raises ConfigError."""
+    if path is None:
+        return None
+    option = f"--sign-in {path}"
+    try:
+        found = msgspec.json.decode(path.read_bytes(), type=_SignInFile)
+    except (OSError, msgspec.MsgspecError) as error:
+        raise ConfigError(f"{option}: {error}") from error
+    check_address(f"{option}: console_url", found.console_url)
+    if not PROVIDER_URL.fullmatch(found.issuer):
+        raise ConfigError(f"{option}: issuer must be like https://login.example.com/realms/main")
+    for name, url in (("issuer", found.issuer), ("console_url", found.console_url)):
+        parts = urlsplit(url)
+        if parts.scheme != "https" and not is_own_host(parts):
+            raise ConfigError(f"{option}: {name} must begin with https, unless it is this machine")
+    if not found.client_id or not found.client_id.isprintable():
+        raise ConfigError(f"{option}: client_id is the console's name at the provider")
+    for role in found.roles:
+        if role_in_arn(role) is None:
+            raise ConfigError(f"{option}: {role!r} is not the ARN of a role")
+    if not found.roles:
+        raise ConfigError(f"{option}: roles must name one that trusts the provider")
+    if "openid" not in found.scopes or not all(map(_SCOPE.fullmatch, found.scopes)):
+        raise ConfigError(
+            f'{option}: scopes must include "openid" and have one scope in each string.'
+            ' Example: ["openid", "profile", "email", "groups"]'
+        )
+    secret = path.absolute().parent / found.client_secret_file if found.client_secret_file else None
+    if secret is not None and not secret.is_file():
+        raise ConfigError(f"{option}: {secret} is not a file")
+    return SignInSettings(
+        found.name or urlsplit(found.issuer).hostname or "",
+        found.issuer,
+        found.client_id,
+        found.console_url.rstrip("/"),
+        found.roles,
+        str(secret or ""),
+        found.scopes,
+    )

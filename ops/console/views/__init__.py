@@ -1,0 +1,1 @@
+"""Pure functions that prepare data for the templates of the console."""

@@ -1,0 +1,124 @@
+"""Says in sentences how a store is, and what needs attention. Pure."""
+
+import shlex
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
+
+from ops.admin.shared_disks import space_of
+from ops.console.handlers import size_text
+from ops.health.document import health_in
+from ops.health.problems import Code
+from ops.health.result import Health, Problem, Severity, State
+from ops.health.text import amount_text, headline_of, message_of, tolerance_text
+from ops.text.language import say
+
+LOW_SPACE: Final = 0.15
+WORK: Final = (
+    *("repair", "re-encoding", "moves", "garbage", "sweep", "lifecycle", "replication"),
+    *("notifications", "inventories", "scrub"),
+)
+"""Duties that are shown, in this order."""
+_DRIVE_CHANGES: Final[dict[str, str]] = {
+    Code.DRIVE_OFFLINE: "adopt",
+    Code.DRIVE_EMPTY: "adopt",
+    Code.DRIVE_UNMOUNTED: "adopt",
+    Code.DRIVES_REPLACEABLE: "out",
+    Code.DRIVES_REMOVABLE: "remove",
+}
+"""For these problems the console offers a button instead of a command."""
+
+
+class Finding(NamedTuple):
+    """A problem in the reader's language. `change` is a drive change that the console can make for `drives`."""
+
+    sentence: str
+    runbook: str = ""
+    command: str = ""
+    change: str = ""
+    drives: tuple[str, ...] = ()
+
+
+class Summary(NamedTuple):
+    """The health of the store for the top of a page. `notes` are problems that need no attention."""
+
+    state: str
+    headline: str
+    tolerance: str
+    findings: list[Finding]
+    notes: list[Finding]
+
+
+class Job(NamedTuple):
+    """Background work. `left` and `until` are texts, or ""; `part` is done, None: nobody knows."""
+
+    title: str
+    pace: str
+    left: str
+    until: str
+    part: float | None = None
+
+
+def summary_of(status: Mapping[str, Any]) -> Summary:
+    """Translate the health in a status document."""
+    health = health_in(status)
+    findings = [_finding(one) for one in health.problems if one.severity is not Severity.INFO]
+    free, capacity = space_of(status)
+    if capacity and free / capacity < LOW_SPACE:
+        sentence = say("findings.low_space", size=size_text(free))
+        findings.append(Finding(sentence, "OstrakaCapacityLow"))
+    notes = [_finding(one) for one in health.problems if one.severity is Severity.INFO]
+    return Summary(_state_of(health), headline_of(health), tolerance_text(health), findings, notes)
+
+
+def _finding(problem: Problem) -> Finding:
+    command = shlex.join(problem.command)
+    if command and problem.machine:
+        command += f"  # {say('health.on_machine', machine=problem.machine)}"
+    drives = tuple(drive.id for drive in problem.drives)
+    change = _DRIVE_CHANGES.get(problem.code, "")
+    return Finding(message_of(problem), problem.runbook, command, change, drives)
+
+
+def _state_of(health: Health) -> str:
+    """Return the state, or "busy" if the store is degraded only by routine background work."""
+    is_routine = all(problem.severity is Severity.INFO for problem in health.problems)
+    return "busy" if health.state is State.DEGRADED and is_routine else health.state.value
+
+
+def jobs_of(status: Mapping[str, Any]) -> list[Job]:
+    """The background work that goes on or waits."""
+    jobs = []
+    for name in WORK:
+        duty = status["duties"].get(name, {})
+        pace, left = duty.get("per_second") or 0.0, duty.get("left") or 0
+        if pace < 2 and not left:
+            continue
+        unit = duty.get("unit", "")
+        until = duration_text(duty["eta_seconds"]) if duty.get("eta_seconds") else ""
+        told = say("home.pace", amount=_amount(pace, unit)) if pace >= 2 else ""
+        still = say("home.left", amount=_amount(left, unit)) if left else ""
+        jobs.append(Job(say(f"duties.{name}"), told, still, until, duty.get("part")))
+    return jobs
+
+
+def _amount(count: float, unit: str) -> str:
+    return size_text(count) if unit == "bytes" else amount_text(count, unit)
+
+
+def duration_text(seconds: float) -> str:
+    """In the largest unit that has at least two."""
+    for size, unit in (
+        (2_592_000, "months"),
+        (604_800, "weeks"),
+        (86_400, "days"),
+        (3600, "hours"),
+        (60, "minutes"),
+    ):
+        if seconds >= 2 * size:
+            return say(unit, count=round(seconds / size))
+    return say("seconds", count=round(seconds))
+
+
+def full_text(seconds: float | None) -> str:
+    """When the drives will be full; "" where that cannot be said."""
+    return "" if seconds is None else say("home.full_in", time=duration_text(seconds))

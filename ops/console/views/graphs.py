@@ -1,0 +1,67 @@
+"""Graphs of a store's requests as paths of SVG. Pure."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from ops.console.handlers import size_text
+from ops.text.language import number_text, say
+
+HEIGHT: Final = 100
+Text = Callable[[float], str]
+
+
+class Graph(NamedTuple):
+    """`path` is the line through the `values`, each a step of 1 further to the right, and what is below it.
+    They are texts, as are the newest and the largest of them."""
+
+    title: str
+    now: str
+    most: str
+    path: str
+    values: tuple[str, ...]
+
+
+def graph_of(title: str, values: Sequence[float], text: Text) -> Graph:
+    """The largest value fills the height. There is one, at least."""
+    most = max(values)
+    heights = [HEIGHT - round(value / most * HEIGHT) if most else HEIGHT for value in values]
+    line = " ".join(f"{place} {height}" for place, height in enumerate(heights))
+    texts = tuple(map(text, values))
+    # Its ends are out of sight.
+    path = f"M-1 {HEIGHT}V{heights[0]}L{line}H{len(values)}V{HEIGHT}Z"
+    return Graph(title, texts[-1], text(most), path, texts)
+
+
+def graphs_of(history: Mapping[str, Any]) -> list[Graph]:
+    """Of what the admin port tells; none where it tells nothing."""
+    rates = history.get("rates")
+    if not rates:
+        return []
+    return [
+        graph_of(say("graphs.requests"), rates["requests"], _per_second),
+        graph_of(say("graphs.failures"), rates["failures"], _per_second),
+        graph_of(say("graphs.received"), rates["received_bytes"], _bytes_per_second),
+        graph_of(say("graphs.sent"), rates["sent_bytes"], _bytes_per_second),
+        graph_of(say("graphs.half"), rates["half_seconds"], _time),
+        graph_of(say("graphs.most"), rates["most_seconds"], _time),
+    ]
+
+
+def _per_second(number: float) -> str:
+    if number >= 10 or not number:
+        return f"{number_text(number, ',.0f')}/s"
+    if number >= 0.05:
+        return f"{number_text(number, '.1f')}/s"
+    return f"{number_text(number * 60, '.2g')}/min"
+
+
+def _bytes_per_second(size_bytes: float) -> str:
+    return f"{size_text(size_bytes)}/s"
+
+
+def _time(seconds: float) -> str:
+    if not seconds:
+        return "–"
+    if seconds >= 1:
+        return f"{number_text(seconds, '.3g')} s"
+    return f"{number_text(seconds * 1000, '.3g')} ms"

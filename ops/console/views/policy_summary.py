@@ -1,0 +1,48 @@
+"""Says in words what a policy of a user, group or role allows and forbids. Pure."""
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from ops.text.language import has_text, say
+
+_EVERYTHING = ("*", "s3:*")
+
+
+def policy_words(document: str) -> list[str]:
+    """A sentence for each of its statements; none for what is no policy."""
+    try:
+        statements = json.loads(document)["Statement"]
+        return [_sentence(each) for each in _listed(statements)]
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return []
+
+
+def _sentence(statement: Mapping[str, Any]) -> str:
+    allows = statement["Effect"] == "Allow"
+    is_turned = "NotAction" in statement or "NotResource" in statement
+    if is_turned:  # all but some
+        return say("policies.turned")
+    actions = [_action(str(each)) for each in _listed(statement["Action"])]
+    places = [_place(str(each)) for each in _listed(statement["Resource"])]
+    said = say(
+        "policies.allows" if allows else "policies.forbids",
+        what=", ".join(actions),
+        where=", ".join(places),
+    )
+    return f"{said} {say('policies.conditions')}" if statement.get("Condition") else said
+
+
+def _action(name: str) -> str:
+    if name in _EVERYTHING:
+        return say("policies.everything")
+    key = f"try.{name.removeprefix('s3:')}"
+    return say(key) if has_text(key) and name.startswith("s3:") else name
+
+
+def _place(resource: str) -> str:
+    return say("policies.everywhere") if resource == "*" else resource.removeprefix("arn:aws:s3:::")
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]

@@ -1,0 +1,70 @@
+"""The drives of a store as a ring: each with an arc as long as its share of all shards. Pure."""
+
+from collections.abc import Mapping, Sequence
+from math import cos, pi, sin
+from typing import Final, NamedTuple
+
+from ops.console.views.drives import Machine
+from ops.text.language import number_text, say
+
+RADIUS: Final = 90
+INNER: Final = 74
+"""Where the lines to the shards of a file end."""
+_GAP_OF_MACHINES: Final = 0.006
+_GAP_OF_DRIVES: Final = 0.002
+"""Parts of the whole ring."""
+
+
+class Arc(NamedTuple):
+    """`path` of SVG; `title` is what it stands for."""
+
+    path: str
+    colour: int
+    title: str
+    is_gone: bool = False
+
+
+class Ring(NamedTuple):
+    """`files`: of some files the places of their shards, as paths from the middle."""
+
+    arcs: tuple[Arc, ...]
+    files: tuple[str, ...]
+
+
+def ring_of(machines: Sequence[Machine], files: Sequence[Sequence[str]]) -> Ring:
+    """`files`: the drives that hold the shards of each."""
+    arcs: list[Arc] = []
+    middles: dict[str, float] = {}
+    at = 0.0
+    for machine in machines:
+        for drive in machine.drives:
+            if not drive.share:
+                continue
+            last = drive is machine.drives[-1]
+            gap = _GAP_OF_MACHINES if last else _GAP_OF_DRIVES
+            end = at + drive.share
+            share = f"{number_text(drive.share * 100, '.1f')} %"
+            title = f"{machine.name} {drive.path}: {share}".strip()
+            if drive.is_gone:
+                title += f", {say(f'drive_states.{drive.state}')}"
+            path = _arc(at, max(end - gap, at + drive.share / 2))
+            arcs.append(Arc(path, machine.colour, title, drive.is_gone))
+            middles[drive.id] = at + drive.share / 2
+            at = end
+    return Ring(tuple(arcs), tuple(_lines(middles, file) for file in files))
+
+
+def _arc(begin: float, end: float) -> str:
+    """One that goes all the way round would begin where it ends, and not be seen."""
+    end = min(end, begin + 0.999)
+    return f"M{_point(begin, RADIUS)}A{RADIUS} {RADIUS} 0 {int(end - begin > 0.5)} 1 {_point(end, RADIUS)}"
+
+
+def _lines(middles: Mapping[str, float], drives: Sequence[str]) -> str:
+    return "".join(f"M0 0L{_point(middles[drive], INNER)}" for drive in drives if drive in middles)
+
+
+def _point(part: float, radius: int) -> str:
+    """From the top, clockwise."""
+    angle = 2 * pi * part - pi / 2
+    return f"{radius * cos(angle):.1f} {radius * sin(angle):.1f}"

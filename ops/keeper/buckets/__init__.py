@@ -1,0 +1,1 @@
+"""Background jobs for bucket features: lifecycle, accounting and S3 Inventory."""

@@ -1,0 +1,209 @@
+"""Writes an S3 Inventory report: gzipped CSV files and their manifest.
+
+The records are read as they were at one instant, unless so much changes meanwhile that the metadata
+forgets it: then the rest is newer. With each file it is noted how far the report is, so that another keeper
+goes on from there. Memory: one file, and a page.
+"""
+
+import hashlib
+import logging
+import zlib
+from collections.abc import AsyncIterator
+from typing import Final
+from uuid import UUID
+
+import msgspec
+
+from gateway.context import Context
+from gateway.domain.acl import GROUPS
+from gateway.domain.bucket_inventory import (
+    InventoryRule,
+    columns_of,
+    hive_moment,
+    moment,
+    reports_prefix,
+)
+from gateway.domain.encryption import Kind, Wanted
+from gateway.metadata import keys
+from gateway.metadata.buckets.inventories import ReportFile, ReportRecord
+from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
+from gateway.metadata.records import RecordError, encode
+from gateway.operations.objects.service_objects import put_service_object
+from ops.keeper.buckets.inventory_lines import Lines
+from placement.errors import Compacted
+from placement.metastore.interface import KeyValue, Put, Range, Txn, prefix_end, unchanged
+
+FILE_SIZE_BYTES: Final = 8 << 20
+"""Of a compressed file, at least, but of the last one."""
+PAGE_RECORDS: Final = 500
+_GZIP: Final = 16 + zlib.MAX_WBITS
+_OF_ACCOUNTS: Final = frozenset({"ObjectOwner", "ObjectAccessControlList"})
+_FORMAT_VERSION: Final = "2016-11-30"
+
+log = logging.getLogger("ostraka.keeper.inventories")
+
+
+class Overtaken(Exception):
+    """Another keeper goes on with the report."""
+
+
+class _File:
+    """A gzipped file in the making."""
+
+    def __init__(self) -> None:
+        self._compressor = zlib.compressobj(wbits=_GZIP)
+        self._pieces: list[bytes] = []
+        self.size_bytes = 0
+        self.is_empty = True
+
+    def add(self, lines: bytes) -> None:
+        self.is_empty = self.is_empty and not lines
+        self._take(self._compressor.compress(lines))
+
+    def finish(self) -> bytes:
+        self._take(self._compressor.flush())
+        return b"".join(self._pieces)
+
+    def _take(self, piece: bytes) -> None:
+        self._pieces.append(piece)
+        self.size_bytes += len(piece)
+
+
+class Report:
+    """One report under way. `record` says how far it is, as noted at `revision` (0: not yet)."""
+
+    def __init__(
+        self,
+        context: Context,
+        source: BucketEntry,
+        target: BucketEntry,
+        rule: InventoryRule,
+        record: ReportRecord,
+        revision: int,
+    ) -> None:
+        self._context = context
+        self._source = source
+        self._target = target
+        self._rule = rule
+        self._record = record
+        self._revision = revision
+        self._prefix = reports_prefix(rule, source.name)
+
+    async def write(self) -> AsyncIterator[int]:
+        """Page by page, each with how many records it told. Raises Overtaken, and what a PUT is refused
+        with."""
+        lines = Lines(self._source.name, self._rule, self._source.lifecycle)
+        file, last = _File(), b""
+        async for page in self._pages(self._record.after):
+            file.add(lines.of(page, await self._canonical_ids(page)))
+            last = page[-1].record_key
+            if file.size_bytes >= FILE_SIZE_BYTES:
+                await self._store(file, last)
+                file = _File()
+            yield len(page)
+        if not file.is_empty:
+            await self._store(file, last)
+        await self._publish()
+        await self._note(ReportRecord(started_ms=self._record.started_ms, is_done=True))
+
+    async def _pages(self, after: bytes) -> AsyncIterator[list[ObjectEntry]]:
+        """Current objects, and where all versions are asked for, markers and what is not current."""
+        told = keys.escape((self._rule.filter or "").encode())
+        objects = keys.objects_of(self._source.bucket_id) + told
+        families = [objects]
+        if self._rule.all_versions:
+            families += [keys.marker(objects), keys.versions_of(objects)]
+        revision = 0
+        for family in families:
+            start, end = family, prefix_end(family)
+            if after:
+                if not after.startswith(family[:2]):
+                    continue
+                start, after = after + b"\x00", b""
+            while True:
+                try:
+                    request = Range(start, end, limit=PAGE_RECORDS, revision=revision)
+                    found = await self._context.metadata.metastore.range(request)
+                except Compacted:
+                    revision = 0
+                    continue
+                revision = revision or found.revision
+                if page := [each for kv in found.kvs if (each := _readable(kv)) is not None]:
+                    yield page
+                if not found.more:
+                    break
+                start = found.kvs[-1].key + b"\x00"
+
+    async def _canonical_ids(self, page: list[ObjectEntry]) -> dict[str, str]:
+        """Those of owners and grantees by account, where the report tells them."""
+        if _OF_ACCOUNTS.isdisjoint(self._rule.fields):
+            return {}
+        accounts = {entry.record.owner for entry in page}
+        accounts |= {grantee for entry in page for grantee, _ in entry.record.acl or ()}
+        found: dict[str, str] = {}
+        for account_id in accounts - GROUPS.keys():
+            account = await self._context.metadata.accounts.account(account_id)
+            if account is not None:
+                found[account_id] = account.canonical_id
+        return found
+
+    async def _store(self, file: _File, last: bytes) -> None:
+        """A file whose last line tells the record of that key."""
+        data = file.finish()
+        name = UUID(bytes=self._context.randomness.token(16), version=4)
+        key = f"{self._prefix}/data/{name}.csv.gz"
+        await self._put(key, data, "application/x-gzip")
+        stored = ReportFile(key=key, size_bytes=len(data), md5=_md5(data).digest())
+        files = (*self._record.files, stored)
+        await self._note(msgspec.structs.replace(self._record, files=files, after=last))
+
+    async def _publish(self) -> None:
+        """The manifest comes last but for its checksum: who sees it finds all that it names."""
+        rule, files, at_ms = self._rule, self._record.files, self._record.started_ms
+        manifest = {
+            "sourceBucket": self._source.name,
+            "destinationBucket": f"arn:aws:s3:::{rule.bucket}",
+            "version": _FORMAT_VERSION,
+            "creationTimestamp": str(at_ms),
+            "fileFormat": "CSV",
+            "fileSchema": ", ".join(columns_of(rule)),
+            "files": [
+                {"key": file.key, "size": file.size_bytes, "MD5checksum": file.md5.hex()}
+                for file in files
+            ],
+        }
+        text = msgspec.json.format(msgspec.json.encode(manifest))
+        links = "\n".join(f"s3://{rule.bucket}/{file.key}" for file in files)
+        hive = f"{self._prefix}/hive/dt={hive_moment(at_ms)}/symlink.txt"
+        folder = f"{self._prefix}/{moment(at_ms)}"
+        await self._put(hive, links.encode(), "text/plain")
+        await self._put(f"{folder}/manifest.json", text, "application/json")
+        checksum = _md5(text).hexdigest().encode()
+        await self._put(f"{folder}/manifest.checksum", checksum, "text/plain")
+
+    async def _put(self, key: str, data: bytes, content_type: str) -> None:
+        rule = self._rule
+        wanted = Wanted(Kind(rule.encryption), rule.key_id) if rule.encryption else None
+        await put_service_object(
+            self._context, self._target, key, data, content_type=content_type, encryption=wanted
+        )
+
+    async def _note(self, record: ReportRecord) -> None:
+        key = keys.report(self._source.bucket_id, self._rule.id)
+        txn = Txn((unchanged(key, self._revision),), (Put(key, encode(record)),))
+        noted = await self._context.metadata.metastore.txn(txn)
+        if not noted.succeeded:
+            raise Overtaken
+        self._record, self._revision = record, noted.revision
+
+
+def _readable(kv: KeyValue) -> ObjectEntry | None:
+    try:
+        return object_entry(kv.key, kv)
+    except RecordError as error:
+        log.warning("%r is left out of an inventory: %s", kv.key, error)
+        return None
+
+
+def _md5(data: bytes) -> "hashlib._Hash":
+    return hashlib.md5(data, usedforsecurity=False)

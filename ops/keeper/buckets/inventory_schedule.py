@@ -1,0 +1,125 @@
+"""Schedules the S3 Inventory reports that buckets ask for."""
+
+import logging
+from collections.abc import AsyncIterator
+from typing import Final
+
+from gateway.context import Context
+from gateway.domain.bucket_inventory import InventoryRule, due_ms
+from gateway.domain.encryption import EncryptionRefused
+from gateway.kms.port import KeyServiceError
+from gateway.metadata import keys
+from gateway.metadata.buckets.inventories import ReportRecord, pack_inventories, stored_inventories
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.errors import MetadataError, NoSuchBucket
+from gateway.metadata.records import BucketRecord, RecordError, decode
+from gateway.objects.errors import ObjectsError
+from gateway.s3.errors import S3Error
+from ops.keeper.buckets.inventory_report import Overtaken, Report
+from ops.keeper.buckets.lifecycle import day_seconds
+from placement.errors import PlacementError
+from placement.metastore.interface import DeleteRange, KeyValue, Txn, unchanged
+from placement.metastore.pages import all_under
+
+PAGE_BUCKETS: Final = 500
+_EVERY_SECONDS_MAX: Final = 600.0
+_REFUSALS: Final = (
+    *(S3Error, MetadataError, PlacementError, ObjectsError),
+    *(EncryptionRefused, KeyServiceError, RecordError),
+)
+
+log = logging.getLogger("ostraka.keeper.inventories")
+
+
+class InventoryReports:
+    """The duty: a page a call."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._metastore = context.metadata.metastore
+        self._day_ms = int(day_seconds() * 1000)
+        self._steps: AsyncIterator[None] | None = None
+        self.every_seconds = min(_EVERY_SECONDS_MAX, self._day_ms / 1000 / 5)
+        self.listed = 0
+        """Records in reports, since the process began."""
+
+    async def work(self) -> bool:
+        """One page; whether the pass goes on."""
+        steps, self._steps = self._steps or self._pass(), None
+        async for _ in steps:
+            self._steps = steps
+            return True
+        return False
+
+    async def _pass(self) -> AsyncIterator[None]:
+        known = {
+            kv.key: kv
+            async for kv in all_under(self._metastore, keys.REPORTS, page_keys=PAGE_BUCKETS)
+        }
+        async for kv in all_under(self._metastore, keys.BUCKETS, page_keys=PAGE_BUCKETS):
+            if (entry := await self._bucket(kv)) is None:
+                continue
+            for rule in stored_inventories(entry.record.inventories, entry.name):
+                last = known.pop(keys.report(entry.bucket_id, rule.id), None)
+                if not rule.is_enabled:
+                    continue
+                try:
+                    async for _ in self._report(entry, rule, last):
+                        yield
+                except Overtaken:
+                    return
+                except _REFUSALS as error:
+                    words = "the inventory %s of bucket %s is not written: %s"
+                    log.warning(words, rule.id, entry.name, error)
+        for kv in known.values():  # of configurations and buckets that are gone
+            compares = (unchanged(kv.key, kv.mod_revision),)
+            await self._metastore.txn(Txn(compares, (DeleteRange(kv.key),)))
+
+    async def _bucket(self, kv: KeyValue) -> BucketEntry | None:
+        """A bucket that has configurations."""
+        name = kv.key[len(keys.BUCKETS) :].decode()
+        try:
+            if decode(BucketRecord, kv.value).inventories:
+                return await self._context.metadata.buckets.read_unasked(name)
+        except (MetadataError, RecordError) as error:
+            log.warning("bucket %s is left out of inventories: %s", name, error)
+        return None
+
+    async def _report(
+        self, source: BucketEntry, rule: InventoryRule, last: KeyValue | None
+    ) -> AsyncIterator[None]:
+        """A new report if one is due, or the rest of one that was begun for the same."""
+        now_ms = self._context.metadata.now_ms()
+        before = _noted(last)
+        if before is not None and before.is_done:
+            is_ahead = before.started_ms > now_ms + self._day_ms  # by a clock that was
+            if now_ms < due_ms(rule, before.started_ms, self._day_ms) and not is_ahead:
+                return
+            before = None
+        target, packed = await self._target(source, rule), pack_inventories((rule,))
+        record = ReportRecord(started_ms=now_ms, rule=packed, target=target.bucket_id)
+        if before is not None and (before.rule, before.target) == (record.rule, record.target):
+            record = before
+        revision = 0 if last is None else last.mod_revision
+        report = Report(self._context, source, target, rule, record, revision)
+        async for listed in report.write():
+            self.listed += listed
+            yield
+
+    async def _target(self, source: BucketEntry, rule: InventoryRule) -> BucketEntry:
+        """Raises NoSuchBucket, also when it has another owner by now."""
+        target = await self._context.metadata.buckets.read_unasked(rule.bucket)
+        if target.record.owner != source.record.owner:
+            raise NoSuchBucket(rule.bucket)
+        return target
+
+
+def _noted(last: KeyValue | None) -> ReportRecord | None:
+    """How far the last report is; None also when nobody can read that: then another one is begun."""
+    if last is None:
+        return None
+    try:
+        return decode(ReportRecord, last.value)
+    except RecordError as error:
+        log.warning("%r: %s", last.key, error)
+        return None

@@ -1,0 +1,100 @@
+"""Notes from time to time how full the drives and the counted buckets are (`ops.history.sizes`)."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+from gateway.metadata import keys
+from gateway.metadata.records import encode
+from gateway.metadata.store import Metadata
+from ops.history.sizes import Sample, SizeHistory, is_due, samples_in, thinned
+from ops.store.drive_reports import reports_of_nodes
+from placement.ids import DriveId
+from placement.metastore.interface import DeleteRange, Operation, Put, Txn
+from placement.metastore.pages import all_under
+from placement.runtime.clock import Clock
+from storage_node.interface import LOST, NodePort
+
+BUCKETS_A_TXN: Final = 50
+PAGE_KEYS: Final = 500
+
+
+class SizeSamples:
+    """The duty. `placed` tells the drives that are in use by the map."""
+
+    def __init__(
+        self,
+        metadata: Metadata,
+        nodes: Mapping[str, NodePort],
+        clock: Clock,
+        placed: Callable[[], frozenset[DriveId]],
+    ) -> None:
+        self._metadata = metadata
+        self._metastore = metadata.metastore
+        self._nodes = nodes
+        self._clock = clock
+        self._placed = placed
+        self._left: list[bytes] = []
+        """Buckets whose sizes are still to be noted."""
+        self._begun_at = 0
+
+    async def work(self) -> bool:
+        """Some buckets. The drives come last: they say that all of it is done."""
+        now = int(self._clock.now_ns() / 1e9)
+        if self._left:
+            some, self._left = self._left[:BUCKETS_A_TXN], self._left[BUCKETS_A_TXN:]
+            await self._note_buckets(some, now)
+            if not self._left:
+                await self._note_drives(now)
+            return bool(self._left)
+        if not is_due(self._begun_at, now) or not self._metadata.quotas.mirror.is_loaded:
+            return False
+        (found,) = await self._metastore.get_many([keys.SPACE])
+        self._begun_at = now
+        if (known := samples_in(found)) and not is_due(known[-1].at_seconds, now):
+            return False
+        self._left = list(self._metadata.quotas.usage)
+        await self._forget(self._left)
+        if not self._left:
+            await self._note_drives(now)
+        return bool(self._left)
+
+    async def _note_buckets(self, buckets: Sequence[bytes], now: int) -> None:
+        names = [keys.sizes(bucket) for bucket in buckets]
+        changes: list[Operation] = []
+        for bucket, name, found in zip(
+            buckets, names, await self._metastore.get_many(names), strict=True
+        ):
+            usage = self._metadata.quotas.usage.get(bucket)
+            known = samples_in(found)
+            if usage is None or (known and known[-1].size_bytes == usage.amount.size_bytes):
+                continue
+            new = Sample(at_seconds=now, size_bytes=usage.amount.size_bytes)
+            changes.append(Put(name, encode(SizeHistory(samples=thinned((*known, new), now)))))
+        if changes:
+            await self._metastore.txn(Txn((), tuple(changes)))
+
+    async def _forget(self, buckets: Collection[bytes]) -> None:
+        """What is kept of buckets that are gone, or not counted any more."""
+        counted = {keys.sizes(bucket) for bucket in buckets}
+        gone = [
+            DeleteRange(kv.key)
+            async for kv in all_under(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)
+            if kv.key not in counted
+        ]
+        for start in range(0, len(gone), BUCKETS_A_TXN):
+            await self._metastore.txn(Txn((), tuple(gone[start : start + BUCKETS_A_TXN])))
+
+    async def _note_drives(self, now: int) -> None:
+        """Not while one is away: there would seem to be more room, or less in use."""
+        placed = self._placed()
+        reports = [
+            report for _, report in await reports_of_nodes(self._nodes) if report.drive in placed
+        ]
+        if len(reports) < len(placed) or any(report.condition in LOST for report in reports):
+            return
+        capacity = sum(report.capacity_bytes for report in reports)
+        free = sum(report.free_bytes for report in reports)
+        (found,) = await self._metastore.get_many([keys.SPACE])
+        new = Sample(at_seconds=now, size_bytes=capacity - free, capacity_bytes=capacity)
+        history = SizeHistory(samples=thinned((*samples_in(found), new), now))
+        await self._metastore.txn(Txn((), (Put(keys.SPACE, encode(history)),)))

@@ -1,0 +1,1 @@
+"""Background jobs that reclaim the space of deleted data and orphans."""

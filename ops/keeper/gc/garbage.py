@@ -1,0 +1,265 @@
+"""Garbage collection: claims unused blob groups, then deletes their shards.
+
+An entry waits a grace time first, so that a reader who has the old record still finds its shards.
+Ages are counted on this process's monotonic clock, from when it first saw an entry. A claimed entry
+is what tells a late commit that it lost, and one that tells who ended a group what became of it: it
+stays until every write window is closed that was open when it was put (`gateway.metadata.objects.write_windows`).
+Groups that somebody still reads are kept (`gateway.metadata.objects.long_reads`).
+"""
+
+import asyncio
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from gateway.metadata import keys
+from gateway.metadata.objects.blob_groups import claim, confirm_claims
+from gateway.metadata.objects.uploads import forget_parts, remaining_parts
+from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
+from gateway.objects.errors import ObjectsError
+from gateway.objects.interface import Objects
+from gateway.objects.manifest import decode_parts
+from ops.keeper.gc.garbage_counts import GarbageCounts
+from ops.keeper.gc.write_windows import Windows
+from placement.ids import BlobId
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Range,
+    Txn,
+    prefix_end,
+    unchanged,
+)
+from placement.metastore.pages import pages_under
+from placement.runtime.clock import Clock
+from storage_node.interface import NodePort, ShardId
+
+GRACE_SECONDS = 30.0
+"""Longer than a gateway takes from reading a record to having its shards open."""
+RETENTION_SECONDS = 90.0
+"""An entry stays at least so long. The write windows are what counts; this is for gateways of before,
+whose commits compare none."""
+PAGE_ENTRIES = 500
+BLOBS_PER_CALL = 256
+ENTRIES_AT_ONCE = 64
+"""Entries that are claimed side by side: what one waits for, all do."""
+
+log = logging.getLogger("ostraka.keeper.garbage")
+
+
+@dataclass(slots=True)
+class Entry:
+    """What this process remembers of a queued entry, as it is at that revision. `done`: its shards are
+    deleted, or another record uses its group."""
+
+    first_seen: float
+    revision: int
+    done: bool = False
+
+
+class Garbage:
+    """The duty. `pending` counts entries whose shards may still be there."""
+
+    def __init__(
+        self, metastore: Metastore, objects: Objects, nodes: Mapping[str, NodePort], clock: Clock
+    ) -> None:
+        self._metastore = metastore
+        self._objects = objects
+        self._nodes = nodes
+        self._clock = clock
+        self._windows = Windows(metastore, clock)
+        self._seen: dict[bytes, Entry] = {}
+        self._done = 0
+        self.waiting = GarbageCounts(metastore, clock)
+        self.pending = 0
+        self.read_bytes = 0
+        """Of objects that are kept, since somebody still reads them."""
+        self.deleted = 0
+        """Entries whose shards this process deleted."""
+
+    async def work(self) -> bool:
+        """Walk the whole queue once, page by page. True if anything was deleted."""
+        start, end = keys.GARBAGE, prefix_end(keys.GARBAGE)
+        seen: dict[bytes, Entry] = {}
+        pending, busy, waiting = 0, False, False
+        kept: dict[bytes, int] = {}
+        await self._windows.read()
+        while True:
+            page = await self._metastore.range(Range(start, end, limit=PAGE_ENTRIES))
+            for kv in page.kvs:
+                entry = self._seen.get(kv.key)
+                if entry is None or entry.revision != kv.mod_revision:
+                    entry = Entry(self._clock.monotonic(), kv.mod_revision)
+                seen[kv.key] = entry
+            entries = [(kv, seen[kv.key]) for kv in page.kvs]
+            busy = await self._advance(entries, kept) or busy
+            pending += sum(not entry.done for _, entry in entries)
+            waiting = waiting or any(entry.done for _, entry in entries)
+            await self.waiting.tell(self._done)
+            if not page.more:
+                break
+            start = page.kvs[-1].key + b"\x00"
+        self._seen = seen  # entries that are gone are forgotten with it
+        self._done = sum(entry.done for entry in seen.values())
+        self.pending, self.read_bytes = pending, sum(kept.values())
+        if waiting:
+            await self._windows.advance()
+        return busy
+
+    async def _advance(
+        self, entries: Sequence[tuple[KeyValue, Entry]], kept: dict[bytes, int]
+    ) -> bool:
+        """Do what is due of them, many at a time; what is `kept` for readers, and its size, is added
+        there. True if anything was deleted."""
+        now = self._clock.monotonic()
+        due: list[tuple[KeyValue, Entry]] = []
+        over: list[KeyValue] = []
+        for kv, entry in entries:
+            age = now - entry.first_seen
+            if not entry.done:
+                if age >= GRACE_SECONDS:
+                    due.append((kv, entry))
+            elif age >= RETENTION_SECONDS and self._windows.closed_since(kv.mod_revision):
+                over.append(kv)
+        for start in range(0, len(over), ENTRIES_AT_ONCE):
+            await asyncio.gather(*map(self._drop, over[start : start + ENTRIES_AT_ONCE]))
+        if due:
+            # Read after their grace: who read one when it was queued has said so by now.
+            read = await self._being_read()
+            kept.update((kv.key, read[kv.key]) for kv, _ in due if kv.key in read)
+            due = [(kv, entry) for kv, entry in due if kv.key not in read]
+        deleted = False
+        for start in range(0, len(due), ENTRIES_AT_ONCE):
+            deleted = await self._collect(due[start : start + ENTRIES_AT_ONCE]) or deleted
+        return deleted
+
+    async def _being_read(self) -> dict[bytes, int]:
+        """The sizes of groups that are read for long, by the keys that their entries have."""
+        sizes: dict[bytes, int] = {}
+        async for page in pages_under(self._metastore, keys.READINGS, page_keys=PAGE_ENTRIES):
+            for kv in page.kvs:
+                sizes[keys.garbage(keys.group_read(kv.key))] = int.from_bytes(kv.value, "big")
+        return sizes
+
+    async def _collect(self, due: Sequence[tuple[KeyValue, Entry]]) -> bool:
+        """Claim these, then delete their shards; the calls of plain ones are shared."""
+        claims = await asyncio.gather(
+            *(self._claimed(kv, entry) for kv, entry in due), return_exceptions=True
+        )
+        blobs: list[BlobRef] = []
+        claimed: list[Entry] = []
+        failed: BaseException | None = None
+        await confirm_claims(
+            self._metastore,
+            [
+                kv.key
+                for (kv, _), record in zip(due, claims, strict=True)
+                if isinstance(record, GarbageRecord)
+            ],
+        )
+        for (_, entry), record in zip(due, claims, strict=True):
+            if isinstance(record, BaseException):
+                failed = record
+                continue
+            if record is None:
+                continue
+            if record.manifest is None and not record.owner_key.startswith(keys.UPLOADS):
+                blobs += record.blobs
+            else:
+                await self._delete(record)
+            claimed.append(entry)
+        for start in range(0, len(blobs), BLOBS_PER_CALL):
+            await delete_blobs(self._nodes, blobs[start : start + BLOBS_PER_CALL])
+        for entry in claimed:
+            self._finish(entry)
+        self.deleted += len(claimed)
+        if failed is not None:
+            raise failed
+        return bool(claimed)
+
+    async def _claimed(self, kv: KeyValue, entry: Entry) -> GarbageRecord | None:
+        """The entry, which nobody can come to use any more; None: not now, or never."""
+        try:
+            record = decode(GarbageRecord, kv.value)
+        except RecordError as error:
+            log.warning(
+                "entry %s of the queue is damaged, its blobs are left to the sweep: %s",
+                kv.key.hex(),
+                error,
+            )
+            # Of an aborted upload the parts' records are there yet, and would keep their blobs in use.
+            await forget_parts(self._metastore, kv.key[len(keys.GARBAGE) :])
+            self._finish(entry)
+            return None
+        if not record.group or record.claimed:
+            return record
+        txn = await claim(
+            self._metastore,
+            record.group,
+            record.owner_key,
+            now_ms=self._clock.now_ns() // 1_000_000,
+        )
+        if txn is None:
+            # Another record uses the group; the one that ends last queues it again.
+            self._finish(entry)
+            return None
+        claimed = await self._metastore.txn(txn)
+        if not claimed.succeeded:
+            return None  # something changed meanwhile: decide anew next time
+        entry.revision = claimed.revision
+        return record
+
+    def _finish(self, entry: Entry) -> None:
+        entry.done = True
+        self._done += 1
+
+    async def _delete(self, record: GarbageRecord) -> None:
+        refs = list(record.blobs)
+        if record.manifest is not None:
+            try:
+                table = decode_parts(await self._objects.read_bytes(record.manifest))
+                refs += [part.data for part in table]
+            except (ObjectsError, RecordError) as error:
+                # The sweep finds the parts by their envelopes.
+                log.warning("manifest %s: %s", record.manifest.blob.hex(), error)
+            refs.append(record.manifest)  # last: a crash in between can start again
+        for start in range(0, len(refs), BLOBS_PER_CALL):
+            await delete_blobs(self._nodes, refs[start : start + BLOBS_PER_CALL])
+        if record.group and record.owner_key.startswith(keys.UPLOADS):
+            await self._delete_parts(record.group)
+
+    async def _delete_parts(self, upload_id: bytes) -> None:
+        """The parts of an aborted upload: their records are the list of what to delete."""
+        found = False
+        async for page in remaining_parts(self._metastore, upload_id):
+            found = True
+            for start in range(0, len(page), BLOBS_PER_CALL):
+                some = [part.data for part in page[start : start + BLOBS_PER_CALL]]
+                await delete_blobs(self._nodes, some)
+        if found:
+            await forget_parts(self._metastore, upload_id)
+
+    async def _drop(self, kv: KeyValue) -> None:
+        dropped = await self._metastore.txn(
+            Txn((unchanged(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
+        )
+        if dropped.succeeded:
+            self._done -= 1
+            self.waiting.dropped()
+
+
+async def delete_blobs(nodes: Mapping[str, NodePort], refs: list[BlobRef]) -> int:
+    """Delete every shard of these blobs on every node; how many there were."""
+    deleted = 0
+    blobs = [BlobId(ref.blob) for ref in refs]
+    for node in nodes.values():
+        shards = [
+            (drive, ShardId(blob, index))
+            for blob, holders in zip(blobs, await node.holders(blobs), strict=True)
+            for drive, index in holders
+        ]
+        if shards:
+            await node.delete(shards)
+            deleted += len(shards)
+    return deleted

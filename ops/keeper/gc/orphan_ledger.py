@@ -1,0 +1,146 @@
+"""The ledger of orphans that are set aside, kept in the metadata.
+
+Ages are measured on the ledger's own clock, which adds up the monotonic time during which a keeper
+ran the sweep. A jump of the wall clock or a store that was switched off therefore expires nothing.
+The ledger is not copied to the drives: if it is lost, every retention time starts again.
+"""
+
+import logging
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.records import Record, RecordError, decode, encode
+from gateway.metadata.settings.limit_records import StoreSettings
+from ops.errors import Refused
+from ops.keeper.gc import orphan_rules
+from placement.ids import BlobId
+from placement.metastore.interface import (
+    OPERATIONS_MAX,
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Operation,
+    Put,
+    Txn,
+    unchanged,
+)
+from placement.metastore.pages import all_under
+
+PAGE_ENTRIES = 1000
+
+log = logging.getLogger("ostraka.keeper.sweep")
+
+
+class SetAsideRecord(Record, frozen=True, kw_only=True):
+    """When a blob was set aside, on the ledger's clock."""
+
+    at_seconds: float
+
+
+class SweepState(Record, frozen=True, kw_only=True):
+    """The state that the sweep keeps between passes and across restarts."""
+
+    clock_seconds: float = 0.0
+    previous_pass_ms: int = 0
+    """When the last complete pass began."""
+    halted_orphans: int = 0
+    """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
+    resumed: bool = False
+    """An operator has accepted the orphans that exist now, however many there are."""
+    reclaimed_early_blobs: int = 0
+    """Blobs deleted before their time because a drive was low on space, in the latest episode."""
+    reclaimed_early_at_seconds: float = 0.0
+
+
+@dataclass(slots=True)
+class Ledger:
+    """The ledger as one pass read it. `set_aside` maps blobs to when they were set aside."""
+
+    state: SweepState
+    revision: int
+    retention_seconds: float
+    set_aside: dict[BlobId, float]
+
+
+def retention_hours(settings: StoreSettings) -> float:
+    """Return how long orphans are kept."""
+    hours = settings.orphan_retention_hours
+    return orphan_rules.RETENTION_HOURS if hours is None else hours
+
+
+async def read_state(metastore: Metastore) -> tuple[SweepState, int]:
+    """Return the sweep's state and its revision. A damaged state is replaced by the initial one."""
+    (found,) = await metastore.get_many([keys.SWEEP])
+    if found is None:
+        return SweepState(), 0
+    try:
+        return decode(SweepState, found.value), found.mod_revision
+    except RecordError as error:
+        log.warning("the sweep's state is damaged, so retention times start again: %s", error)
+        return SweepState(), found.mod_revision
+
+
+async def write_state(metastore: Metastore, state: SweepState, revision: int) -> int | None:
+    """Replace the state read at `revision`. Return the new revision, or None if it has changed."""
+    result = await metastore.txn(
+        Txn((unchanged(keys.SWEEP, revision),), (Put(keys.SWEEP, encode(state)),))
+    )
+    return result.revision if result.succeeded else None
+
+
+async def read_ledger(metastore: Metastore) -> Ledger:
+    """Read the state, the retention time and all entries."""
+    state, revision = await read_state(metastore)
+    (found,) = await metastore.get_many([keys.STORE_SETTINGS])
+    settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
+    set_aside: dict[BlobId, float] = {}
+    invalid: list[BlobId] = []
+    async for kv in all_under(metastore, keys.SET_ASIDE, page_keys=PAGE_ENTRIES):
+        blob, at_seconds = BlobId(kv.key.removeprefix(keys.SET_ASIDE)), _set_aside_at(kv)
+        if at_seconds is None or at_seconds > state.clock_seconds:
+            invalid.append(blob)
+        else:
+            set_aside[blob] = at_seconds
+    await remove_entries(metastore, invalid)
+    return Ledger(state, revision, retention_hours(settings) * 3600, set_aside)
+
+
+async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
+    """Record that these blobs were set aside."""
+    value = encode(SetAsideRecord(at_seconds=at_seconds))
+    await _apply(metastore, [Put(keys.SET_ASIDE + blob, value) for blob in blobs])
+
+
+async def remove_entries(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
+    """Forget blobs that were deleted or are in use again."""
+    await _apply(metastore, [DeleteRange(keys.SET_ASIDE + blob) for blob in blobs])
+
+
+async def resume_sweep(metastore: Metastore) -> None:
+    """Let a halted sweep set aside the orphans that it found. Raises Refused if it is not halted."""
+    while True:
+        state, revision = await read_state(metastore)
+        if not state.halted_orphans:
+            raise Refused("the sweep is not halted, so there is nothing to resume")
+        if await write_state(metastore, msgspec.structs.replace(state, resumed=True), revision):
+            return
+
+
+def accept_orphans() -> Put:
+    """Return the write that accepts all present orphans and restarts their retention time."""
+    return Put(keys.SWEEP, encode(SweepState(resumed=True)))
+
+
+def _set_aside_at(entry: KeyValue) -> float | None:
+    try:
+        return decode(SetAsideRecord, entry.value).at_seconds
+    except RecordError:
+        return None
+
+
+async def _apply(metastore: Metastore, operations: list[Operation]) -> None:
+    for start in range(0, len(operations), OPERATIONS_MAX):
+        await metastore.txn(Txn((), tuple(operations[start : start + OPERATIONS_MAX])))

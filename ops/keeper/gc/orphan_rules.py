@@ -1,0 +1,80 @@
+"""Rules for orphans: blobs that are on the drives but that no record refers to.
+
+A missing record is not proof that a blob is unwanted, because the metadata may be wrong. An orphan
+is therefore set aside first: it stays where it is, and is deleted only after the retention time.
+"""
+
+from dataclasses import dataclass, field
+
+from gateway.metadata.records import BlobRef
+from storage_node.formats.shard import ShardEnvelope
+from storage_node.interface import DriveCondition, DriveReport
+
+RETENTION_HOURS = 72.0
+RETENTION_HOURS_MAX = 8760
+SET_ASIDE_MAX = 100_000
+"""Maximum number of blobs in the ledger. Further orphans are left alone until there is room."""
+RECENT_PER_DRIVE = 200
+"""Orphans written since the previous pass that failed writes can explain, per drive."""
+OLD_PER_DRIVE = 5
+"""Older orphans that are tolerated, per drive. The previous pass saw these in use, so only rare events
+explain them, such as the deletion of an object whose record is damaged."""
+RECENT_MARGIN_MS = 15 * 60_000
+"""Allows for clock skew and for writes that were in progress during the previous pass."""
+LOW_SPACE_FRACTION = 0.01
+EARLY_REPORT_SECONDS = 86_400.0
+"""How long status reports that orphans were deleted early."""
+
+
+@dataclass(slots=True)
+class OrphanCount:
+    """Counts the new orphans of one pass and decides whether failed writes can explain them.
+
+    It counts groups, so that a multipart upload counts once. `previous_pass_ms` is 0 if there was
+    no previous pass.
+    """
+
+    drives: int
+    previous_pass_ms: int
+    _recent: set[bytes] = field(default_factory=set)
+    _old: set[bytes] = field(default_factory=set)
+
+    def add(self, envelope: ShardEnvelope, shards: int) -> None:
+        """Count an orphan of which `shards` shards exist.
+
+        At most m shards are what remains of an object that was deleted while drives were offline.
+        Any number of those is normal.
+        """
+        if shards <= envelope.m:
+            return
+        is_old = envelope.created_ms < self.previous_pass_ms - RECENT_MARGIN_MS
+        (self._old if is_old else self._recent).add(envelope.group)
+
+    @property
+    def total(self) -> int:
+        """The number of groups counted."""
+        return len(self._recent) + len(self._old)
+
+    @property
+    def is_unexplained(self) -> bool:
+        """Whether there are so many orphans that the metadata has probably lost records."""
+        return (
+            len(self._recent) > RECENT_PER_DRIVE * self.drives
+            or len(self._old) > OLD_PER_DRIVE * self.drives
+        )
+
+
+def is_unreadable_remnant(blob: BlobRef, shards: int, unseen_drives: int) -> bool:
+    """Return whether an orphan has too few shards to be read, even if each unseen drive has one.
+
+    Keeping such shards would make nothing reversible, so they are deleted at once.
+    """
+    return shards <= blob.m and shards + unseen_drives < blob.k
+
+
+def is_low_on_space(report: DriveReport) -> bool:
+    """Return whether a drive needs the space of its orphans before their retention time is over."""
+    return (
+        report.condition is DriveCondition.FULL
+        or report.free_bytes < report.capacity_bytes * LOW_SPACE_FRACTION
+    )

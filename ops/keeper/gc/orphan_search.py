@@ -1,0 +1,230 @@
+"""Finds orphans among the shards of a drive, and deletes an orphan once the sweep decides to.
+
+A deletion first claims the blob (`gateway.metadata.objects.blob_groups.claim`), so that a slow
+upload and the sweep cannot both win.
+"""
+
+import logging
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
+
+from gateway.metadata import keys
+from gateway.metadata.objects import uploads
+from gateway.metadata.objects.blob_groups import blobs_of, claim, confirm_claims
+from gateway.metadata.records import ObjectRecord, RecordError, decode
+from gateway.metadata.snapshots import SnapshotPart
+from gateway.objects.interface import Objects
+from ops.keeper.blob_usage import Usage, claim_part, ref_of, usage_of
+from ops.keeper.gc.garbage import delete_blobs
+from ops.keeper.part_tables import PartTables
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes, correct, envelopes_of
+from ops.keeper.repair.shard_rebuild import NotRebuilt
+from placement.ids import BlobId
+from placement.metastore.interface import KeyValue, Metastore
+from placement.runtime.clock import Clock
+from storage_node.formats.shard import ShardEnvelope, decode_envelope
+from storage_node.interface import NodePort, ShardInfo
+
+KEYS_PER_READ = 120
+
+log = logging.getLogger("ostraka.keeper.sweep")
+
+
+class NoOrphan(Enum):
+    """Why a blob is not treated as an orphan."""
+
+    SETTLED = "settled"
+    """It is in use, queued as garbage, or already deleted."""
+    UNDECIDED = "undecided"
+    """It is too young, or its shards are unreadable or disagree. The next pass checks it again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Suspect:
+    """A shard whose blob may be an orphan. `envelope` is None if it describes another shard."""
+
+    info: ShardInfo
+    envelope: ShardEnvelope | None
+
+
+class OrphanSearch:
+    """The metadata queries and deletions of one pass of the sweep."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        nodes: Mapping[str, NodePort],
+        clock: Clock,
+        objects: Objects | None,
+    ) -> None:
+        """Without `objects`, part tables are not read and all parts of such an object count as used."""
+        self._metastore = metastore
+        self._tables = None if objects is None else PartTables(objects)
+        self._nodes = nodes
+        self._clock = clock
+        self._claimed: set[bytes] = set()
+        """Groups that this pass has claimed. No record can start to use them."""
+        self.corrected = 0
+        """Shards that named the wrong owner and were rewritten."""
+        self.disputed: list[str] = []
+        """Blobs whose shards name different owners, with no majority."""
+
+    async def suspects(self, node: NodePort, page: Iterable[ShardInfo]) -> list[Suspect]:
+        """Return the shards that their owner's record does not name, and report damaged ones."""
+        mislabeled: list[Suspect] = []
+        candidates: dict[ShardEnvelope, ShardInfo] = {}
+        for info in page:
+            try:
+                envelope = decode_envelope(info.envelope)
+            except ValueError as error:
+                log.warning("shard %d of %s: %s", info.shard.index, info.shard.blob.hex(), error)
+                await node.report_damage(info.drive, info.shard)
+                continue
+            if (envelope.blob, envelope.index) == (info.shard.blob, info.shard.index):
+                candidates[envelope] = info
+            else:
+                mislabeled.append(Suspect(info, None))
+        unclear = await self._unclear(list(candidates))
+        return [*mislabeled, *(Suspect(candidates[envelope], envelope) for envelope in unclear)]
+
+    async def examine(self, blob: BlobId, min_age_seconds: float) -> BlobEnvelopes | NoOrphan:
+        """Return the shards of a blob if all of them show that it is an orphan.
+
+        Shards that name another owner than the rest are corrected.
+        """
+        found = await envelopes_of(self._nodes, blob)
+        if not found.shards:
+            return NoOrphan.UNDECIDED if found.unread else NoOrphan.SETTLED
+        usages = [await self.usage(group[0].envelope) for group in found.by_owner]
+        if Usage.QUEUED in usages:
+            return NoOrphan.SETTLED
+        if len(usages) > 1:
+            await self._correct(found, usages)
+            return NoOrphan.UNDECIDED
+        if Usage.USED in usages:
+            return NoOrphan.SETTLED
+        if found.unread or found.age_seconds < min_age_seconds:
+            return NoOrphan.UNDECIDED
+        # Envelopes may name different records of the same owner, of which one may be in use.
+        each = {held.envelope.record: held.envelope for held in found.shards}
+        for envelope in each.values():
+            if await self.usage(envelope) is not Usage.ORPHAN:
+                return NoOrphan.SETTLED
+        return found
+
+    async def delete(self, envelope: ShardEnvelope) -> int:
+        """Claim an orphan and delete its shards. Return their number, or 0 if the claim failed."""
+        if not await self._claim(envelope):
+            return 0
+        deleted = await delete_blobs(self._nodes, [ref_of(envelope)])
+        log.info("orphan blob %s removed", envelope.blob.hex())
+        return deleted
+
+    async def _claim(self, envelope: ShardEnvelope) -> bool:
+        if envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
+            return await claim_part(self._metastore, envelope)
+        if envelope.owner_key.startswith(keys.UPLOADS):
+            claimed = await uploads.claim_blob(
+                self._metastore,
+                envelope.owner_key,
+                envelope.blob,
+                now_ms=self._now_ms(),
+                record=envelope.record,
+                table_names=self._table_names,
+            )
+            if claimed:
+                await confirm_claims(self._metastore, [keys.garbage(envelope.blob)])
+            return claimed
+        if envelope.group not in self._claimed:
+            txn = await claim(
+                self._metastore, envelope.group, envelope.owner_key, now_ms=self._now_ms()
+            )
+            if txn is None or not (await self._metastore.txn(txn)).succeeded:
+                return False
+            await confirm_claims(self._metastore, [keys.garbage(envelope.group)])
+            self._claimed.add(envelope.group)
+        return True
+
+    async def _correct(self, found: BlobEnvelopes, usages: Sequence[Usage]) -> None:
+        """Have all shards say what those say whose owner uses the blob, or else most of them."""
+        groups = found.by_owner
+        used = [group for group, usage in zip(groups, usages, strict=True) if usage is Usage.USED]
+        first, *others = used or groups
+        blob = first[0].shard.blob.hex()
+        if len(first) <= sum(map(len, others)):
+            log.error("the shards of blob %s disagree whose it is: it is left alone", blob)
+            self.disputed.append(blob)
+            return
+        try:
+            self.corrected += await correct(first[0].envelope, found.shards)
+        except NotRebuilt as error:
+            log.info("shards of %s are not corrected: %s", blob, error)
+
+    async def _unclear(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Those that their owner's record does not plainly use, and that nothing is queued to delete: most
+        are settled by one read for many."""
+        unclear: list[ShardEnvelope] = []
+        for start in range(0, len(envelopes), KEYS_PER_READ):
+            some = envelopes[start : start + KEYS_PER_READ]
+            found = await self._metastore.get_many([_place_of_owner(each) for each in some])
+            for envelope, kv in zip(some, found, strict=True):
+                if kv is None or not await self._is_named(kv, envelope):
+                    unclear.append(envelope)
+        return await self._unqueued(unclear)
+
+    async def _is_named(self, owner: KeyValue, envelope: ShardEnvelope) -> bool:
+        """Whether the record plainly says that this blob, of this group, is its own."""
+        blob = envelope.blob
+        try:
+            if owner.key.startswith(keys.SNAPSHOT_PARTS):
+                return decode(SnapshotPart, owner.value).data.blob == blob
+            if not owner.key.startswith((keys.OBJECTS, keys.VERSIONS)):
+                return False
+            record = decode(ObjectRecord, owner.value)
+        except RecordError:
+            return False
+        if record.group != envelope.group:
+            return False
+        table = record.manifest
+        if table is None:
+            return any(ref.blob == blob for ref in blobs_of(record))
+        return table.blob == blob or (
+            self._tables is not None and await self._tables.names(table, blob)
+        )
+
+    async def _unqueued(self, envelopes: list[ShardEnvelope]) -> list[ShardEnvelope]:
+        """Entries of the queue name a blob, or the group that it is of: then whoever collects it deletes
+        the blob, unless the entry is a claim of this pass."""
+        queues = {
+            e: {keys.garbage(name) for name in (e.blob, e.group) if name not in self._claimed}
+            for e in envelopes
+        }
+        asked = sorted(set().union(*queues.values()))
+        queued: set[bytes] = set()
+        for start in range(0, len(asked), KEYS_PER_READ):
+            some = asked[start : start + KEYS_PER_READ]
+            found = await self._metastore.get_many(some)
+            queued.update(kv.key for kv in found if kv is not None)
+        return [envelope for envelope in envelopes if queues[envelope].isdisjoint(queued)]
+
+    async def usage(self, envelope: ShardEnvelope) -> Usage:
+        """Ask the metadata whether the owner named in this envelope uses the blob."""
+        if envelope.group in self._claimed:
+            return Usage.ORPHAN
+        return await usage_of(
+            self._metastore, envelope, now_ms=self._now_ms(), table_names=self._table_names
+        )
+
+    @property
+    def _table_names(self) -> uploads.TableNames | None:
+        return None if self._tables is None else self._tables.names
+
+    def _now_ms(self) -> int:
+        return self._clock.now_ns() // 1_000_000
+
+
+def _place_of_owner(envelope: ShardEnvelope) -> bytes:
+    """Where the record is that most likely names the blob: of a part, the object that its upload became."""
+    owner_key = envelope.owner_key
+    return keys.object_of_upload(owner_key) if owner_key.startswith(keys.UPLOADS) else owner_key

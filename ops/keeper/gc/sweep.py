@@ -1,0 +1,326 @@
+"""The sweep: finds blobs that no record refers to, sets them aside, and deletes them later.
+
+A pass has two stages. It first scans all drives, and stops if it finds more new orphans than failed
+writes explain. Only then does it update the ledger and delete the orphans whose time is up. Setting
+a blob aside does not touch its shards, so it is in use again as soon as a record names it.
+"""
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from gateway.objects.interface import Objects
+from ops.keeper.blob_usage import Usage, ref_of
+from ops.keeper.gc import orphan_rules
+from ops.keeper.gc.orphan_ledger import (
+    Ledger,
+    SweepState,
+    add_entries,
+    read_ledger,
+    read_state,
+    remove_entries,
+    write_state,
+)
+from ops.keeper.gc.orphan_moves import leaving_drives, move_off_leaving_drives
+from ops.keeper.gc.orphan_rules import OrphanCount, is_low_on_space, is_unreadable_remnant
+from ops.keeper.gc.orphan_search import NoOrphan, OrphanSearch, Suspect
+from ops.keeper.repair.blob_envelopes import BlobEnvelopes
+from ops.keeper.repair.repair import View
+from placement.cluster_map import DriveState
+from placement.ids import BlobId, DriveId
+from placement.metastore.interface import Metastore
+from placement.runtime.clock import Clock
+from storage_node.interface import LOST, DriveReport, NodePort, ShardId
+
+GRACE_SECONDS = 30.0
+"""Shards younger than this are ignored, because their commit may still arrive."""
+FIRST_AFTER_SECONDS = 35.0
+EVERY_SECONDS = 600.0
+POLL_SECONDS = 5.0
+"""How often the duty checks whether a pass is due."""
+EARLY_PASS_GAP_SECONDS = 30.0
+"""Minimum time between passes that a full or draining drive triggers."""
+IDLE_SAVE_MS = 300_000
+"""With an empty ledger the state is saved at most this often."""
+PAGE_SHARDS = 500
+NAMED_MAX = 10
+"""Maximum number of disputed blobs that the status names."""
+
+log = logging.getLogger("ostraka.keeper.sweep")
+
+
+@dataclass(slots=True)
+class SweepProgress:
+    """The sweep's figures for status and metrics."""
+
+    orphans: int = 0
+    """Suspected orphans that the last pass could neither set aside nor delete."""
+    removed: int = 0
+    """Shards deleted, in all passes."""
+    passes: int = 0
+    looked_at: int = 0
+    """Shards scanned, in all passes."""
+    corrected: int = 0
+    """Shards that named another owner than the rest of their blob, and were rewritten."""
+    disputed: tuple[str, ...] = ()
+    """Blobs whose shards name different owners, with no majority. They are never deleted."""
+    left: int | None = 0
+    """Estimated shards that the current pass has still to scan, or None if unknown."""
+    set_aside_blobs: int = 0
+    set_aside_bytes: int = 0
+    """Space that the blobs which are set aside take on the drives."""
+    halted_orphans: int = 0
+    """How many unexplained orphans made the last pass stop, or 0 if it did not stop."""
+    reclaimed_early_blobs: int = 0
+    """Blobs recently deleted before their retention time because a drive was low on space."""
+
+
+@dataclass(slots=True)
+class _Scan:
+    """The findings of one pass. Its size is bounded by the size of the ledger."""
+
+    ledger: Ledger
+    search: OrphanSearch
+    count: OrphanCount
+    orphans: dict[BlobId, int] = field(default_factory=dict)
+    """The orphans that belong in the ledger, with the bytes of their shards."""
+    new: set[BlobId] = field(default_factory=set)
+    undecided: set[BlobId] = field(default_factory=set)
+    overflow: int = 0
+    """Shards of orphans for which the ledger has no room."""
+    on_low_drives: set[BlobId] = field(default_factory=set)
+    on_leaving_drives: set[BlobId] = field(default_factory=set)
+    drives: set[DriveId] = field(default_factory=set)
+    """The drives that hold any of `orphans`."""
+
+    @property
+    def must_halt(self) -> bool:
+        return self.count.is_unexplained and not self.ledger.state.resumed
+
+
+class Sweep:
+    """The duty. `work` runs one complete pass, and `is_due` says when to call it."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        nodes: Mapping[str, NodePort],
+        view: Callable[[], View],
+        clock: Clock,
+        objects: Objects | None = None,
+    ) -> None:
+        self._metastore = metastore
+        self._nodes = nodes
+        self._view = view
+        self._clock = clock
+        self._objects = objects
+        self._started = clock.monotonic()
+        self.first_after_seconds = FIRST_AFTER_SECONDS
+        self.every_seconds = EVERY_SECONDS
+        self.progress = SweepProgress()
+        self._shards_per_pass: int | None = None
+        self._ended_at: float | None = None
+        self._drives_with_orphans: set[DriveId] = set()
+        self._last_save: tuple[int, float] | None = None
+        """The revision and monotonic time of the state that this process saved last."""
+
+    async def is_due(self) -> bool:
+        """Return whether to run a pass: on schedule, after a resume, or because a drive needs it."""
+        if self._ended_at is None:
+            return True
+        waited = self._clock.monotonic() - self._ended_at
+        if waited >= self.every_seconds:
+            return True
+        if self.progress.halted_orphans:
+            state, _ = await read_state(self._metastore)
+            return state.resumed
+        if not self._drives_with_orphans or waited < EARLY_PASS_GAP_SECONDS:
+            return False
+        low = {report.drive for _, report in await self._drives() if is_low_on_space(report)}
+        return not self._drives_with_orphans.isdisjoint(low | leaving_drives(self._view()))
+
+    async def work(self) -> None:
+        """Run one pass over every drive of every node."""
+        began, began_ms = self._clock.monotonic(), self._clock.now_ns() // 1_000_000
+        ledger = await read_ledger(self._metastore)
+        scan = _Scan(
+            ledger,
+            OrphanSearch(self._metastore, self._nodes, self._clock, self._objects),
+            OrphanCount(len(self._view().placement.map.drives), ledger.state.previous_pass_ms),
+        )
+        scanned_before = self.progress.looked_at
+        self.progress.left = self._shards_per_pass
+        for node, report in await self._drives():
+            await self._scan_drive(scan, node, report)
+        if scan.must_halt:
+            await self._halt(scan)
+        else:
+            await self._finish(scan, began, began_ms)
+            self._shards_per_pass = self.progress.looked_at - scanned_before
+        self.progress.corrected += scan.search.corrected
+        self.progress.disputed = tuple(scan.search.disputed[:NAMED_MAX])
+        self.progress.passes += 1
+        self.progress.left = 0
+        self._ended_at = self._clock.monotonic()
+
+    async def _drives(self) -> list[tuple[NodePort, DriveReport]]:
+        return [
+            (node, report)
+            for node in list(self._nodes.values())
+            for report in await node.reports()
+            if report.condition not in LOST
+        ]
+
+    async def _scan_drive(self, scan: _Scan, node: NodePort, report: DriveReport) -> None:
+        after: ShardId | None = None
+        is_low, is_leaving = is_low_on_space(report), report.drive in leaving_drives(self._view())
+        while not scan.must_halt and (page := await node.list(report.drive, after, PAGE_SHARDS)):
+            for suspect in await scan.search.suspects(node, page):
+                blob = suspect.info.shard.blob
+                if not await self._note(scan, suspect):
+                    continue
+                scan.orphans[blob] = scan.orphans.get(blob, 0) + suspect.info.length
+                scan.drives.add(report.drive)
+                if is_low:
+                    scan.on_low_drives.add(blob)
+                if is_leaving:
+                    scan.on_leaving_drives.add(blob)
+            self.progress.looked_at += len(page)
+            if self.progress.left is not None:
+                self.progress.left = max(self.progress.left - len(page), 0)
+            after = page[-1].shard
+
+    async def _note(self, scan: _Scan, suspect: Suspect) -> bool:
+        """Classify a suspect shard. Return whether its blob belongs in the ledger."""
+        blob, envelope = suspect.info.shard.blob, suspect.envelope
+        if blob in scan.orphans or blob in scan.undecided:
+            return blob in scan.orphans
+        if envelope is not None and blob in scan.ledger.set_aside:
+            return await scan.search.usage(envelope) is Usage.ORPHAN
+        unseen = self._unseen_drives()
+        orphan = await self._examine(scan, blob)
+        if orphan is None:
+            return False
+        envelope, shards = orphan.shards[0].envelope, len({s.shard.index for s in orphan.shards})
+        if is_unreadable_remnant(ref_of(envelope), shards, max(unseen, self._unseen_drives())):
+            self.progress.removed += await scan.search.delete(envelope)
+            return False
+        if not scan.ledger.state.resumed:
+            scan.count.add(envelope, shards)
+        if len(scan.ledger.set_aside) + len(scan.new) >= orphan_rules.SET_ASIDE_MAX:
+            scan.overflow += 1
+            return False
+        scan.new.add(blob)
+        return True
+
+    async def _examine(self, scan: _Scan, blob: BlobId) -> BlobEnvelopes | None:
+        # Shards from before a node's start have no known age, so this process's uptime counts too.
+        is_starting = self._clock.monotonic() - self._started < GRACE_SECONDS
+        found = await scan.search.examine(blob, GRACE_SECONDS)
+        if found is NoOrphan.UNDECIDED or (is_starting and found is not NoOrphan.SETTLED):
+            scan.undecided.add(blob)
+            return None
+        return None if isinstance(found, NoOrphan) else found
+
+    def _unseen_drives(self) -> int:
+        """Return how many drives may hold shards that cannot be listed now."""
+        view = self._view()
+        return sum(
+            drive.state is not DriveState.OUT and drive.drive_id not in view.live
+            for drive in view.placement.map.drives
+        )
+
+    async def _halt(self, scan: _Scan) -> None:
+        """Record that the pass stopped. The ledger's clock is paused until a pass completes."""
+        log.error(
+            "the sweep is halted: it found at least %d objects on the drives that no record refers"
+            " to, more than failed writes explain. List them with `ostraka admin orphans list`",
+            scan.count.total,
+        )
+        state = msgspec.structs.replace(scan.ledger.state, halted_orphans=scan.count.total)
+        self.progress.halted_orphans = self.progress.orphans = scan.count.total
+        self._last_save = None
+        if state != scan.ledger.state:
+            await write_state(self._metastore, state, scan.ledger.revision)
+
+    async def _finish(self, scan: _Scan, began: float, began_ms: int) -> None:
+        """Bring the ledger up to date, then delete and move what is due."""
+        ledger = scan.ledger
+        if not await self._advance_clock(scan, began, began_ms):
+            return
+        now = ledger.state.clock_seconds
+        await remove_entries(self._metastore, sorted(ledger.set_aside.keys() - scan.orphans.keys()))
+        expired = {
+            blob
+            for blob in scan.orphans
+            if now - ledger.set_aside.get(blob, now) >= ledger.retention_seconds
+        }
+        deleted = await self._delete(scan, expired)
+        early = await self._delete(scan, scan.on_low_drives - expired)
+        deleted |= early
+        if early:
+            await self._record_early_deletions(ledger, len(early))
+        await remove_entries(self._metastore, sorted(deleted - scan.new))
+        await add_entries(self._metastore, sorted(scan.new - deleted), now)
+        for blob in sorted(scan.on_leaving_drives - deleted):
+            if (orphan := await self._examine(scan, blob)) is not None:
+                await move_off_leaving_drives(orphan, self._view(), self._nodes)
+        kept = [size for blob, size in scan.orphans.items() if blob not in deleted]
+        self._drives_with_orphans = scan.drives if kept or scan.overflow else set()
+        self.progress.set_aside_blobs, self.progress.set_aside_bytes = len(kept), sum(kept)
+        self.progress.orphans = len(scan.undecided) + scan.overflow
+        self.progress.halted_orphans = 0
+        self.progress.reclaimed_early_blobs = ledger.state.reclaimed_early_blobs
+
+    async def _advance_clock(self, scan: _Scan, began: float, began_ms: int) -> bool:
+        """Save the state after a complete scan. Return False if another process changed it."""
+        ledger, old = scan.ledger, scan.ledger.state
+        is_idle = not (
+            scan.orphans or old.resumed or old.halted_orphans or old.reclaimed_early_blobs
+        )
+        if is_idle and began_ms - old.previous_pass_ms < IDLE_SAVE_MS:
+            return True
+        if self._last_save is not None and self._last_save[0] == ledger.revision:
+            began = self._last_save[1]
+        now = old.clock_seconds + self._clock.monotonic() - began
+        is_reported = now - old.reclaimed_early_at_seconds < orphan_rules.EARLY_REPORT_SECONDS
+        state = SweepState(
+            clock_seconds=now,
+            previous_pass_ms=began_ms,
+            resumed=old.resumed and scan.overflow > 0,
+            reclaimed_early_blobs=old.reclaimed_early_blobs if is_reported else 0,
+            reclaimed_early_at_seconds=old.reclaimed_early_at_seconds,
+        )
+        return await self._save(ledger, state)
+
+    async def _record_early_deletions(self, ledger: Ledger, blobs: int) -> None:
+        log.warning("%d orphans were deleted early because a drive is low on space", blobs)
+        state = msgspec.structs.replace(
+            ledger.state,
+            reclaimed_early_blobs=ledger.state.reclaimed_early_blobs + blobs,
+            reclaimed_early_at_seconds=ledger.state.clock_seconds,
+        )
+        await self._save(ledger, state)
+
+    async def _save(self, ledger: Ledger, state: SweepState) -> bool:
+        saved_at = self._clock.monotonic()
+        revision = await write_state(self._metastore, state, ledger.revision)
+        if revision is None:
+            return False
+        ledger.state, ledger.revision = state, revision
+        self._last_save = (revision, saved_at)
+        return True
+
+    async def _delete(self, scan: _Scan, blobs: set[BlobId]) -> set[BlobId]:
+        """Delete the blobs that are still orphans now, and return them."""
+        deleted: set[BlobId] = set()
+        for blob in sorted(blobs):
+            orphan = await self._examine(scan, blob)
+            if orphan is not None and (
+                shards := await scan.search.delete(orphan.shards[0].envelope)
+            ):
+                self.progress.removed += shards
+                deleted.add(blob)
+        return deleted

@@ -1,0 +1,281 @@
+"""The background duties of a keeper, for one machine and for clusters."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+from ops.config.process_settings import NO_ENCRYPTION, EncryptionSettings
+from ops.keeper.buckets.accounting import PUBLISH_SECONDS, BucketAccounting
+from ops.keeper.buckets.inventory_schedule import InventoryReports
+from ops.keeper.buckets.lifecycle import Lifecycle
+from ops.keeper.buckets.size_samples import SizeSamples
+from ops.keeper.gc.ended_uploads import EndedUploads
+from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.sweep import POLL_SECONDS as SWEEP_POLL_SECONDS
+from ops.keeper.gc.sweep import Sweep
+from ops.keeper.metadata_snapshots import Snapshot
+from ops.keeper.notifications.delivery import Notifications
+from ops.keeper.notifications.event_targets import EventTargets
+from ops.keeper.progress import ProgressEstimates, Work
+from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
+from ops.keeper.repair.drive_last_seen import DriveSightings
+from ops.keeper.repair.epoch_closing import EpochClosing, registered_conditions, reported_conditions
+from ops.keeper.repair.repair import Repair, View
+from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.repair.scrub import Scrub
+from ops.keeper.repair.width_restoration import WidthRestoration
+from ops.keeper.replication.replicator import Replications, dialler
+from ops.keeper.runner import Duty, Keeper
+from ops.store.clients import Clients, context_of
+from ops.store.map_store import MapStore
+from ops.store.metadata_age import MetadataGuard
+from placement.cluster_map import DriveState
+from placement.ids import DriveId
+from placement.membership.leadership import NO_TERM
+from placement.metastore.interface import Compare
+from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
+
+ONLY_TERM = 1
+"""Where there is no other keeper."""
+
+
+class Duties:
+    """The duties of one machine's keeper, and the view of the cluster that they work with."""
+
+    def __init__(
+        self,
+        clients: Clients,
+        waits: Callable[[], frozenset[DriveId]] = frozenset,
+        term: Callable[[], int] = lambda: ONLY_TERM,
+        led: Callable[[], Sequence[Compare]] = tuple,
+        encryption: EncryptionSettings = NO_ENCRYPTION,
+        cpu_pressure: CpuPressure = no_cpu_pressure,
+    ) -> None:
+        """`waits` tells the drives that are away and may come back, `term` for which unbroken time no
+        other keeper was at repairs, and `led` what holds in the metadata while that goes on; `encryption`
+        how the objects are written that the store makes, `cpu_pressure` whether clients lack processors."""
+        self._clients = clients
+        self._waits = waits
+        nodes = clients.live_nodes
+        self.guard = MetadataGuard(clients.metastore)
+        self.garbage = Garbage(clients.metastore, clients.objects, nodes, clients.clock)
+        self.sweep = Sweep(clients.metastore, nodes, self.view, clients.clock, clients.objects)
+        self.repair = Repair(
+            clients.metastore,
+            clients.objects,
+            nodes,
+            self.view,
+            clients.clock,
+            # What is held twice stays so while nothing may be deleted.
+            term=lambda: term() if self.guard.may_delete else NO_TERM,
+        )
+        self.moves = EpochClosing(
+            registered_conditions(clients.metastore)
+            if clients.machine is None
+            else reported_conditions(clients.node),
+            MapStore(clients.metastore),
+            lambda: self.repair.progress,
+            led,
+        )
+        self.scrub = Scrub(
+            clients.metastore,
+            nodes,
+            lambda: clients.topology.map.partition_count,
+            clients.clock,
+            clients.randomness,
+        )
+        self.ended_uploads = EndedUploads(clients.metastore, clients.clock)
+        self.snapshot = Snapshot(
+            clients.metastore, clients.objects, clients.clock, clients.randomness, cpu_pressure
+        )
+        self.accounting = BucketAccounting(clients.metadata, clients.clock, clients.randomness)
+        recoding = SchemeChange(
+            clients.metastore,
+            clients.objects,
+            clients.clock,
+            clients.randomness,
+            lambda: self.view().takers,
+        )
+        self.lifecycle = Lifecycle(clients.metadata, clients.clock, recoding)
+        self._event_targets = EventTargets(clients.clock)
+        self.notifications = Notifications(
+            clients.metadata, clients.clock, self._event_targets.send
+        )
+        context = context_of(clients, encryption)
+        self.inventories = InventoryReports(context)
+        self.replications = Replications(context, dialler(clients.clock))
+        self.reencode = WidthRestoration(clients.metastore, recoding, clients.clock)
+        self.sightings = DriveSightings(
+            clients.metastore,
+            nodes,
+            clients.clock,
+            placed=lambda: frozenset(d.drive_id.hex() for d in clients.topology.map.drives),
+            named=lambda node, path: path if clients.member is None else f"{node}:{path}",
+        )
+        self.sizes = SizeSamples(
+            clients.metadata,
+            nodes,
+            clients.clock,
+            placed=lambda: frozenset(
+                d.drive_id for d in clients.topology.map.drives if d.state is not DriveState.OUT
+            ),
+        )
+        self._headways = ProgressEstimates(clients.clock)
+
+    def view(self) -> View:
+        """The present map, and the drives that take writes. One whose index is being made anew is
+        waited for: what it does not tell of yet would all be rebuilt."""
+        topology = self._clients.topology
+        live = frozenset(d.drive_id for d in topology.map.drives if d.slot in topology.writable)
+        recovering = topology.recovering
+        waits = self._waits() | recovering
+        return View(topology.placement, live - recovering, waits, topology.lost)
+
+    def readable(self) -> frozenset[DriveId]:
+        """Drives of the map that can be read from: full and draining ones too."""
+        topology = self._clients.topology
+        return frozenset(d.drive_id for d in topology.map.drives) - topology.away
+
+    def snapshot_told(self) -> dict[str, float]:
+        """What the snapshot duty tells, whether a rebuild waits to be confirmed, and whether the
+        metadata is older than the drives remember."""
+        return {
+            **self.snapshot.told(),
+            "unconfirmed": float(self.guard.is_held),
+            "behind": float(self.guard.is_behind),
+        }
+
+    def headway(self) -> dict[str, dict[str, Any]]:
+        """How fast each duty gets on and when it will be done; of repair also what is stored by
+        remaining tolerance (`ToleranceCounts.told`) and what lies elsewhere than the map says."""
+        repair, scrub, sweep = self.repair.progress, self.scrub.progress, self.sweep.progress
+        reencode = self.reencode.progress
+        told = self._headways.told(
+            {
+                "repair": Work("objects", repair.walked, repair.unwalked),
+                "moves": Work("bytes", repair.moved_bytes),
+                "garbage": Work("entries", self.garbage.deleted, self.garbage.pending),
+                "re-encoding": Work("objects", reencode.done, reencode.pending),
+                "sweep": Work("shards", sweep.looked_at, sweep.left),
+                "scrub": Work("bytes", scrub.bytes, eta_seconds=self.scrub.eta_seconds),
+                "snapshot": Work("parts", self.snapshot.parts_written),
+                "lifecycle": Work("records", self.lifecycle.progress.acted_on),
+                "inventories": Work("records", self.inventories.listed),
+                "replication": Work("versions", self.replications.sent, self.replications.waiting),
+                "notifications": Work(
+                    "events", self.notifications.delivered, self.notifications.waiting
+                ),
+            }
+        )
+        if told["moves"]["per_second"] and told["repair"]["left"]:  # it moves what it comes across
+            told["moves"] |= {name: told["repair"][name] for name in ("part", "eta_seconds")}
+        told["moves"] |= self.moves.told()
+        told["garbage"]["read_bytes"] = self.garbage.read_bytes
+        told["notifications"] |= self.notifications.told()
+        told["replication"] |= self.replications.told()
+        told["repair"]["stored"] = self.repair.census.told(self.readable())
+        told["repair"]["damaged_records"] = self.repair.damaged_records.told()
+        told["repair"]["rebuilt_shards"] = repair.rebuilt
+        told["sweep"] |= {
+            "passes": sweep.passes,
+            "corrected": sweep.corrected,
+            "disputed": list(sweep.disputed),
+            "set_aside_blobs": sweep.set_aside_blobs,
+            "set_aside_bytes": sweep.set_aside_bytes,
+            "halted_orphans": sweep.halted_orphans,
+            "reclaimed_early_blobs": sweep.reclaimed_early_blobs,
+        }
+        told["repair"]["misplaced_shards"] = repair.misplaced if repair.epoch else None
+        told["repair"] |= {
+            "epoch": repair.epoch,
+            "tolerance": repair.tolerance,
+            "pending": repair.pending_with(self.view().live),
+            "unrepairable": len(self.repair.unrepairable),
+            "covered_slots": self._slots_of(repair.covered),
+            "written_off_slots": self._slots_of(self.repair.written_off),
+        }
+        told["re-encoding"]["pending"] = reencode.pending
+        told["sweep"]["orphans"] = sweep.orphans
+        return told
+
+    def _slots_of(self, drives: frozenset[DriveId]) -> list[int]:
+        return sorted(d.slot for d in self._clients.topology.map.drives if d.drive_id in drives)
+
+    def _once_confirmed(
+        self, work: Callable[[], Awaitable[bool | None]]
+    ) -> Callable[[], Awaitable[bool | None]]:
+        """Not while the metadata was rebuilt from drives, or is older than they remember, and nobody looked
+        at it: what it does not name may be all that is left of it. Nor when a key of it cannot be found."""
+
+        async def confirmed() -> bool | None:
+            await self.guard.look()
+            if not self.guard.may_delete:
+                return False
+            await self._clients.metastore.verify()
+            return await work()
+
+        return confirmed
+
+    async def _sweep(self) -> None:
+        if await self.sweep.is_due():
+            await self._once_confirmed(self.sweep.work)()
+
+    async def _notify(self) -> bool:
+        await self._event_targets.close_idle()
+        return await self.notifications.work()
+
+    async def _repair(self) -> bool:
+        await self.guard.look()
+        return await self.repair.work()
+
+    async def _snapshot(self) -> bool:
+        """Not of metadata that is behind: its copy would pass for the newest on the drives. Nor does one count that
+        lacks keys, for which the duty looks itself."""
+        await self.guard.look()
+        return not self.guard.is_behind and await self.snapshot.work()
+
+    def duties(self) -> list[Duty]:
+        """All duties with their pace."""
+        return [
+            Duty("repair", self._repair, every_seconds=0.5),
+            Duty("census", self.repair.census.work, every_seconds=5.0),
+            Duty("garbage", self._once_confirmed(self.garbage.work), every_seconds=3.0),
+            Duty("re-encoding", self.reencode.work, every_seconds=1.0),
+            Duty(
+                "sweep",
+                self._sweep,
+                min(SWEEP_POLL_SECONDS, self.sweep.every_seconds),
+                self.sweep.first_after_seconds,
+            ),
+            Duty("scrub", self.scrub.work, self.scrub.every_seconds, first_after_seconds=2.0),
+            Duty(
+                "snapshot",
+                self._snapshot,
+                self.snapshot.pause_seconds,
+                first_after_seconds=self.snapshot.first_after_seconds,
+            ),
+            Duty("uploads", self.ended_uploads.work, every_seconds=60.0, first_after_seconds=5.0),
+            Duty("sightings", self.sightings.work, SIGHTING_SECONDS, first_after_seconds=1.0),
+            Duty("sizes", self.sizes.work, every_seconds=60.0, first_after_seconds=10.0),
+            Duty("accounting", self.accounting.work, every_seconds=PUBLISH_SECONDS),
+            Duty("lifecycle", self.lifecycle.work, every_seconds=self.lifecycle.every_seconds),
+            Duty("inventories", self.inventories.work, self.inventories.every_seconds),
+            Duty("notifications", self._notify, every_seconds=1.0, drop=self.notifications.close),
+            Duty(
+                "replication",
+                self.replications.work,
+                every_seconds=1.0,
+                drop=self.replications.close,
+            ),
+            Duty("moves", self.moves.work, every_seconds=1.0),
+        ]
+
+    async def close(self) -> None:
+        """After the last piece of work."""
+        await self.notifications.close()
+        await self.replications.close()
+        await self._event_targets.close()
+        await self.accounting.close()
+
+    def keeper(self) -> Keeper:
+        """The keeper of one machine."""
+        return Keeper(self.duties(), self._clients.clock)

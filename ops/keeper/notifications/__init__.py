@@ -1,0 +1,1 @@
+"""Delivery of event notifications to webhooks and message brokers."""

@@ -1,0 +1,64 @@
+"""Publishes events to RabbitMQ and others that speak AMQP 0-9-1, through aiormq."""
+
+from urllib.parse import quote
+
+import aiormq
+from aiormq.abc import AbstractChannel, AbstractConnection
+
+from gateway.domain.broker_addresses import BrokerAddress
+from ops.keeper.notifications.brokers.interface import Client, Login
+
+_PERSISTENT = 2
+
+
+class AmqpPublisher:
+    """Taken is what the broker confirmed, and could put into a queue at least."""
+
+    def __init__(
+        self,
+        connection: AbstractConnection,
+        channel: AbstractChannel,
+        exchange: str,
+        routing_key: str,
+    ) -> None:
+        self._connection = connection
+        self._channel = channel
+        self._exchange = exchange
+        self._routing_key = routing_key
+
+    async def publish(self, key: str, message: bytes) -> None:
+        """See `Publisher`."""
+        await self._channel.basic_publish(
+            message,
+            exchange=self._exchange,
+            routing_key=self._routing_key,
+            mandatory=True,
+            properties=aiormq.spec.Basic.Properties(
+                content_type="application/json", delivery_mode=_PERSISTENT
+            ),
+        )
+
+    async def close(self) -> None:
+        """See `Publisher`."""
+        await self._connection.close()
+
+
+async def connect(address: BrokerAddress, login: Login) -> AmqpPublisher:
+    """See `Client`."""
+    scheme = "amqp" if login.tls is None else "amqps"
+    user = f"{quote(login.user, safe='')}:{quote(login.password, safe='')}@" if login.user else ""
+    virtual_host = quote(address.target.removeprefix("/"), safe="")
+    url = f"{scheme}://{user}{address.endpoints[0]}/{virtual_host}?name=ostraka"
+    connection = await aiormq.connect(url, context=login.tls)
+    try:
+        channel = await connection.channel(publisher_confirms=True)
+    except BaseException:
+        await connection.close()
+        raise
+    options = address.options
+    return AmqpPublisher(
+        connection, channel, options.get("exchange", ""), options.get("routing_key", "")
+    )
+
+
+CLIENT = Client(connect, (aiormq.AMQPError, aiormq.exceptions.ChannelInvalidStateError))

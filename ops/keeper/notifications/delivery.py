@@ -1,0 +1,312 @@
+"""Delivers queued event notifications, oldest first and at least once.
+
+An event is deleted when its destination has taken it. One that fails is tried again, after pauses that
+grow while nothing gets through. A whole group that fails ends the round, and what was refused comes after
+all others from then on, once a minute at most while there are any: so events that are never taken do not hold
+up the others, however many they are. Events of one object go one after the other, and to a broker only while
+none of them fails. Nor does a destination that is slow hold up another: each has a task of its own. What is refused
+when it is older than a day, and the oldest where too many wait, is given up and counted.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import asdict, dataclass
+from typing import Any, Final, NamedTuple
+
+from gateway.domain.broker_addresses import system_of
+from gateway.http_client.webhook import DeliveryFailed
+from gateway.metadata import keys
+from gateway.metadata.errors import SealBroken
+from gateway.metadata.objects.event_queue import EventRecord
+from gateway.metadata.records import RecordError, decode
+from gateway.metadata.settings.destinations import DestinationRecord
+from gateway.metadata.store import Metadata
+from ops.keeper.notifications.brokers.interface import Target
+from ops.keeper.notifications.event_messages import message_of
+from ops.keeper.target_workers import PAUSE_SECONDS, TargetWorkers
+from placement.membership.records import CLUSTER, ClusterRecord
+from placement.membership.records import decode as decode_membership
+from placement.metastore.interface import (
+    DeleteRange,
+    DeleteResult,
+    KeyValue,
+    Range,
+    Txn,
+    prefix_end,
+)
+from placement.metastore.pages import groups_under
+from placement.runtime.clock import Clock
+
+ROUND_EVENTS: Final = 100
+"""Events of a destination that are read, and deleted, in one go."""
+UNDER_WAY: Final = 4
+"""Messages to one webhook at the same time."""
+UNDER_WAY_TO_BROKER: Final = 32
+"""The same of a broker: they share a connection."""
+AGE_SECONDS_MAX: Final = 24 * 3600
+WAITING_MAX: Final = 100_000
+"""Events of one destination: some 50 MB of metadata."""
+_DROPPED_AT_ONCE: Final = 10_000
+_PAGE_KEYS: Final = 100
+_REVISION_BITS: Final = 48
+"""Of what orders the events of an object; before them comes which life of the metadata it is."""
+
+log = logging.getLogger("ostraka.keeper.notifications")
+
+Send = Callable[[Target, str, bytes], Awaitable[None]]
+"""A message that concerns the object of that name. Raises DeliveryFailed."""
+
+
+class _Waiting(NamedTuple):
+    """An event, and the key and revision under which it is queued."""
+
+    stored: KeyValue
+    event: EventRecord
+
+    @property
+    def object_name(self) -> str:
+        return f"{self.event.bucket}/{self.event.key}"
+
+
+@dataclass(slots=True)
+class Delivery:
+    """How it goes with one destination, since the process began. `dropped` were given up."""
+
+    waiting: int = 0
+    delivered: int = 0
+    failed: int = 0
+    dropped: int = 0
+
+
+class Notifications:
+    """The duty: begins a round of each destination that is waited for and has none under way."""
+
+    def __init__(self, metadata: Metadata, clock: Clock, send: Send) -> None:
+        self._metadata = metadata
+        self._clock = clock
+        self._send = send
+        self._rounds = TargetWorkers(clock)
+        self._refused: dict[str, dict[str, float]] = {}
+        """By destination the objects of which an event was not taken, and when that was last tried."""
+        self._life = 0
+        self.deliveries: dict[str, Delivery] = {}
+
+    @property
+    def delivered(self) -> int:
+        """Events, since the process began."""
+        return sum(each.delivered for each in self.deliveries.values())
+
+    @property
+    def waiting(self) -> int:
+        """Events, as of the last rounds."""
+        return sum(each.waiting for each in self.deliveries.values())
+
+    def told(self) -> dict[str, Any]:
+        """For the admin port: what there is to say of each destination."""
+        return {"destinations": {name: asdict(each) for name, each in self.deliveries.items()}}
+
+    async def work(self) -> bool:
+        """Whether there is more to deliver at once, or something is under way."""
+        waiting = await self._destinations_waited_for()
+        for name in self.deliveries.keys() - waiting:
+            self.deliveries[name].waiting = 0
+        idle = [name for name in waiting if self._rounds.may_begin(name)]
+        if idle:
+            (cluster,) = await self._metadata.metastore.get_many([CLUSTER])
+            if cluster is not None:
+                # Metadata that was moved, or rebuilt in a new etcd, begins with small revisions again.
+                self._life = decode_membership(ClusterRecord, cluster.value).incarnation
+            for name in idle:
+                self._rounds.begin(name, self._round(name))
+        return await self._rounds.wait()
+
+    async def close(self) -> None:
+        """Break off what is under way: it is sent again by whoever comes next."""
+        await self._rounds.close()
+
+    async def _destinations_waited_for(self) -> list[str]:
+        queues = await groups_under(
+            self._metadata.metastore, keys.EVENTS, keys.events_with, page_keys=_PAGE_KEYS
+        )
+        return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
+
+    async def _round(self, name: str) -> bool:
+        delivery = self.deliveries.setdefault(name, Delivery())
+        events = keys.events_of(name)
+        try:
+            destination = await self._metadata.destinations.read(name)
+        except RecordError as error:  # an operator can replace it: then what waits is delivered
+            await self._drop_excess(name, delivery)
+            return self._failed(name, delivery, str(error), progressed=False)
+        if destination is None:  # deleted, while rules of buckets still name it
+            delivery.dropped += await self._delete(events, prefix_end(events))
+            self._refused.pop(name, None)
+            return False
+        queued, done, is_more = await self._page(name)
+        taken, refused, failure = await self._deliver(destination, queued)
+        # Not before it was tried: by a clock that is ahead everything is too old.
+        hopeless = [key for key in refused if key < self._oldest_kept(name)]
+        done += taken + hopeless
+        for start in range(0, len(done), ROUND_EVENTS):
+            ends = tuple(DeleteRange(key) for key in done[start : start + ROUND_EVENTS])
+            await self._metadata.metastore.txn(Txn((), ends))
+        delivery.delivered += len(taken)
+        await self._drop_excess(name, delivery, len(hopeless))
+        if failure is None:
+            if not self._refused[name]:
+                self._rounds.went_well(name)
+            return is_more
+        return self._failed(name, delivery, failure, progressed=bool(taken))
+
+    def _failed(self, name: str, delivery: Delivery, why: str, *, progressed: bool) -> bool:
+        """There is nothing to do at once."""
+        delivery.failed += 1
+        if self._rounds.pause(name, progressed=progressed):
+            log.warning("destination %s does not take events, they wait: %s", name, why)
+        return False
+
+    async def _page(self, name: str) -> tuple[list[_Waiting], list[bytes], bool]:
+        """The oldest that wait, and more of them where all those were refused before, which come last; the
+        keys of what nobody will ever be able to read; and whether there are more."""
+        refused = self._refused.setdefault(name, {})
+        start, end = keys.events_of(name), prefix_end(keys.events_of(name))
+        found: list[_Waiting] = []
+        damaged: list[bytes] = []
+        while True:
+            page = await self._metadata.metastore.range(Range(start, end, limit=ROUND_EVENTS))
+            events, unreadable = _readable(page.kvs)
+            found += events
+            damaged += unreadable
+            if not page.more or any(each.object_name not in refused for each in events):
+                break
+            start = page.kvs[-1].key + b"\x00"
+        if not page.more:  # of others nothing waits
+            for gone in refused.keys() - {each.object_name for each in found}:
+                del refused[gone]
+        # Those of an object in the order in which the changes took place: gateways' clocks may differ.
+        found.sort(
+            key=lambda each: (
+                refused.get(each.object_name, -math.inf),
+                each.stored.create_revision,
+            )
+        )
+        if found and found[0].object_name not in refused:
+            # While others wait: what runs into a timeout again would take most of the time.
+            due = self._clock.monotonic() - PAUSE_SECONDS[1]
+            found = [each for each in found if refused.get(each.object_name, -math.inf) <= due]
+        return found, damaged, page.more
+
+    async def _deliver(
+        self, destination: DestinationRecord, events: list[_Waiting]
+    ) -> tuple[list[bytes], list[bytes], str | None]:
+        """The keys of what was taken, and of what was refused; and why."""
+        try:
+            authorization = self._metadata.destinations.authorization_of(destination)
+        except SealBroken as error:
+            return [], [], str(error)
+        target = Target(destination.url, authorization)
+        to_broker = bool(system_of(destination.url))
+        size = UNDER_WAY_TO_BROKER if to_broker else UNDER_WAY
+        refused = self._refused[destination.name]
+        taken: list[bytes] = []
+        not_taken: list[bytes] = []
+        failure: str | None = None
+        held: set[str] = set()
+        for start in range(0, len(events), size):
+            group = [each for each in events[start : start + size] if each.object_name not in held]
+            by_object = _by_object(group)
+            outcomes = await asyncio.gather(
+                *(self._send_in_order(target, each, stops=to_broker) for each in by_object.values())
+            )
+            for name, (sent, unsent, refusal) in zip(by_object, outcomes, strict=True):
+                taken += [each.stored.key for each in sent]
+                not_taken += [each.stored.key for each in unsent]
+                if refusal is None:
+                    refused.pop(name, None)
+                else:
+                    failure, refused[name] = refusal, self._clock.monotonic()
+            if group and not any(sent for sent, _, _ in outcomes):
+                break
+            if to_broker:
+                reached = set(taken)
+                held |= {each.object_name for each in group if each.stored.key not in reached}
+        return taken, not_taken, failure
+
+    async def _send_in_order(
+        self, target: Target, events: list[_Waiting], *, stops: bool
+    ) -> tuple[list[_Waiting], list[_Waiting], str | None]:
+        """Those of one object that were taken, those that were refused, and why. `stops`: with the first
+        failure."""
+        taken: list[_Waiting] = []
+        refused: list[_Waiting] = []
+        failure: str | None = None
+        for each in events:
+            order = (self._life << _REVISION_BITS) + each.stored.create_revision
+            message = message_of(each.event, order)
+            try:
+                await self._send(target, each.object_name, message)
+            except DeliveryFailed as error:
+                failure = str(error)
+                refused.append(each)
+                if stops:
+                    break
+            else:
+                taken.append(each)
+        return taken, refused, failure
+
+    def _oldest_kept(self, name: str) -> bytes:
+        """The key before which events are older than a day."""
+        oldest_ms = self._clock.now_ns() // 1_000_000 - AGE_SECONDS_MAX * 1000
+        return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
+
+    async def _drop_excess(self, name: str, delivery: Delivery, dropped: int = 0) -> None:
+        """The oldest where too many wait, beside those that were `dropped` for their age."""
+        events = keys.events_of(name)
+        waiting = await self._metadata.metastore.range(
+            Range(events, prefix_end(events), count_only=True)
+        )
+        delivery.waiting = waiting.count
+        # All of them: in the longest pause more may come than are dropped at once.
+        while (excess := delivery.waiting - WAITING_MAX) > 0:
+            limit = min(excess, _DROPPED_AT_ONCE)
+            first = await self._metadata.metastore.range(
+                Range(events, prefix_end(events), limit=limit, keys_only=True)
+            )
+            if not first.kvs:  # the destination was deleted meanwhile, and they with it
+                delivery.waiting = 0
+                break
+            gone = await self._delete(events, first.kvs[-1].key + b"\x00")
+            delivery.waiting -= gone
+            dropped += gone
+        if dropped:
+            log.error("%d events for destination %s are given up", dropped, name)
+        delivery.dropped += dropped
+
+    async def _delete(self, start: bytes, end: bytes) -> int:
+        """How many went."""
+        done = await self._metadata.metastore.txn(Txn((), (DeleteRange(start, end),)))
+        (result,) = done.results
+        assert isinstance(result, DeleteResult)
+        return result.deleted
+
+
+def _readable(queued: Iterable[KeyValue]) -> tuple[list[_Waiting], list[bytes]]:
+    """These events, and the keys of what nobody will ever be able to read."""
+    found: list[_Waiting] = []
+    damaged: list[bytes] = []
+    for kv in queued:
+        try:
+            found.append(_Waiting(kv, decode(EventRecord, kv.value)))
+        except RecordError as error:
+            log.warning("an event cannot be read, and is not delivered: %r: %s", kv.key, error)
+            damaged.append(kv.key)
+    return found, damaged
+
+
+def _by_object(events: list[_Waiting]) -> dict[str, list[_Waiting]]:
+    found: dict[str, list[_Waiting]] = {}
+    for each in events:
+        found.setdefault(each.object_name, []).append(each)
+    return found

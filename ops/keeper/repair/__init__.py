@@ -1,0 +1,1 @@
+"""Background jobs that verify shards, rebuild them and move them."""

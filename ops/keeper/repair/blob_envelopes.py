@@ -1,0 +1,126 @@
+"""What the shards of a blob say that they belong to, and whether they agree.
+
+One envelope may be wrong though it passes its checksum: it was copied from a damaged one, or damaged
+before it was written. So whoever decides over all shards of a blob hears all of them.
+"""
+
+import logging
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+import msgspec
+
+from gateway.metadata.records import BlobRef
+from ops.keeper.blob_usage import ref_of
+from ops.keeper.repair.shard_rebuild import Destination, Source, rebuild_shard
+from placement.ids import BlobId, DriveId
+from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
+from storage_node.interface import NodePort, Outcome, ShardId, ShardInfo
+
+log = logging.getLogger("ostraka.keeper.envelopes")
+
+
+@dataclass(frozen=True, slots=True)
+class HeldShard:
+    """A shard that was found, and its envelope."""
+
+    node: NodePort
+    drive: DriveId
+    shard: ShardId
+    envelope: ShardEnvelope
+    age_seconds: float
+
+    @property
+    def owner(self) -> ShardEnvelope:
+        """What all shards of a blob say alike: whose it is, and how it is cut. An envelope of another
+        shard stays as it is, and so agrees with none."""
+        named = self.envelope
+        if named.blob != self.shard.blob or named.index != self.shard.index:
+            return named
+        return msgspec.structs.replace(named, index=-1, record=b"", created_ms=0)
+
+    def is_of(self, ref: BlobRef) -> bool:
+        """Whether the envelope is that of this shard, of that blob."""
+        return self.envelope.index == self.shard.index and ref_of(self.envelope) == ref
+
+
+@dataclass(frozen=True, slots=True)
+class BlobEnvelopes:
+    """All shards of a blob that can be reached. `unread`: so many of them could not be read, or are
+    damaged."""
+
+    shards: tuple[HeldShard, ...]
+    unread: int
+
+    @property
+    def by_owner(self) -> list[list[HeldShard]]:
+        """Those that agree together, the largest group first."""
+        groups: dict[ShardEnvelope, list[HeldShard]] = {}
+        for held in self.shards:
+            groups.setdefault(held.owner, []).append(held)
+        return sorted(groups.values(), key=len, reverse=True)
+
+    @property
+    def age_seconds(self) -> float:
+        """Of the youngest shard."""
+        return min((held.age_seconds for held in self.shards), default=0.0)
+
+
+async def envelopes_of(nodes: Mapping[str, NodePort], blob: BlobId) -> BlobEnvelopes:
+    """Ask every node for the blob's shards. Those whose envelope fails are reported to their node.
+    Raises PeerUnavailable."""
+    found: list[HeldShard] = []
+    unread = 0
+    for node in nodes.values():
+        (infos,) = await node.locate([blob])
+        if not infos:
+            continue
+        answers = await node.stat([(info.drive, info.shard) for info in infos])
+        for info, answer in zip(infos, answers, strict=True):
+            held = await _heard(node, info.drive, info.shard, answer)
+            if held is None:
+                unread += 1
+            else:
+                found.append(held)
+    return BlobEnvelopes(tuple(found), unread)
+
+
+async def held_shard(node: NodePort, drive: DriveId, shard: ShardId) -> HeldShard | None:
+    """One shard with its envelope; None when that cannot be read. Raises PeerUnavailable."""
+    (answer,) = await node.stat([(drive, shard)])
+    return await _heard(node, drive, shard, answer)
+
+
+async def _heard(
+    node: NodePort, drive: DriveId, shard: ShardId, answer: ShardInfo | Outcome
+) -> HeldShard | None:
+    if answer is Outcome.MISSING or answer is Outcome.DRIVE_FAILED:
+        return None
+    try:
+        envelope = decode_envelope(b"" if isinstance(answer, Outcome) else answer.envelope)
+    except ValueError:
+        await node.report_damage(drive, shard)
+        return None
+    age_seconds = 0.0 if isinstance(answer, Outcome) else answer.age_seconds
+    return HeldShard(node, drive, shard, envelope, age_seconds)
+
+
+async def correct(right: ShardEnvelope, all_shards: Sequence[HeldShard]) -> int:
+    """Store those shards anew, on their drives, that say something else than `right`; how many.
+    Raises NotRebuilt and PeerUnavailable."""
+    sources = {
+        held.shard.index: Source(held.node, held.drive, held.shard.index) for held in all_shards
+    }
+    corrected = 0
+    for held in all_shards:
+        wanted = msgspec.structs.replace(right, index=held.shard.index)
+        if held.owner == HeldShard(held.node, held.drive, held.shard, wanted, 0.0).owner:
+            continue
+        log.warning(
+            "shard %d of %s says that it belongs to %r, others to %r: it is stored anew",
+            held.shard.index, held.shard.blob.hex(), held.envelope.owner_key, right.owner_key,
+        )  # fmt: skip
+        destination = Destination(held.node, held.drive, held.shard.index, encode_envelope(wanted))
+        await rebuild_shard(ref_of(right), sources, destination)
+        corrected += 1
+    return corrected

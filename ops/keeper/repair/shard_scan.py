@@ -1,0 +1,289 @@
+"""Lists every blob in the metadata and the locations of its shards, in pages."""
+
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from gateway.metadata import keys
+from gateway.metadata.records import (
+    BlobRef,
+    ObjectRecord,
+    PartRecord,
+    Record,
+    RecordError,
+    UploadRecord,
+    decode,
+)
+from gateway.metadata.snapshots import SnapshotPart
+from gateway.objects.errors import ObjectsError
+from gateway.objects.interface import Objects
+from gateway.objects.manifest import parts_of
+from placement.cluster_map import MapDrive
+from placement.ids import BlobId, DriveId
+from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
+from placement.metastore.pages import pages_under
+from placement.runtime.supervised_tasks import gather_all
+from storage_node.interface import Holder, NodePort
+
+PAGE_RECORDS = 500
+PAGE_REFERENCES = 100
+PAGE_BLOBS = 2000
+"""Objects with more parts together are looked at one after the other: where the shards of a part lie takes 2 KB,
+and an object has up to 10,000."""
+_PART_SIZE_BYTES = 32
+"""At least, in a list of parts."""
+BLOBS_PER_CALL = 128
+"""A node makes one answer at a time, and clients wait for that."""
+
+Damaged = Callable[[KeyValue], None] | None
+"""Told of a record that cannot be decoded; None: it ends the walk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Holding:
+    """A shard that was found: on which drive of which node."""
+
+    node: str
+    drive: DriveId
+
+
+@dataclass(slots=True)
+class Found:
+    """A blob and where its shards are, by index; kept up to date while it is repaired."""
+
+    ref: BlobRef
+    shards: dict[int, list[Holding]]
+
+    @property
+    def missing(self) -> tuple[int, ...]:
+        """Indexes without any shard."""
+        return tuple(i for i in range(self.ref.k + self.ref.m) if not self.shards.get(i))
+
+    @property
+    def places(self) -> dict[int, list[DriveId]]:
+        """The drives of the shards, by index."""
+        return {i: [holding.drive for holding in held] for i, held in self.shards.items()}
+
+    @property
+    def drives(self) -> set[DriveId]:
+        """Drives that hold any shard of the blob."""
+        return {holding.drive for held in self.shards.values() for holding in held}
+
+    @property
+    def tolerance(self) -> int:
+        """Drives that may still be lost; negative when the blob cannot be read. Two shards on one
+        drive are lost together, and so count once."""
+        indexes = sum(1 for held in self.shards.values() if held)
+        return min(indexes, len(self.drives)) - self.ref.k
+
+    def is_settled(self, order: Sequence[MapDrive]) -> bool:
+        """Whether every index has one shard, on the drive of its rank."""
+        width = self.ref.k + self.ref.m
+        if len(order) < width:
+            return False
+        for index in range(width):
+            held = self.shards.get(index)
+            if not held or len(held) > 1 or held[0].drive != order[index].drive_id:
+                return False
+        return True
+
+    def alone(self, index: int) -> bool:
+        """Whether some shard of that index is on a drive that holds no other index."""
+        others = {h.drive for i, held in self.shards.items() if i != index for h in held}
+        return any(holding.drive not in others for holding in self.shards.get(index, ()))
+
+
+async def blobs(
+    metastore: Metastore,
+    objects: Objects,
+    unlisted: Callable[[BlobRef, Exception], None] | None = None,
+    damaged: Damaged = None,
+) -> AsyncIterator[list[BlobRef]]:
+    """Pages of all blobs named by parts and uploads, by objects and their versions, and of the
+    metadata's own copies. A blob may come twice.
+
+    Nothing is read at one instant, so what a blob may move to comes after where it was: a completed
+    upload's parts become an object's, objects are copied and renamed to wherever.
+
+    A list of parts that cannot be read is told to `unlisted`, and the walk goes on without its parts;
+    where nobody wants to know, what reading it raised ends the walk. The same goes for records that cannot
+    be decoded, and `damaged`.
+    """
+    families = (
+        _records(metastore, keys.PARTS, PartRecord, damaged),
+        _records(metastore, keys.UPLOADS, UploadRecord, damaged),
+        _decoded(_all_versions(metastore), damaged),
+        _decoded(_referring(metastore), damaged),
+        _records(metastore, keys.SNAPSHOT_PARTS, SnapshotPart, damaged),
+    )
+    for family in families:
+        async for records in family:
+            refs: list[BlobRef] = []
+            for record in records:
+                try:
+                    refs += await blobs_of(record, objects)
+                except (ObjectsError, RecordError) as error:
+                    if unlisted is None or not isinstance(record, ObjectRecord):
+                        raise
+                    assert record.manifest is not None, "only lists of parts are read"
+                    refs.append(record.manifest)
+                    unlisted(record.manifest, error)
+            if refs:
+                yield refs
+
+
+async def _records(
+    metastore: Metastore, prefix: bytes, kind: type[Record], damaged: Damaged
+) -> AsyncIterator[list[Record]]:
+    """Pages of all records of a kind."""
+    async for page in pages_under(metastore, prefix, page_keys=PAGE_RECORDS):
+        yield list(_decoded_ones(kind, page.kvs, damaged))
+
+
+async def _decoded(
+    pages: AsyncIterator[list[KeyValue]], damaged: Damaged
+) -> AsyncIterator[list[Record]]:
+    async for kvs in pages:
+        yield list(_decoded_ones(ObjectRecord, kvs, damaged))
+
+
+def _decoded_ones(
+    kind: type[Record], kvs: Iterable[KeyValue], damaged: Damaged
+) -> Iterator[Record]:
+    for kv in kvs:
+        try:
+            yield decode(kind, kv.value)
+        except RecordError:
+            if damaged is None:
+                raise
+            damaged(kv)
+
+
+async def versions(
+    metastore: Metastore, within: bytes = b"", start: bytes = b""
+) -> AsyncIterator[list[KeyValue]]:
+    """Pages of objects with all their versions, a key's together at one instant: a version that
+    becomes current, or ceases to be, is not missed. Only a key with more versions than a page holds
+    is read in several steps.
+
+    `within` and `start` are of keys without their family: what they begin with, and where to begin.
+    """
+    ends = [prefix_end(family + within) for family in (keys.OBJECTS, keys.VERSIONS)]
+    start = max(start, within)
+    while True:
+        current, others = await metastore.read(
+            [
+                Range(family + start, end, limit=PAGE_RECORDS)
+                for family, end in zip((keys.OBJECTS, keys.VERSIONS), ends, strict=True)
+            ]
+        )
+        kvs = sorted((*current.kvs, *others.kvs), key=lambda kv: kv.key[2:])
+        cuts = [result.kvs[-1].key for result in (current, others) if result.more]
+        if not cuts:
+            yield kvs
+            return
+        last = min(cuts, key=lambda key: key[2:])
+        # Other versions of its key may be missing: it comes again as a whole, if others precede.
+        whole = keys.object_of(last)[2:]
+        before = [kv for kv in kvs if kv.key[2:] < whole]
+        if before:
+            yield before
+            start = whole
+            continue
+        yield [kv for kv in kvs if kv.key[2:] <= last[2:]]
+        start = last[2:] + b"\x00"
+
+
+async def _all_versions(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
+    """The same of all objects. What names many blobs comes in smaller pages, each read when its turn comes: what
+    was deleted since is not taken for lost."""
+    start: bytes | None = b""
+    while start is not None:
+        pages, start = versions(metastore, start=start), None
+        async for kvs in pages:
+            some = _few(kvs)
+            yield some
+            if len(some) < len(kvs):
+                start = kvs[len(some)].key[2:]
+                break
+
+
+def _few(kvs: list[KeyValue]) -> list[KeyValue]:
+    """The first of these objects that name no more blobs than are looked at together, but at least one; all
+    versions of a key, unless these alone are too many."""
+    count = 0
+    for number, kv in enumerate(kvs):
+        count += _parts_named(kv)
+        if number and count > PAGE_BLOBS:
+            whole = keys.object_of(kv.key)
+            same = sum(keys.object_of(other.key) == whole for other in kvs[:number])
+            return kvs[: (number - same) or number]
+    return kvs
+
+
+def _parts_named(kv: KeyValue) -> int:
+    try:
+        record = decode(ObjectRecord, kv.value)
+    except RecordError:
+        return 0
+    if record.manifest is None:
+        return len(record.parts)
+    return record.manifest.size_bytes // _PART_SIZE_BYTES
+
+
+async def _referring(metastore: Metastore) -> AsyncIterator[list[KeyValue]]:
+    """Pages of the current objects that took over another's bytes. One that was copied or renamed to
+    where the walk over objects had been already, and whose source has gone, is found here."""
+    pages = pages_under(metastore, keys.REFERENCES, page_keys=PAGE_REFERENCES, keys_only=True)
+    async for page in pages:
+        named = [keys.record_of_reference(kv.key) for kv in page.kvs]
+        current = [key for key in named if key.startswith(keys.OBJECTS)]
+        while current:
+            found = [kv for kv in await metastore.get_many(current) if kv is not None]
+            some = _few(found)
+            yield some
+            current = [kv.key for kv in found[len(some) :]]
+
+
+async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
+    """The blobs a record uses, manifests and what they list included."""
+    match record:
+        case ObjectRecord():
+            listed = [part.data for part in await parts_of(record, objects)]
+            listed += [ref for ref in (record.data, record.manifest) if ref is not None]
+            return listed
+        case PartRecord() | SnapshotPart():
+            return [record.data]
+        case UploadRecord():
+            return [record.manifest] if record.manifest is not None else []
+        case _:
+            return []
+
+
+async def find(refs: Sequence[BlobRef], nodes: Mapping[str, NodePort]) -> list[Found]:
+    """Where the shards of these blobs are, on all drives of all nodes. Raises PeerUnavailable."""
+    # In their order they lie beside each other in the indexes.
+    unique = dict(sorted({ref.blob: ref for ref in refs}.items()))
+    wanted = [BlobId(blob) for blob in unique]
+    names = sorted(nodes)
+    answers = await gather_all([_holders(nodes[name], wanted) for name in names])
+    return placed(tuple(unique.values()), dict(zip(names, answers, strict=True)))
+
+
+async def _holders(node: NodePort, wanted: Sequence[BlobId]) -> list[Sequence[Holder]]:
+    answer: list[Sequence[Holder]] = []
+    for start in range(0, len(wanted), BLOBS_PER_CALL):
+        answer += await node.holders(wanted[start : start + BLOBS_PER_CALL])
+    return answer
+
+
+def placed(
+    refs: Sequence[BlobRef], answers: Mapping[str, Sequence[Sequence[Holder]]]
+) -> list[Found]:
+    """What nodes told of the shards of these blobs, each of which is named once, put together."""
+    places: list[dict[int, list[Holding]]] = [{} for _ in refs]
+    for name, answer in answers.items():
+        for ref, held, holders in zip(refs, places, answer, strict=True):
+            for drive, index in holders:
+                if index < ref.k + ref.m:  # else a damaged index made it up
+                    held.setdefault(index, []).append(Holding(name, drive))
+    return [Found(ref, held) for ref, held in zip(refs, places, strict=True)]

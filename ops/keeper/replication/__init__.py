@@ -1,0 +1,1 @@
+"""Replication of buckets to other S3 stores."""

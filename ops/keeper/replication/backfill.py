@@ -1,0 +1,82 @@
+"""Queues the existing objects of a bucket for replication, in pages.
+
+What is current comes first, so that a version which a newer one replaces meanwhile is found behind it; and
+once more in the end, for one that is current again. A store that gives versions ids of its own gets the
+current ones only, since a page may begin amid the versions of a key, newest first.
+"""
+
+import logging
+from collections.abc import Iterator
+from typing import Final
+
+from gateway.metadata import keys
+from gateway.metadata.buckets.replication import ExistingRecord, queued_late
+from gateway.metadata.entries import BucketEntry
+from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
+from placement.metastore.interface import (
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Operation,
+    Put,
+    Range,
+    Txn,
+    prefix_end,
+    unchanged,
+)
+
+PAGE_RECORDS: Final = 60
+"""With a version behind each, one transaction queues them."""
+
+log = logging.getLogger("ostraka.keeper.replication")
+
+
+async def queue_existing(
+    metastore: Metastore, entry: BucketEntry, begun: KeyValue, *, keeps_ids: bool
+) -> None:
+    """The next page of what `begun` tells of; after the last one that is deleted. `keeps_ids`: the other
+    store does."""
+    destination = keys.destination_of_queue(keys.queue_of_existing(begun.key))
+    objects = keys.objects_of(entry.bucket_id)
+    families = [objects]
+    if keeps_ids:
+        families += [keys.marker(objects), keys.versions_of(objects), objects]
+    told = decode(ExistingRecord, begun.value)
+    for number in range(told.family, len(families)):
+        family = families[number]
+        is_begun = number == told.family and told.after
+        start = told.after + b"\x00" if is_begun else family
+        page = await metastore.range(Range(start, prefix_end(family), limit=PAGE_RECORDS))
+        if page.kvs:
+            now = ExistingRecord(bucket=told.bucket, family=number, after=page.kvs[-1].key)
+            behind = await _behind(metastore, page.kvs) if family.startswith(keys.MARKERS) else ()
+            tasks = _queued(entry, destination, (*behind, *page.kvs))
+            await _go_on(metastore, begun, (*tasks, Put(begun.key, encode(now))))
+            return
+    await _go_on(metastore, begun, (DeleteRange(begun.key),))
+    assert entry.replication is not None
+    name = entry.replication.destinations.get(destination)
+    log.info("what bucket %s held before is queued for its replication to %s", entry.name, name)
+
+
+async def _behind(metastore: Metastore, markers: tuple[KeyValue, ...]) -> list[KeyValue]:
+    """The newest version behind each delete marker. It is sent first: a rule of the other bucket may end
+    a marker that stands alone, and what comes later would be there again."""
+    versions = [keys.versions_of(keys.object_of(kv.key)) for kv in markers]
+    found = await metastore.read([Range(each, prefix_end(each), limit=1) for each in versions])
+    return [kv for each in found for kv in each.kvs]
+
+
+async def _go_on(metastore: Metastore, begun: KeyValue, writes: tuple[Operation, ...]) -> None:
+    """Unless it was begun anew meanwhile."""
+    await metastore.txn(Txn((unchanged(begun.key, begun.mod_revision),), writes))
+
+
+def _queued(entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]) -> Iterator[Put]:
+    for kv in kvs:
+        try:
+            record = decode(ObjectRecord, kv.value)
+        except RecordError as error:
+            log.warning("%r is not replicated: %s", kv.key, error)
+            continue
+        yield from queued_late(entry, destination, kv.key, record)

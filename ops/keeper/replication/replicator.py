@@ -1,0 +1,581 @@
+"""Replicates queued versions to other stores, and records their status.
+
+Each destination of a bucket has a queue, and rounds of its own: one that is away holds up no other. Versions
+of one key go one after another, the oldest first; of different keys several at the same time. Those that take
+long go on while the next round sends others. A store that is unwell is asked again after a pause. A version
+that it refuses is marked FAILED and is tried again much later, behind all others, so that it holds none of
+them up.
+"""
+
+import asyncio
+import contextlib
+import logging
+import math
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import asdict, dataclass
+from functools import partial
+from itertools import groupby
+from typing import Any, Final
+
+import msgspec
+
+from gateway.context import Context
+from gateway.domain.encryption import EncryptionRefused
+from gateway.domain.notifications import SERVICE, Cause
+from gateway.domain.replication import (
+    DESTINATIONS_MAX,
+    ReplicationRule,
+    ReplicationStatus,
+)
+from gateway.http_client.s3_client import RemoteFailed, S3Client
+from gateway.kms.port import KeyServiceError
+from gateway.metadata import keys
+from gateway.metadata.buckets.replication import (
+    ExistingRecord,
+    ReplicationTask,
+    noted,
+    rules_of_version,
+    statuses_of,
+)
+from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.errors import MetadataError, NoSuchBucket
+from gateway.metadata.objects.event_queue import FailedReplication, announced
+from gateway.metadata.records import RecordError, encode
+from gateway.metadata.settings.remotes import RemoteRecord
+from gateway.metadata.unreadable import demand_readable
+from gateway.objects.errors import BlobDamaged, BlobOutOfReach, ObjectsError
+from gateway.s3.errors import S3Error
+from gateway.s3.signing import Signatory
+from ops.keeper.replication.backfill import queue_existing
+from ops.keeper.replication.queues import (
+    Waiting,
+    begun_and_bucket,
+    look_anew,
+    move_tasks,
+    queues_waited_for,
+    tasks_in,
+)
+from ops.keeper.replication.requests import has_long_tags
+from ops.keeper.replication.sender import Refused, ReplicaSender, Store
+from ops.keeper.target_workers import LOOK_SECONDS, TargetWorkers
+from placement.errors import PlacementError
+from placement.metastore.interface import (
+    OPERATIONS_MAX,
+    DeleteRange,
+    KeyValue,
+    Operation,
+    Put,
+    Range,
+    Txn,
+    prefix_end,
+    unchanged,
+)
+from placement.runtime.clock import Clock
+
+ROUND_VERSIONS: Final = 64
+"""Versions of a queue that are read in one go."""
+UNDER_WAY: Final = 4
+"""Keys of a queue whose versions a round sends at the same time."""
+LONG_SECONDS: Final = 10.0
+"""After so long a round takes no more, and others need not wait for what it still sends."""
+LONG_MAX: Final = 4
+"""Keys of a queue that are sent beside its next round."""
+ROUNDS_OF_STORE: Final = 64
+"""To one store at the same time: after an outage of it thousands of buckets may wait."""
+REFUSED_SECONDS: Final = 900.0
+"""After so long a version that was refused is tried again."""
+WAITING_MAX: Final = 1_000_000
+"""Versions of one bucket that are queued for one destination: some 200 MB of metadata."""
+_FAILED_KEYS_MAX: Final = 4096
+"""Of one queue: behind so many that never go the others are still found."""
+_PUT_OFF_AT_ONCE: Final = 10_000
+_LARGE: Final = 10_000
+_COUNT_SECONDS: Final = 10.0
+"""To count a large queue costs more than to send some of it: it is done so often."""
+_RACES_MAX: Final = 8 + DESTINATIONS_MAX
+"""Each of the other destinations may note at the same time that it has the version."""
+_FAILED: Final = Cause("Replication:OperationFailedReplication", SERVICE, SERVICE)
+_REASONS: Final = {
+    "AccessDenied": "DstPutObjectNotPermitted",
+    "KMS.NotFoundException": "DstKmsKeyNotFound",
+    "KMS.DisabledException": "DstKmsKeyInvalidState",
+}
+"""By the code of the other store's answer. Source: S3 User Guide, "Amazon S3 replication failure reasons"."""
+_UNREADABLE: Final = (
+    *(S3Error, ObjectsError, EncryptionRefused, KeyServiceError, RecordError, MetadataError),
+)
+
+log = logging.getLogger("ostraka.keeper.replication")
+
+Dial = Callable[[RemoteRecord, str], Store]
+"""Makes the client of a store; the text is its secret key."""
+
+
+def dialler(clock: Clock) -> Dial:
+    """What makes clients that speak HTTP."""
+
+    def dial(remote: RemoteRecord, secret_key: str) -> S3Client:
+        return S3Client(remote.url, Signatory(remote.access_key, secret_key, remote.region), clock)
+
+    return dial
+
+
+@dataclass(slots=True)
+class Headway:
+    """How it goes from one bucket to one destination, since the process began. `waiting` and `refused`
+    are as they were counted last."""
+
+    waiting: int = 0
+    refused: int = 0
+    sent: int = 0
+    sent_bytes: int = 0
+    failed: int = 0
+
+
+class Replications:
+    """The duty: begins a round of each queue that has something to send and none under way."""
+
+    def __init__(self, context: Context, dial: Dial) -> None:
+        self._context = context
+        self._metadata = context.metadata
+        self._metastore = context.metadata.metastore
+        self._dial = dial
+        self._rounds = TargetWorkers(context.clock)
+        self._stores: dict[str, tuple[RemoteRecord, Store]] = {}
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(ROUNDS_OF_STORE)
+        )
+        """By store."""
+        self._under_way: dict[bytes, set[bytes]] = {}
+        """By queue the keys whose versions are being sent."""
+        self._counted_at: dict[bytes, float] = {}
+        """Of large queues."""
+        self._failed_keys: defaultdict[bytes, set[bytes]] = defaultdict(set)
+        self._told: dict[bytes, tuple[str, str]] = {}
+        self.headways: dict[tuple[str, str], Headway] = {}
+        """By the names of bucket and destination."""
+
+    @property
+    def sent(self) -> int:
+        """Versions, since the process began."""
+        return sum(each.sent for each in self.headways.values())
+
+    @property
+    def waiting(self) -> int:
+        """Versions, as of the last rounds."""
+        return sum(each.waiting for each in self.headways.values())
+
+    def told(self) -> dict[str, Any]:
+        """For the admin port: what there is to say of each destination of a bucket."""
+        replicated = [
+            {"bucket": bucket, "destination": destination, **asdict(each)}
+            for (bucket, destination), each in self.headways.items()
+        ]
+        return {"replicated": replicated}
+
+    async def work(self) -> bool:
+        """Whether there is more to send at once, or something is under way."""
+        for queue in await queues_waited_for(self._metastore):
+            name = queue.hex()
+            if self._rounds.may_begin(name):
+                self._rounds.begin(name, self._in_turn(queue))
+        return await self._rounds.wait()
+
+    async def close(self) -> None:
+        """Break off what is under way: it is sent again by whoever comes next."""
+        await self._rounds.close()
+        for _, store in self._stores.values():
+            store.close()
+        self._stores.clear()
+
+    async def _in_turn(self, queue: bytes) -> bool:
+        """A round, once its store has not too many."""
+        turns = self._turns[await self._store_of(queue)]
+        with contextlib.ExitStack() as turn:
+            await turns.acquire()
+            turn.callback(turns.release)
+            return await self._round(queue, turn)
+
+    async def _store_of(self, queue: bytes) -> str:
+        """The store that the queue is for; "" while nobody knows."""
+        if queue in self._told:
+            return _store_in(self._told[queue][1])
+        with contextlib.suppress(RecordError):
+            _, bucket = await begun_and_bucket(self._metastore, queue)
+            entry = await self._bucket(bucket, queue)
+            if entry is not None and entry.replication is not None:
+                destinations = entry.replication.destinations
+                return _store_in(destinations.get(keys.destination_of_queue(queue), ""))
+        return ""
+
+    async def _round(self, queue: bytes, turn: contextlib.ExitStack) -> bool:
+        """Whether there is more to send at once. `turn` is closed early when others need not wait."""
+        destination = keys.destination_of_queue(queue)
+        try:
+            tasks, is_more = await self._page(queue) if destination else ([], True)
+            begun, bucket = await begun_and_bucket(self._metastore, queue)
+        except RecordError as error:
+            log.warning("what waits for its replication is looked for anew: %s", error)
+            await look_anew(self._metastore, queue)
+            return True
+        entry = await self._bucket(bucket, queue)
+        replication = None if entry is None else entry.replication
+        destinations = {} if replication is None else replication.destinations
+        if not destination:
+            await move_tasks(self._metastore, queue, destinations)
+            return True
+        if entry is None or destination not in destinations:  # nobody asks for it any more
+            self._failed_keys.pop(queue, None)
+            self._counted_at.pop(queue, None)
+            told = self._told.pop(queue, None)
+            if told is not None and told not in self._told.values():  # else of a bucket made anew
+                self.headways.pop(told, None)
+            await self._forget(entry, tasks, begun)
+            return is_more
+        told = self._told[queue] = entry.name, destinations[destination]
+        headway = self.headways.setdefault(told, Headway())
+        if not tasks and begun is None and queue in self._under_way:
+            turn.close()
+            await self._count(entry, queue, headway, is_more=is_more)
+            await self._context.clock.sleep(LOOK_SECONDS)
+            return False
+        sent_before, failure = headway.sent, None
+        try:
+            sender = await self._sender(entry, destinations[destination])
+            failure = await self._send_all(entry, sender, queue, tasks, headway, turn)
+            # Also behind some that cannot be sent: it takes no more than a store that answers.
+            if begun is not None and not is_more:
+                keeps_ids = await sender.keeps_ids()
+                await queue_existing(self._metastore, entry, begun, keeps_ids=keeps_ids)
+        except NoSuchBucket:
+            return True  # what is left of it is forgotten
+        except (RemoteFailed, *_UNREADABLE) as error:
+            failure = str(error)
+        await self._count(entry, queue, headway, is_more=is_more)
+        name = queue.hex()
+        if failure is None:
+            self._rounds.went_well(name)
+            return is_more or begun is not None
+        headway.failed += 1
+        if self._rounds.pause(name, progressed=headway.sent > sent_before):
+            log.warning("bucket %s is not replicated to %s, it waits: %s", *told, failure)
+        return False
+
+    async def _forget(
+        self, entry: BucketEntry | None, tasks: Sequence[Waiting], begun: KeyValue | None
+    ) -> None:
+        """What waits in a bucket that is gone, or for a destination that no rule names any more."""
+        if entry is not None:
+            for each in tasks:
+                await self._settle(entry, each, await self._version(entry, each.task), "")
+        ends = [each.kv.key for each in tasks] + ([begun.key] if begun is not None else [])
+        for start in range(0, len(ends), OPERATIONS_MAX):
+            some = ends[start : start + OPERATIONS_MAX]
+            await self._metastore.txn(Txn((), tuple(DeleteRange(key) for key in some)))
+
+    async def _page(self, queue: bytes) -> tuple[list[Waiting], bool]:
+        """The oldest that wait, and more of them where all those have failed before, or are being sent; and
+        behind them those that were refused, when their time has come."""
+        sent_now = frozenset(self._under_way.get(queue, ()))  # before what waits is read
+        refused = keys.refused_replications(queue)
+        now_ms, pause_ms = self._context.clock.now_ns() // 1_000_000, int(REFUSED_SECONDS * 1000)
+        due = refused + max(now_ms - pause_ms, 0).to_bytes(8, "big")
+        ahead = refused + (now_ms + pause_ms).to_bytes(8, "big")  # by a clock that was
+        waiting, again, early = await self._metastore.read(
+            (
+                Range(queue, refused, limit=ROUND_VERSIONS),
+                Range(refused, due, limit=ROUND_VERSIONS),
+                Range(ahead, prefix_end(refused), limit=ROUND_VERSIONS),
+            )
+        )
+
+        def left(kvs: Iterable[KeyValue]) -> list[Waiting]:
+            return [each for each in tasks_in(kvs) if each.task.object_key not in sent_now]
+
+        tasks = page = left(waiting.kvs)
+        failed_keys = self._failed_keys[queue]
+        while waiting.more and all(each.task.object_key in failed_keys for each in page):
+            after = waiting.kvs[-1].key + b"\x00"
+            waiting = await self._metastore.range(Range(after, refused, limit=ROUND_VERSIONS))
+            page = left(waiting.kvs)
+            tasks += page
+        if not waiting.more:
+            tasks += left((*again.kvs, *early.kvs))
+        return tasks, waiting.more or again.more or early.more
+
+    async def _count(
+        self, entry: BucketEntry, queue: bytes, headway: Headway, *, is_more: bool
+    ) -> None:
+        now = self._context.clock.monotonic()
+        if is_more and now - self._counted_at.get(queue, -math.inf) < _COUNT_SECONDS:
+            return
+        refused = keys.refused_replications(queue)
+        waiting, failed = await self._metastore.read(
+            (
+                Range(queue, refused, count_only=True),
+                Range(refused, prefix_end(queue), count_only=True),
+            )
+        )
+        headway.waiting, headway.refused = waiting.count, failed.count
+        if waiting.count + failed.count > _LARGE:
+            self._counted_at[queue] = now
+        else:
+            self._counted_at.pop(queue, None)
+        # All of them: in the longest pause more may come than are put off at once.
+        for _ in range(WAITING_MAX, waiting.count, _PUT_OFF_AT_ONCE):
+            await self._put_off(entry, queue)
+
+    async def _put_off(self, entry: BucketEntry, queue: bytes) -> None:
+        """Too many wait for the metadata to hold them: the oldest are looked for in the bucket later."""
+        first = await self._metastore.range(
+            Range(queue, prefix_end(queue), limit=_PUT_OFF_AT_ONCE, keys_only=True)
+        )
+        if not first.kvs:
+            return
+        anew = ExistingRecord(bucket=entry.name)
+        writes = (
+            DeleteRange(queue, first.kvs[-1].key + b"\x00"),
+            Put(keys.existing(queue), encode(anew)),
+        )
+        await self._metastore.txn(Txn((), writes))
+
+    async def _bucket(self, name: str, queue: bytes) -> BucketEntry | None:
+        """The bucket whose versions wait there, if it still is."""
+        try:
+            entry = await self._metadata.buckets.read_unasked(name)
+        except NoSuchBucket:
+            return None
+        return entry if entry.bucket_id == keys.bucket_of_queue(queue) else None
+
+    async def _sender(self, entry: BucketEntry, destination: str) -> ReplicaSender:
+        """Raises RemoteFailed when the destination is in no store that the operator knows."""
+        remote = await self._metadata.remotes.read(_store_in(destination))
+        if remote is None or not remote.is_for(entry.record.owner):
+            raise RemoteFailed("the operator has named no such store")
+        known = self._stores.get(remote.name)
+        if known is None or known[0] != remote:
+            if known is not None:
+                known[1].close()
+            secret = self._metadata.remotes.secret_of(remote)
+            known = self._stores[remote.name] = remote, self._dial(remote, secret)
+        return ReplicaSender(self._context, known[1], destination.rpartition("/")[2])
+
+    async def _send_all(
+        self,
+        entry: BucketEntry,
+        sender: ReplicaSender,
+        queue: bytes,
+        tasks: Sequence[Waiting],
+        headway: Headway,
+        turn: contextlib.ExitStack,
+    ) -> str | None:
+        """What the first failed with that was not refused by itself. What failed before comes last: perhaps
+        the others do not. Raises NoSuchBucket and PlacementError."""
+        by_key = sorted(tasks, key=lambda each: (each.task.object_key, each.kv.key))
+        lines = [(key, [*line]) for key, line in groupby(by_key, lambda each: each.task.object_key)]
+        failed_keys = self._failed_keys[queue]
+        lines.sort(key=lambda line: line[0] not in failed_keys)
+        failures: list[Exception] = []
+        loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
+
+        def step_aside() -> None:
+            nonlocal timer
+            is_few = len(self._under_way.get(queue, ())) <= LONG_MAX
+            if is_few and self._rounds.step_aside(queue.hex()):
+                lines.clear()
+                turn.close()
+            else:
+                timer = loop.call_later(LONG_SECONDS, step_aside)
+
+        async def send_lines() -> None:
+            while lines and not failures:
+                key, line = lines.pop()
+                try:
+                    with self._being_sent(queue, key):
+                        for each in line:
+                            await self._send(entry, sender, each, headway)
+                    failed_keys.discard(key)
+                except (RemoteFailed, PlacementError, *_UNREADABLE) as error:
+                    if len(failed_keys) < _FAILED_KEYS_MAX:
+                        failed_keys.add(key)
+                    failures.append(error)
+
+        timer = loop.call_later(LONG_SECONDS, step_aside)
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(UNDER_WAY):
+                    group.create_task(send_lines())
+        finally:
+            timer.cancel()
+        headway.sent_bytes += sender.sent_bytes
+        if failures and isinstance(failures[0], (NoSuchBucket, PlacementError)):
+            raise failures[0]
+        return str(failures[0]) if failures else None
+
+    @contextlib.contextmanager
+    def _being_sent(self, queue: bytes, key: bytes) -> Iterator[None]:
+        self._under_way.setdefault(queue, set()).add(key)
+        try:
+            yield
+        finally:
+            self._under_way[queue].discard(key)
+            if not self._under_way[queue]:
+                del self._under_way[queue]
+
+    async def _send(
+        self, entry: BucketEntry, sender: ReplicaSender, waiting: Waiting, headway: Headway
+    ) -> None:
+        """One version; raises RemoteFailed, and what reading it raises: then it waits on."""
+        task = waiting.task
+        if task.upload_id:
+            key = keys.key_of_object(task.object_key).decode()
+            await sender.end_upload(key, task.upload_id)
+        version = await self._version(entry, task)
+        rule = None if version is None else _rule_of(entry, waiting, version)
+        if version is None or rule is None:
+            await self._settle(entry, waiting, version, "")
+            return
+        if _is_told_by_another(waiting, _status_of(entry, waiting, version)):
+            await self._settle(entry, waiting, None, "")
+            return
+        is_current = not version.record_key.startswith(keys.VERSIONS)
+        if keys.was_refused(waiting.kv.key) and not is_current and not await sender.keeps_ids():
+            # Newer ones were sent meanwhile: it would come in front of them.
+            await self._settle(entry, waiting, None, "")
+            return
+        try:
+            note = partial(self._note_upload, waiting)
+            is_made = task.is_new and await sender.send(version, rule, note)
+            # What was made there just now came with all of this but tags that no header holds.
+            if not is_made or has_long_tags(version.record):
+                await sender.amend(
+                    version,
+                    is_current=is_current or task.is_new,
+                    may_end_retention=entry.record.object_lock and not is_made,
+                )
+        except (Refused, BlobDamaged) as refusal:
+            await self._refuse(entry, waiting, version, rule, refusal)
+            return
+        headway.sent += 1
+        await self._settle(entry, waiting, version, ReplicationStatus.COMPLETED)
+
+    async def _refuse(
+        self,
+        entry: BucketEntry,
+        waiting: Waiting,
+        version: ObjectEntry,
+        rule: ReplicationRule,
+        reason: Exception,
+    ) -> None:
+        """To be tried again much later, unless it was deleted. Raises the `reason` when it was merely read
+        at the wrong moment."""
+        now = await self._version(entry, waiting.task)
+        if now is None:
+            await self._settle(entry, waiting, None, "")
+            return
+        is_stored_anew = now.mod_revision != version.mod_revision
+        if isinstance(reason, BlobDamaged) and (
+            is_stored_anew or isinstance(reason, BlobOutOfReach)
+        ):
+            raise reason
+        log.warning(
+            "version %s of %s/%s is refused by %s: %s",
+            *(waiting.task.version_id.hex(), entry.name, version.key, rule.destination, reason),
+        )
+        failure = FailedReplication(
+            rule_id=rule.id,
+            destination=rule.arn,
+            made_ms=max(version.record.modified_ms, version.record.order // 1_000_000),
+            reason=_reason_told(reason),
+        )
+        await self._settle(entry, waiting, version, ReplicationStatus.FAILED, failure)
+
+    async def _note_upload(self, waiting: Waiting, upload_id: str) -> None:
+        task = msgspec.structs.replace(waiting.task, upload_id=upload_id)
+        key, revision = waiting.kv.key, waiting.kv.mod_revision
+        await self._metastore.txn(Txn((unchanged(key, revision),), (Put(key, encode(task)),)))
+
+    async def _version(self, entry: BucketEntry, task: ReplicationTask) -> ObjectEntry | None:
+        key = keys.key_of_object(task.object_key).decode()
+        version = await self._metadata.versions.find(entry, key, task.version_id)
+        if version is not None:
+            demand_readable(version)
+        return version
+
+    async def _settle(
+        self,
+        entry: BucketEntry,
+        waiting: Waiting,
+        sent: ObjectEntry | None,
+        status: str,
+        failure: FailedReplication | None = None,
+    ) -> None:
+        """End the task, or put it behind the others when it was refused, and note the status in the
+        version's record: unless that was amended since, for then another task tells of it. That one
+        cannot when the version was refused; and there is none when the record did not say yet that the
+        version is for this destination: then it is sent again."""
+        done: tuple[Operation, ...] = (DeleteRange(waiting.kv.key),)
+        if sent is not None and status == ReplicationStatus.FAILED:
+            now_ms = self._context.clock.now_ns() // 1_000_000
+            key = keys.refused_replication(waiting.kv.key, now_ms)
+            done = (*done, Put(key, waiting.kv.value))
+            if not keys.was_refused(waiting.kv.key):
+                told = announced(
+                    entry, _FAILED, sent.record_key, sent.record, now_ms, replication=failure
+                )
+                done = (*done, *told)
+        for _ in range(_RACES_MAX):
+            now = None if sent is None else await self._version(entry, waiting.task)
+            is_amended = (
+                status != ReplicationStatus.FAILED
+                and now is not None
+                and sent is not None
+                and now.record.commit_id != sent.record.commit_id
+            )
+            if is_amended and status and now is not None and not _status_of(entry, waiting, now):
+                return
+            if now is None or sent is None or is_amended:
+                await self._metastore.txn(Txn((), done))
+                return
+            destination = keys.destination_of_queue(waiting.kv.key)
+            record = noted(entry, now.record, destination, status)
+            txn = Txn(
+                (unchanged(now.record_key, now.mod_revision),),
+                (*done, Put(now.record_key, encode(record))),
+            )
+            if (await self._metadata.transactions.run(txn)).succeeded:
+                return
+
+
+def _store_in(destination: str) -> str:
+    """The name of the store of a destination."""
+    return destination.rpartition("/")[0]
+
+
+def _reason_told(reason: Exception) -> str:
+    """What events tell of it: a reason that S3 documents, or the code or the words that there are."""
+    code = reason.code if isinstance(reason, Refused) else ""
+    return _REASONS.get(code) or code or str(reason)
+
+
+def _is_told_by_another(waiting: Waiting, status: str) -> bool:
+    """Whether a version that was refused has been sent since, all that was amended included; or will be,
+    with what waits here. `status` is how it stands there."""
+    if keys.was_refused(waiting.kv.key):
+        return status == ReplicationStatus.COMPLETED
+    return not waiting.task.is_new and status == ReplicationStatus.FAILED
+
+
+def _status_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> str:
+    """How it stands at the destination that the version waits for."""
+    assert entry.replication is not None
+    statuses = statuses_of(entry.replication, version.record)
+    return statuses.get(keys.destination_of_queue(waiting.kv.key), "")
+
+
+def _rule_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> ReplicationRule | None:
+    """The one that sends it there."""
+    rules = rules_of_version(entry, waiting.task.object_key, version.record)
+    return rules.get(keys.destination_of_queue(waiting.kv.key))

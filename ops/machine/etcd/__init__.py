@@ -1,0 +1,1 @@
+"""Runs and maintains the etcd member of a machine."""

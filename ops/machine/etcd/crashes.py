@@ -1,0 +1,88 @@
+"""Works out why this machine's etcd member exited, and records that for the agent.
+
+The record is kept inside the member's data directory, so that it moves aside together with the data it describes.
+"""
+
+import json
+import re
+from enum import Enum
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from ops.machine.directory import MachineFolder
+from ops.store.directory import write_durably
+
+_REASON_CHARACTERS_MAX: Final = 300
+_GO_CRASH: Final = ("panic: ", "fatal error: ", "unexpected fault address")
+_MISMATCH: Final = "found data inconsistency with peers"
+_ENVIRONMENT: Final = re.compile(
+    r"address already in use|cannot assign requested address|no such host|no space left|disk quota exceeded"
+    r"|file too large|permission denied|operation not permitted|read-only file system|too many open files"
+    r"|out of memory|cannot allocate memory|resource temporarily unavailable|already locked|tls: |x509: |/tls/",
+    re.IGNORECASE,
+)
+
+
+class Cause(Enum):
+    """The kind of problem that made etcd exit."""
+
+    OTHER = "other"
+    """A signal, or a problem that new data would not cure, such as a port in use or a full disk."""
+    DATA = "data"
+    """A panic or fatal error that the environment does not explain."""
+    MISMATCH = "mismatch"
+    """etcd's initial check found that some peer has different data. The peer may be the damaged member."""
+
+
+class CrashRecord(msgspec.Struct, frozen=True):
+    """The member's most recent exit."""
+
+    cause: Cause = Cause.OTHER
+    reason: str = ""
+    count: int = 0
+    """Number of consecutive exits with the cause DATA."""
+
+
+def fatal_reason(line: str) -> str:
+    """Return the error in a line of etcd's output that announces a crash, or "" for any other line."""
+    if line.startswith(_GO_CRASH):
+        return line.strip()
+    if not line.startswith(('{"level":"fatal"', '{"level":"panic"')):
+        return ""
+    try:
+        entry = json.loads(line)
+    except ValueError:
+        return line.strip()
+    return ": ".join(str(entry[name]) for name in ("msg", "error") if name in entry)
+
+
+def record_exit(previous: CrashRecord, reason: str) -> CrashRecord:
+    """Return the record after an exit. `reason` is the first fatal error, or "" if there was none."""
+    short = reason[:_REASON_CHARACTERS_MAX]
+    if _MISMATCH in reason:
+        return CrashRecord(Cause.MISMATCH, short, previous.count)
+    if not reason or _ENVIRONMENT.search(reason):
+        return CrashRecord(Cause.OTHER, short)
+    return CrashRecord(Cause.DATA, short, previous.count + 1)
+
+
+def read_crashes(folder: MachineFolder) -> CrashRecord:
+    """Return the record. A missing or damaged one counts as empty: the next crash writes it again."""
+    try:
+        return msgspec.json.decode(_path(folder).read_bytes(), type=CrashRecord)
+    except (OSError, ValueError):
+        return CrashRecord()
+
+
+def write_crashes(folder: MachineFolder, record: CrashRecord) -> None:
+    """Store the record, or remove it if it is empty. Raises OSError."""
+    if record == CrashRecord():
+        _path(folder).unlink(missing_ok=True)
+    else:
+        write_durably(_path(folder), msgspec.json.encode(record) + b"\n")
+
+
+def _path(folder: MachineFolder) -> Path:
+    return folder.etcd_data / "member" / "last-crash.json"

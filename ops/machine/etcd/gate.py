@@ -1,0 +1,62 @@
+"""Keeps clients away from a restarted etcd member until its data has been compared with the other members' data.
+
+etcd rebuilds its index from the database file at every start, so one flipped bit can make a key vanish without any
+error. etcd cannot take part in Raft without serving clients, but it reads its certificate file for every new
+connection. A closed gate is therefore a certificate that does not name the member's address: clients fail the TLS
+handshake and use another member. An open gate is a symbolic link to the machine's real certificate.
+"""
+
+from pathlib import Path
+from typing import Final
+
+from ops.machine import certificates
+from ops.machine.directory import MachineFolder
+from ops.store.directory import write_durably
+
+_UNVERIFIED_NAME: Final = "unverified.invalid"
+
+
+class ClientGate:
+    """The certificate that this machine's member presents on its client port."""
+
+    def __init__(self, folder: MachineFolder) -> None:
+        self._folder = folder
+        self.path: Final[Path] = folder.certificate.with_name("etcd.crt")
+
+    def close(self, now_ns: int) -> None:
+        """Turn new clients away. Raises OSError."""
+        folder = self._folder
+        certificate = certificates.new_certificate(
+            folder.authority.read_bytes(),
+            folder.authority_key.read_bytes(),
+            folder.key.read_bytes(),
+            _UNVERIFIED_NAME,
+            _UNVERIFIED_NAME,
+            now_ns,
+            for_loopback=False,
+        )
+        write_durably(self.path, certificate)
+
+    def open(self) -> None:
+        """Let clients in. Raises OSError."""
+        link = self.path.with_suffix(".link")
+        link.unlink(missing_ok=True)
+        link.symlink_to(self._folder.certificate.name)
+        link.rename(self.path)
+
+    def close_if_damaged(self, now_ns: int) -> None:
+        """Replace a missing or unusable certificate, which would keep the verification out too. Raises OSError."""
+        try:
+            if not self.path.is_symlink():
+                certificate = self.path.read_bytes()
+                certificates.verify_issuer(certificate, self._folder.authority.read_bytes())
+                certificates.verify_key(self._folder.key.read_bytes(), certificate)
+        except (FileNotFoundError, ValueError):
+            self.close(now_ns)
+
+    def closure(self) -> bytes | None:
+        """Return a value that is unique to each closing of the gate, or None if the gate is not closed."""
+        try:
+            return None if self.path.is_symlink() else self.path.read_bytes()
+        except FileNotFoundError:
+            return None

@@ -1,0 +1,72 @@
+"""Runs the agent's etcd maintenance: integrity (etcd_repair.py) and space (etcd_space.py).
+
+These loops are independent of the agent's main loop, which needs an etcd that already serves clients.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from ops.config.serve_config import ConfigError
+from ops.errors import Refused
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.repair import MemberRepair
+from ops.machine.etcd.space import SpaceMaintenance
+from ops.store.cluster_settings import etcd_options
+from placement.errors import PlacementError
+from placement.metastore.etcd import EtcdMetastore, MemberStatus
+from placement.runtime.clock import SystemClock, SystemRandomness
+
+CHECK_SECONDS = 2.0
+_VERIFYING_SECONDS: Final = 0.3
+REPORT_AFTER_SECONDS = 10.0
+"""A problem is logged only if it occurs again after this long. Most are transient."""
+_REPORT_AGAIN_SECONDS: Final = 600.0
+_PROBLEMS_MAX: Final = 100
+_log = logging.getLogger("ostraka.machine")
+
+
+async def maintain_etcd(folder: MachineFolder, settings: MachineSettings) -> None:
+    """Run until cancelled."""
+    clock = SystemClock()
+    options = replace(etcd_options(folder.cluster_settings()), maintenance_ignores_hostnames=True)
+    etcd = EtcdMetastore(options, clock=clock, randomness=SystemRandomness())
+    repair = MemberRepair(folder, settings, etcd, clock)
+    space = SpaceMaintenance(settings.name, etcd, clock)
+
+    async def repeat(
+        check: Callable[[Sequence[MemberStatus]], Awaitable[None]], is_urgent: Callable[[], bool]
+    ) -> None:
+        problems = _ProblemLog(clock)
+        while True:
+            try:
+                if folder.state().etcd is not None:
+                    await check(await etcd.maintenance.statuses())
+            except (Refused, PlacementError, ConfigError, ValueError, OSError) as error:
+                problems.note(str(error))
+            await asyncio.sleep(_VERIFYING_SECONDS if is_urgent() else CHECK_SECONDS)
+
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(repeat(repair.check, lambda: repair.is_verifying))
+            tasks.create_task(repeat(space.check, lambda: False))
+    finally:
+        await etcd.close()
+
+
+class _ProblemLog:
+    """Logs each problem that lasts, at most once in ten minutes."""
+
+    def __init__(self, clock: SystemClock) -> None:
+        self._clock = clock
+        self._report_at: dict[str, float] = {}
+
+    def note(self, problem: str) -> None:
+        now = self._clock.monotonic()
+        if len(self._report_at) > _PROBLEMS_MAX:
+            self._report_at.clear()
+        if now >= self._report_at.setdefault(problem, now + REPORT_AFTER_SECONDS):
+            self._report_at[problem] = now + _REPORT_AGAIN_SECONDS
+            _log.warning("%s", problem)

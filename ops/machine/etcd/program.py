@@ -1,0 +1,154 @@
+"""Finds the etcd program, checks its version, explains how to install another, and executes it."""
+
+import asyncio
+import os
+import platform
+import re
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import Final
+
+from ops.config.serve_config import ConfigError
+from ops.errors import Refused
+from ops.processes.forks import fork
+from placement.errors import PlacementError
+from placement.metastore.etcd import MemberStatus
+from placement.metastore.etcd.versions import NEEDED, OLDEST_MINOR, can_join, fault_of, minor_of
+
+RELEASES_URL: Final = "https://github.com/etcd-io/etcd/releases/download"
+_RECOMMENDED: Final = "3.6.18"
+_RECOMMENDED_3_5: Final = "3.5.28"
+_VERSION: Final = re.compile(r"etcd Version: (\d+\.\d+\.\S+)")
+_STOP_SECONDS: Final = 20.0
+
+
+def find_etcd(given: str, *, accept_faulty: bool) -> str:
+    """Return the path of the given program, or of the etcd in PATH. Raises ConfigError."""
+    program = shutil.which(given or "etcd")
+    if program is None:
+        missed = f"{given} is no program" if given else "there is no etcd on this machine"
+        raise ConfigError(f"{missed}: {_how_to_install()}")
+    version = version_of(program)
+    fault = fault_of(version)
+    if fault and (not accept_faulty or minor_of(version) < OLDEST_MINOR):
+        # Existing data can only be upgraded by one minor version.
+        advice = _how_to_install(_RECOMMENDED_3_5 if minor_of(version) == (3, 4) else _RECOMMENDED)
+        raise ConfigError(f"{program} is etcd {version}, which {fault}: {advice}")
+    return os.path.abspath(program)
+
+
+def version_of(program: str) -> str:
+    """Return the version that an etcd program reports. Raises ConfigError."""
+    try:
+        output = subprocess.run(
+            [program, "--version"],
+            capture_output=True,
+            text=True,
+            check=True,
+            timeout=30,
+            env=etcd_environment(os.environ),
+        ).stdout
+    except (OSError, subprocess.SubprocessError) as error:
+        raise ConfigError(f"{program} does not run: {_how_to_install()}") from error
+    found = _VERSION.search(output)
+    if found is None:
+        raise ConfigError(f"{program} is no etcd: {_how_to_install()}")
+    return found[1]
+
+
+def cluster_version(members: Iterable[MemberStatus]) -> str:
+    """Return the oldest minor version among the members that respond, or "" if none does."""
+    return min((member.version for member in members if member.version), key=minor_of, default="")
+
+
+def describe_mismatch(version: str, of_cluster: str) -> str:
+    """Return why this machine's etcd cannot run in the cluster and how to install one that can, or "" if it can."""
+    if not version or not of_cluster or can_join(version, of_cluster):
+        return ""
+    wanted = of_cluster
+    if fault_of(of_cluster):
+        wanted = _RECOMMENDED_3_5 if minor_of(of_cluster) <= (3, 5) else _RECOMMENDED
+    return (
+        f"this machine has etcd {version}, which cannot join a cluster that runs etcd {of_cluster}. Install etcd"
+        f" {wanted} with\n{install_steps(wanted)}"
+    )
+
+
+async def require_compatible_program(program: str, members: Iterable[MemberStatus]) -> None:
+    """Raise Refused unless the program can run together with these members."""
+    try:
+        version = await asyncio.to_thread(version_of, program)
+    except ConfigError as error:
+        raise Refused(str(error)) from error
+    if mismatch := describe_mismatch(version, cluster_version(members)):
+        raise Refused(mismatch)
+
+
+def etcd_environment(environment: Mapping[str, str]) -> dict[str, str]:
+    """Remove our secrets, and the variables that would change etcd's options or send peers through a proxy."""
+    return {
+        name: value
+        for name, value in environment.items()
+        if not name.startswith(("OSTRAKA_", "ETCD_", "NOTIFY_SOCKET"))
+        and not name.upper().endswith("_PROXY")
+    }
+
+
+def run_etcd(command: list[str]) -> int:
+    """In the place of this process, which is a child made for it. Raises OSError."""
+    for number in (signal.SIGTERM, signal.SIGINT):  # SIGHUP stays ignored, also after the exec
+        signal.signal(number, signal.SIG_DFL)
+    os.execvpe(command[0], command, etcd_environment(os.environ))  # noqa: S606 - its own words, no shell
+
+
+def work_with_etcd(command: list[str], work: Callable[[], None]) -> None:
+    """Do it in a child, while etcd runs as another: etcd's client has threads, and a process that has some cannot
+    be forked any more. Raises Refused."""
+    read, write = os.pipe()
+    children = [fork(partial(run_etcd, command), "ostraka etcd", closing=(read, write))]
+    try:
+        worker = fork(partial(_tell_refusal, work, write), "ostraka up", closing=(read,))
+        children.insert(0, worker)
+        os.close(write)
+        with open(read) as told:
+            refusal = told.read()
+        if not worker.wait(_STOP_SECONDS) or worker.returncode:
+            raise Refused(refusal or f"it ended with status {worker.returncode}: run it again")
+    finally:
+        for child in children:
+            child.send_signal(signal.SIGTERM)
+            if not child.wait(_STOP_SECONDS):
+                child.send_signal(signal.SIGKILL)
+                child.wait(_STOP_SECONDS)
+
+
+def _tell_refusal(work: Callable[[], None], write: int) -> int:
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    try:
+        work()
+    except (Refused, PlacementError, OSError) as error:
+        os.write(write, str(error).encode())
+        return 1
+    return 0
+
+
+def _how_to_install(version: str = _RECOMMENDED) -> str:
+    return f"install {NEEDED}, for example with\n{install_steps(version)}"
+
+
+def install_steps(version: str) -> str:
+    """Return shell commands that download a release, verify its checksum and install etcd and etcdctl."""
+    machine = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
+    release, url = f"etcd-v{version}-linux-{machine}", f"{RELEASES_URL}/v{version}"
+    target = "/usr/local/bin" if os.geteuid() == 0 else "~/.local/bin"
+    return (
+        '  (cd "$(mktemp -d)" &&\n'
+        f"   curl -fL -O {url}/{release}.tar.gz -O {url}/SHA256SUMS &&\n"
+        "   sha256sum --check --ignore-missing SHA256SUMS &&\n"
+        f"   tar xzf {release}.tar.gz --no-same-owner &&\n"
+        f"   install -D -t {target} {release}/etcd {release}/etcdctl)\n"
+        f"Then run `ostraka up` again, adding --etcd-program {target}/etcd"
+    )

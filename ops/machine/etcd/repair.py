@@ -1,0 +1,177 @@
+"""Verifies this machine's etcd member after each start, and removes a damaged member so that it is replaced.
+
+Removal is the only step taken here. The agent then finds that its machine has no member, moves the old data aside,
+joins as a learner and is promoted (etcd_membership.py). So there is no progress to record, and a machine that is
+killed during a replacement continues it at its next start.
+"""
+
+import math
+import shutil
+from collections.abc import Sequence
+from typing import Final
+
+from ops.errors import Refused
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.comparison import Comparison, compare_members, voting
+from ops.machine.etcd.crashes import CrashRecord, read_crashes
+from ops.machine.etcd.gate import ClientGate
+from ops.machine.etcd.program import require_compatible_program
+from ops.processes.serve import say
+from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
+from placement.runtime.clock import Clock
+
+CRASHES_BEFORE_REPLACEMENT: Final = 3
+_CONFIRMATIONS: Final = 3
+"""A member is removed only after it differed from the majority in this many consecutive comparisons."""
+_RETRY_SECONDS_MAX: Final = 30.0
+_SPARE_DISK_BYTES: Final = 256 << 20
+"""Disk space that a new member needs besides its database. etcd preallocates two 64 MB log files."""
+_DISPUTED: Final = (
+    "etcd's members hold different data and no majority agrees, so the damaged member cannot be identified. Start"
+    ' all machines that are offline. If that is impossible, see "No majority" in ops/docs/etcd.md'
+)
+
+
+class MemberRepair:
+    """The integrity checks of one machine."""
+
+    def __init__(
+        self, folder: MachineFolder, settings: MachineSettings, etcd: EtcdMetastore, clock: Clock
+    ) -> None:
+        self._folder = folder
+        self._settings = settings
+        self._etcd = etcd
+        self._clock = clock
+        self._gate = ClientGate(folder)
+        self._crashes_seen = read_crashes(folder).count
+        self._differences: dict[int, int] = {}
+        """By member id: the number of consecutive comparisons in which it was an outlier."""
+        self._online: set[int] = set()
+        self._announced_id = 0
+        self._compare_at = 0.0
+        self._retry_seconds = 0.0
+        self._closure: bytes | None = None
+
+    @property
+    def is_verifying(self) -> bool:
+        """Whether this machine's member is waiting behind its gate."""
+        return self._closure is not None
+
+    async def check(self, members: Sequence[MemberStatus]) -> None:
+        """Take the next step, if any. Raises Refused with advice, MetastoreUnavailable, ConfigError."""
+        peer_url, name = self._settings.etcd_url("etcd peers"), self._settings.name
+        own = next((m for m in members if m.name == name), None) or next(
+            (m for m in members if peer_url in m.peer_urls), None
+        )
+        if self._folder.has_etcd_data():
+            self._gate.close_if_damaged(self._clock.now_ns())
+        closure = self._gate.closure()
+        is_stale = closure != self._closure  # the status may describe the previous etcd process
+        if is_stale:
+            self._closure, self._compare_at, self._retry_seconds = closure, 0.0, 0.0
+        crashes = read_crashes(self._folder)
+        self._crashes_seen = min(self._crashes_seen, crashes.count)
+        if own is not None and not own.reachable:
+            await self._check_offline(own, members, crashes)
+            return
+        if own is None or own.learner or is_stale:
+            return
+        has_alarm = own.leader and any(alarm.kind is AlarmKind.CORRUPT for alarm in own.alarms)
+        if closure is not None or has_alarm:
+            await self._verify(own, members, has_alarm=has_alarm)
+        else:
+            self._differences, self._retry_seconds = {}, 0.0
+
+    async def _verify(
+        self, own: MemberStatus, members: Sequence[MemberStatus], *, has_alarm: bool
+    ) -> None:
+        if not own.has_leader or (result := await self._compare(members)) is None:
+            return
+        if own.id in result.verified and self._closure and self._gate.closure() == self._closure:
+            self._gate.open()
+        for member in members:
+            is_confirmed = self._differences.get(member.id, 0) >= _CONFIRMATIONS
+            if is_confirmed and (member is own or has_alarm):
+                await self._remove(member, members, "its data differs from the other members' data")
+                return
+        if result.disputed:
+            raise Refused(_DISPUTED)
+        # A member that is offline is verified when it starts again.
+        if has_alarm and all(m.id in result.verified for m in voting(members) if m.reachable):
+            for alarm in own.alarms:
+                if alarm.kind is AlarmKind.CORRUPT:
+                    await self._etcd.maintenance.disarm(alarm)
+            say("etcd's members hold the same data: the CORRUPT alarm is cleared")
+
+    async def _check_offline(
+        self, own: MemberStatus, members: Sequence[MemberStatus], crashes: CrashRecord
+    ) -> None:
+        """Remove this machine's member if it keeps crashing and new data would cure that."""
+        # Earlier crashes prove nothing: the operator may have repaired the data since.
+        is_looping = crashes.count - self._crashes_seen >= CRASHES_BEFORE_REPLACEMENT
+        if not is_looping and not own.learner:
+            return
+        try:
+            await require_compatible_program(self._settings.etcd_program, members)
+        except Refused:
+            if own.learner:  # it can never start, and etcd allows only one learner
+                await self._etcd.member_api.remove(own.id)
+            raise
+        if not is_looping:
+            return
+        problem = f"etcd keeps crashing ({crashes.reason})"
+        if obstacle := self._obstacle(own, members):
+            raise Refused(f"{problem}. It is not replaced, because {obstacle}")
+        result = await self._compare(members)
+        if result is not None and len(result.majority - {own.id}) > len(voting(members)) // 2:
+            await self._remove(own, members, f"it keeps crashing ({crashes.reason})")
+        elif result is not None:
+            raise Refused(
+                f"{problem}. It is replaced as soon as a majority of the members is online and agrees:"
+                " start all machines that are offline"
+            )
+
+    def _obstacle(self, own: MemberStatus, members: Sequence[MemberStatus]) -> str:
+        """Return why a replacement would not help, or "" if it would."""
+        if own.learner:
+            return "it crashed with a new copy of the data. Check this machine's disk and memory"
+        if self._settings.etcd_url("etcd peers") not in own.peer_urls:
+            return "the other members know it by another address. Start it at that address first"
+        needed_bytes = max(member.size_bytes for member in members) + _SPARE_DISK_BYTES
+        if shutil.disk_usage(self._folder.etcd_data).free < needed_bytes:
+            return (
+                f"the disk of {self._folder.etcd_data} has no room for a second copy. Free"
+                f" {math.ceil(needed_bytes / 1e9)} GB there"
+            )
+        return ""
+
+    async def _compare(self, members: Sequence[MemberStatus]) -> Comparison | None:
+        """Compare the members, or return None if the last comparison was too recent. Hashing delays writes."""
+        online = {member.id for member in voting(members) if member.has_leader}
+        if online != self._online:
+            self._online, self._retry_seconds = online, 0.0
+        elif self._clock.monotonic() < self._compare_at:
+            return None
+        result = await compare_members(self._etcd.maintenance, members)
+        self._differences = {one: self._differences.get(one, 0) + 1 for one in result.outliers}
+        self._compare_at = self._clock.monotonic() + self._retry_seconds
+        self._retry_seconds = min(self._retry_seconds * 1.5 + 0.2, _RETRY_SECONDS_MAX)
+        return result
+
+    async def _remove(
+        self, member: MemberStatus, compared: Sequence[MemberStatus], reason: str
+    ) -> None:
+        current = await self._etcd.member_api.all()
+        if any(one.learner for one in current):
+            raise Refused(
+                f"etcd member {member.name} must be replaced: {reason}. Waiting for another member to finish joining"
+            )
+        if {one.id for one in current} != {one.id for one in compared}:
+            return
+        if member.id != self._announced_id:  # etcd refuses removals for some seconds after a start
+            self._announced_id = member.id
+            say(
+                f"replacing etcd member {member.name} from the other members: {reason}. Its old data is kept on its"
+                " machine, in etcd/removed-*"
+            )
+        await self._etcd.member_api.remove(member.id)

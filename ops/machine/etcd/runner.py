@@ -1,0 +1,141 @@
+"""Runs this machine's etcd member once: chooses its options, forwards its log and records why it exited."""
+
+import contextlib
+import os
+import re
+import signal
+import sys
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from ops.config.serve_config import ConfigError
+from ops.machine.commands import etcd_command, etcd_host
+from ops.machine.directory import PORTS, MachineFolder, MachineSettings, MachineState
+from ops.machine.etcd.crashes import (
+    Cause,
+    CrashRecord,
+    fatal_reason,
+    read_crashes,
+    record_exit,
+    write_crashes,
+)
+from ops.machine.etcd.gate import ClientGate
+from ops.machine.etcd.program import run_etcd, version_of
+from ops.processes.forks import fork
+from ops.processes.serve import complain
+from ops.processes.supervisor import listening_socket
+from placement.metastore.etcd.versions import minor_of
+from placement.rpc.handshake import format_address
+from placement.runtime.clock import SystemClock
+
+CORRUPTION_CHECK_SECONDS = 1800.0
+"""Interval of etcd's periodic check. Each check reads the whole database and delays writes in the meantime."""
+_STABLE_SECONDS: Final = 600.0
+"""A member that ran this long was not in a crash loop."""
+_EXIT_SECONDS: Final = 20.0
+_REJECTED: Final = "its data belongs to a member that was removed from the cluster"
+"""Why etcd exits with status 0, as after an old copy of its directory was restored."""
+_HARMLESS: Final = re.compile(
+    r"failed to update storage version.*missing (term|confstate) information"
+    r"|Validation on configuration change failed.*too many learner members"
+    r"|rejecting promote learner: learner is not ready"
+)
+"""Errors that etcd logs during a healthy join, while a member catches up or waits for its turn."""
+
+
+def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineState) -> int:
+    """Run etcd as a child of this process until it exits, and return its exit status."""
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    clock, crashes = SystemClock(), read_crashes(folder)
+    try:
+        command = _prepare(folder, settings, state, crashes)
+    except (ConfigError, OSError, ValueError) as error:
+        complain(f"etcd cannot be started: {error}")
+        return 1
+    started = clock.monotonic()
+    read, write = os.pipe()
+    etcd = fork(partial(_exec_with_output, command, write), "ostraka etcd", closing=(read,))
+    signal.signal(signal.SIGTERM, lambda *_: etcd.send_signal(signal.SIGTERM))
+    os.close(write)
+    with open(read, errors="replace") as output:
+        reason = _forward_log(output)
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    etcd.wait(_EXIT_SECONDS)
+    if etcd.returncode == 0:  # after SIGTERM etcd dies of that signal instead
+        reason = _REJECTED
+    if clock.monotonic() - started > _STABLE_SECONDS:
+        crashes = CrashRecord()
+    if folder.has_etcd_data():
+        try:
+            write_crashes(folder, record_exit(crashes, reason))
+        except OSError as error:
+            complain(f"cannot write to {folder.etcd_data}: {error.strerror}")
+    status = 1 if etcd.returncode is None else etcd.returncode
+    return status if status >= 0 else 128 - status
+
+
+def _prepare(
+    folder: MachineFolder, settings: MachineSettings, state: MachineState, crashes: CrashRecord
+) -> list[str]:
+    """Set the client gate and return etcd's command line."""
+    version = version_of(settings.etcd_program)
+    gate = ClientGate(folder)
+    if folder.has_etcd_data() and folder.endpoints.read_text().split() != [settings.etcd_url()]:
+        gate.close(SystemClock().now_ns())
+    else:
+        gate.open()  # there is no data to verify, or no member to compare it with
+    # The initial check fails if any one peer differs, so a damaged member could keep both healthy ones from
+    # starting. After such a failure the member starts behind the gate, and the majority decides.
+    return [
+        *etcd_command(folder, settings, state, client_port_certificate=gate.path),
+        *version_options(version, initial_check=crashes.cause is not Cause.MISMATCH),
+        *_metrics_options(settings),
+    ]
+
+
+def version_options(version: str, *, initial_check: bool) -> list[str]:
+    """Return the options whose names changed in etcd 3.6."""
+    is_old = minor_of(version) < (3, 6)
+    prefix = "--experimental-" if is_old else "--"
+    options = [
+        f"{prefix}corrupt-check-time={CORRUPTION_CHECK_SECONDS:g}s",
+        # A certificate of the cluster's own authority identifies a peer. Its source address may differ from the
+        # address in that certificate, behind NAT or on an interface with several addresses.
+        f"{prefix}peer-skip-client-san-verification=true",
+    ]
+    if initial_check and is_old:
+        options.append("--experimental-initial-corrupt-check=true")
+    elif initial_check:
+        options.append("--feature-gates=InitialCorruptCheck=true")
+    return options
+
+
+def _metrics_options(settings: MachineSettings) -> list[str]:
+    """The metrics port follows the cluster's ports. It is optional, because earlier releases did not reserve it."""
+    host, port = etcd_host(settings), settings.cluster_port + len(PORTS)
+    if port in (settings.port, settings.admin_port, settings.s3.website_port):
+        complain(f"etcd runs without its metrics port: the gateway uses port {port}")
+        return []
+    try:
+        listening_socket(host, port).close()
+    except (OSError, OverflowError) as error:
+        complain(f"etcd runs without its metrics port: cannot listen on port {port}: {error}")
+        return []
+    return [f"--listen-metrics-urls=http://{format_address(host, port)}"]
+
+
+def _exec_with_output(command: list[str], descriptor: int) -> int:
+    os.dup2(descriptor, 2)
+    return run_etcd(command)
+
+
+def _forward_log(lines: Iterable[str]) -> str:
+    """Copy etcd's log to standard error until it ends, and return the first fatal error in it."""
+    reason = ""
+    for line in lines:
+        reason = reason or fatal_reason(line)
+        if not _HARMLESS.search(line):
+            with contextlib.suppress(OSError):  # a full log disk must not stop etcd
+                os.write(sys.stderr.fileno(), line.encode(errors="replace"))
+    return reason

@@ -1,0 +1,129 @@
+"""Looks at what a new machine was told before anything is made: its drives, its ports and its address."""
+
+import errno
+import re
+import socket
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from ops.config.mistyped_paths import missing_mount
+from ops.config.serve_config import ConfigError, cannot_listen
+from ops.machine.commands import etcd_host
+from ops.machine.directory import PORTS, MachineFolder, MachineSettings
+from ops.machine.moving import (
+    find_foreign_address,
+    require_not_cloned,
+    require_own_address,
+    require_quorum,
+)
+from ops.machine.start import Start
+from ops.machine.tokens import Token
+from ops.processes.supervisor import listening_socket
+from ops.store.directory import DirectoryRefused, holds_drive
+from placement.metastore.etcd import write_limit_bytes
+
+_ETCD_PREALLOCATED_BYTES: Final = 16 << 20
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+
+
+def demand_fit(start: Start) -> None:
+    """Of a new machine. Raises ConfigError, TokenRefused."""
+    how, settings = start.how, start.settings
+    if how.join not in (None, "-"):
+        Token.parse(how.join)
+    _demand_name(settings.name)
+    if settings.address:
+        _demand_address(settings.address)
+    if (point := missing_mount(start.folder.etcd_data)) is not None:
+        raise ConfigError(f"nothing is mounted at {point}: `mount {point}` first")
+    if not start.takes_over:
+        _demand_drives(settings.drives, used=how.join is not None or how.restore is not None)
+    _demand_ports(settings)
+
+
+def check_restart(start: Start, known: MachineSettings) -> None:
+    """Validate the address and quota of a machine that was set up before. Raises ConfigError, Refused."""
+    folder, how, settings = start.folder, start.how, start.settings
+    if settings.etcd_quota < known.etcd_quota:
+        _require_data_fits(folder, settings.etcd_quota)
+    if settings.address == known.address:
+        require_own_address(settings)
+        return
+    _demand_address(settings.address)
+    if find_foreign_address(settings) == settings.address:
+        raise _foreign_address_error(settings.address)
+    require_own_address(settings)
+    if not folder.is_running():
+        require_not_cloned(folder, known)
+        _demand_ports(settings)
+    if not (how.peer or how.alone or how.join):
+        require_quorum(folder, known)
+
+
+def _require_data_fits(folder: MachineFolder, quota_bytes: int) -> None:
+    """One member over its quota stops writes in the whole cluster."""
+    database = folder.etcd_data / "member" / "snap" / "db"
+    size_bytes = database.stat().st_size if database.exists() else 0
+    if size_bytes - _ETCD_PREALLOCATED_BYTES > write_limit_bytes(quota_bytes):
+        raise ConfigError(
+            f"--etcd-quota is too small: etcd's database already has {size_bytes >> 20} MiB. Choose a larger quota"
+        )
+
+
+def _foreign_address_error(address: str) -> ConfigError:
+    return ConfigError(f"--address {address} is none of this machine's: `ip address` lists them")
+
+
+def _demand_name(name: str) -> None:
+    """One that etcd takes, too. Raises ConfigError."""
+    if not _NAME.fullmatch(name):
+        raise ConfigError(
+            f"--name takes letters, digits, dots and hyphens, up to 63 of them, not {name!r}"
+        )
+
+
+def _demand_address(address: str) -> None:
+    """One that leads somewhere. Raises ConfigError."""
+    try:
+        socket.getaddrinfo(address, None)
+    except (OSError, UnicodeError):
+        raise ConfigError(
+            f"--address {address} leads nowhere: it takes an IP address, or a name that all machines can look up"
+        ) from None
+
+
+def _demand_drives(paths: Sequence[str], *, used: bool) -> None:
+    """Folders that are drives, or can be made some. `used`: those of a cluster may be among them. Raises
+    ConfigError."""
+    for path in paths:
+        if (point := missing_mount(Path(path))) is not None:
+            raise ConfigError(f"drive {path} is not mounted: `mount {point}` first")
+        try:
+            holds = holds_drive(Path(path))
+        except DirectoryRefused as error:
+            raise ConfigError(str(error)) from error
+        if holds and not used:
+            raise ConfigError(
+                f"drive {path} belongs to a store already: name that store's folder with --dir, and no drives,"
+                " to make it a cluster's first machine; or say --join TOKEN, which `ostraka invite` prints on"
+                " a machine of its cluster"
+            )
+
+
+def _demand_ports(settings: MachineSettings) -> None:
+    """Raise ConfigError with the option that moves a port which another program has."""
+    wanted = [("--port", settings.bind, settings.port)]
+    wanted.append(("--admin-port", settings.bind, settings.admin_port))
+    if settings.s3.website_port is not None:
+        wanted.append(("--website-port", settings.bind, settings.s3.website_port))
+    for purpose in PORTS:
+        host = etcd_host(settings) if purpose.startswith("etcd") else settings.bind
+        wanted.append(("--cluster-port", host, settings.inner_port(purpose)))
+    for option, host, port in wanted:
+        try:
+            listening_socket(host, port).close()
+        except OSError as error:
+            if error.errno == errno.EADDRNOTAVAIL and host != settings.bind:
+                raise _foreign_address_error(host) from error
+            raise cannot_listen(host, port, option, error) from error

@@ -1,0 +1,1 @@
+"""Prometheus metrics of stores, nodes and drives."""

@@ -1,0 +1,93 @@
+"""Runs the web console, for `ostraka console` and for `serve`."""
+
+import asyncio
+import signal
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from ops.admin.api.server import AdminPort
+from ops.config.serve_config import ConfigError, cannot_listen, own_url
+from ops.config.sign_in_settings import SignInSettings
+from ops.console.app import Console
+from ops.console.session import Sessions
+from ops.console.sign_in import SignIn
+from ops.console.store import Place
+from ops.processes.event_loop import run_event_loop
+from placement.runtime.clock import SystemClock, SystemRandomness
+
+KEY_SIZE_BYTES = 32
+
+
+class ConsoleConfig(NamedTuple):
+    """What the options say."""
+
+    place: Place
+    bind: str
+    port: int
+    tls_cert: str
+    tls_key: str
+    session_key_file: Path | None
+    sign_in: SignInSettings | None = None
+
+
+def run(config: ConsoleConfig) -> None:
+    """Until SIGINT or SIGTERM. Raises ConfigError."""
+    key = SystemRandomness().token(KEY_SIZE_BYTES)
+    if config.session_key_file is not None:
+        key = _read_key(config.session_key_file)
+    family = socket.AF_INET6 if ":" in config.bind else socket.AF_INET
+    try:
+        listener = socket.create_server((config.bind, config.port), family=family)
+    except OSError as error:
+        raise cannot_listen(config.bind, config.port, "--port", error) from error
+    address = own_url(config.bind, listener.getsockname()[1], secure=bool(config.tls_cert))
+
+    async def main() -> None:
+        stop = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        await serve(
+            config.place,
+            key,
+            listener,
+            (config.tls_cert, config.tls_key),
+            stop,
+            lambda: print(f"ready {address}", flush=True),  # noqa: T201 - for who started it
+            config.sign_in,
+        )
+
+    run_event_loop(main())
+
+
+async def serve(
+    place: Place,
+    key: bytes,
+    listener: socket.socket,
+    certificate: tuple[str, str],
+    stop: asyncio.Event,
+    ready: Callable[[], None],
+    sign_in: SignInSettings | None = None,
+) -> None:
+    """Until `stop`. `key` seals sessions; `certificate` are its files, "" for none; `sign_in` is the
+    provider that people sign in with, if there is one."""
+    clock, randomness = SystemClock(), SystemRandomness()
+    sessions = Sessions(key, clock, randomness)
+    provider = None if sign_in is None else SignIn(sign_in, place, randomness)
+    console = Console(place, sessions, clock, provider)
+    port = AdminPort(listener, console.app(), *certificate)
+    await port.start()
+    ready()
+    await port.serve_until(stop)
+    await port.stop()
+
+
+def _read_key(path: Path) -> bytes:
+    try:
+        key = path.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+    if len(key) != KEY_SIZE_BYTES:
+        raise ConfigError(f"{path} holds {len(key)} bytes, not {KEY_SIZE_BYTES}")
+    return key

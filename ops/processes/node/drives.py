@@ -1,0 +1,204 @@
+"""Decides which drive a node of a cluster expects in each folder, and gives new drives the places of dead ones."""
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from ops.errors import Refused
+from ops.store.drive_matching import DriveMismatch, require_distinct
+from ops.store.drive_probe import Probe, probe_drives, run_on_drives
+from ops.store.map_store import MapStore
+from placement.cluster_map import ClusterMap
+from placement.errors import MetastoreUnavailable
+from placement.ids import DriveId, Slot
+from placement.map_changes import replace
+from placement.membership.drive_paths import Served, bound
+from placement.membership.records import DriveRecord, MembershipRefused
+from placement.metastore.interface import Metastore
+from storage_node.drive.lock import in_use_message, is_in_use
+from storage_node.drive.supervisor import DriveConfig
+from storage_node.formats.identity import (
+    DriveIdentity,
+    DriveRefused,
+    IdentityDamaged,
+    read_identity,
+)
+from storage_node.io.files import RealFiles
+
+RETRY_SECONDS = 1.0
+UNASSIGNED_SLOT = Slot(0xFFFF_FFFF)
+"""In the identity of a drive made by a node: the cluster map knows its slot, the drive need not."""
+
+log = logging.getLogger("ostraka.node")
+
+
+@dataclass(frozen=True, slots=True)
+class ServedBefore:
+    """`held`: the drives that the node served from its folders, and that are missed. `mapped`: all drives of the
+    cluster map."""
+
+    held: Mapping[str, Served]
+    mapped: Collection[DriveId]
+
+
+class Successor:
+    """Gives a new drive of this node the place of the one that it replaces by an operator's word."""
+
+    def __init__(self, metastore: Metastore, node: str, host: str, zone: str) -> None:
+        self._maps = MapStore(metastore)
+        self._node, self._host, self._zone = node, host, zone
+
+    async def take_over(self, _: Slot, old: DriveId, new: DriveId) -> None:
+        """In the cluster map: the keeper then rebuilds there what the old one held. Raises
+        MetastoreUnavailable."""
+        record = DriveRecord(
+            drive=new,
+            node=self._node,
+            address="",
+            host=self._host,
+            zone=self._zone,
+            path="",
+            condition="",
+            capacity_bytes=0,
+        )
+
+        def edit(now: ClusterMap) -> ClusterMap:
+            known = {drive.drive_id for drive in now.drives}
+            return replace(now, old, record) if old in known and new not in known else now
+
+        try:
+            await self._maps.change(edit)
+        except Refused as error:
+            raise MetastoreUnavailable(str(error)) from error
+        log.info("drive %s takes the place of %s", new.hex()[:12], old.hex()[:12])
+
+
+async def cluster_of(paths: Sequence[str]) -> bytes:
+    """Return the id of the cluster that most of the drives belong to, or b"" if all are new or unreadable."""
+    probes = await asyncio.to_thread(probe_drives, paths)
+    votes = Counter(probe.identity.cluster_id for probe in probes.values() if probe.identity)
+    return votes.most_common(1)[0][0] if votes else b""
+
+
+async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -> ServedBefore:
+    """Which drives these folders held when this node served them last. Raises Refused."""
+    while True:
+        try:
+            now, _ = await MapStore(metastore).current()
+            mapped = frozenset(drive.drive_id for drive in now.drives) if now else frozenset()
+            return ServedBefore(await bound(metastore, now, name, paths), mapped)
+        except MembershipRefused as error:
+            raise Refused(str(error)) from error
+        except MetastoreUnavailable as error:
+            log.warning("cannot read what was served before (trying on): %s", error)
+            await asyncio.sleep(RETRY_SECONDS)
+
+
+async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveConfig, ...]:
+    """The drives that are there, or are missed there. Raises Refused."""
+    probes = await asyncio.to_thread(probe_drives, paths)
+    _require_no_duplicates(probes)
+    responsive = [path for path, probe in probes.items() if probe.is_responsive]
+    for path, is_used in (await asyncio.to_thread(run_on_drives, is_in_use, responsive)).items():
+        if is_used:
+            raise Refused(in_use_message(path))
+    identities: dict[str, DriveIdentity | None] = {}
+    for path, probe in probes.items():
+        try:
+            identities[path] = await asyncio.to_thread(_identity_in, path, probe)
+        except DriveRefused as error:
+            raise Refused(str(error)) from error
+        except _Unusable as error:
+            # Most likely a mount that is not mounted, or a dead drive: no reason to keep the others back.
+            if path in before.held:
+                identities[path] = None
+            else:
+                log.error("%s: it is left out until the node starts again", error)  # noqa: TRY400
+    if not any(probes[path].inode for path in identities):
+        raise Refused("none of the drives is there")
+    missed = _missed_drives(identities, before.held)
+    return tuple(_drive_at(*found, missed, before.mapped) for found in identities.items())
+
+
+def _require_no_duplicates(probes: Mapping[str, Probe]) -> None:
+    """Raise Refused if one drive is given twice, or together with a copy of it."""
+    try:
+        require_distinct(list(probes), probes)
+    except DriveMismatch as error:
+        raise Refused(str(error)) from error
+    seen: dict[DriveId, str] = {}
+    for path, probe in probes.items():
+        if probe.identity and (first := seen.setdefault(probe.identity.drive, path)) != path:
+            raise Refused(
+                f"{first} and {path} bear one identity: one of them is a copy. Keep the one that the cluster"
+                " used last, and unmount or move the other"
+            )
+
+
+def _missed_drives(
+    identities: Mapping[str, DriveIdentity | None], held: Mapping[str, Served]
+) -> dict[str, Served]:
+    """Return the drive to wait for in each folder that has none.
+
+    A folder whose drive is now mounted elsewhere is free for a new drive, unless that drive took the folder of a
+    missing one. Then the mounts were swapped, and the missing drive belongs in the vacated folder.
+    """
+    here = {identity.drive for identity in identities.values() if identity is not None}
+    missed = {path: served for path, served in held.items() if served.drive not in here}
+    displaced = [
+        served
+        for path, served in missed.items()
+        if (found := identities.get(path)) is not None and found.replaces != served.drive
+    ]
+    vacated = [path for path in held if path not in missed and identities.get(path) is None]
+    return missed | dict(zip(vacated, displaced, strict=False))
+
+
+class _Unusable(Exception):
+    """A folder that says nothing of its drive now."""
+
+
+def _identity_in(path: str, probe: Probe) -> DriveIdentity | None:
+    """None: no drive was made there. Raises DriveRefused, _Unusable."""
+    if not probe.is_responsive:
+        raise _Unusable(f"drive {path} does not respond")
+    try:
+        if not Path(path).is_dir():
+            raise _Unusable(f"drive {path} is not a folder")
+        return read_identity(RealFiles(), path)
+    except IdentityDamaged as error:  # its segments may tell whose it is
+        raise _Unusable(str(error)) from error
+    except OSError as error:
+        raise _Unusable(f"drive {path} cannot be read: {error.strerror}") from error
+
+
+def _drive_at(
+    path: str,
+    identity: DriveIdentity | None,
+    missed: Mapping[str, Served],
+    mapped: Collection[DriveId],
+) -> DriveConfig:
+    """The drive as its folder says it is; an empty one is made a drive unless another is missed
+    there: that one is waited for."""
+    if identity is not None:
+        old = identity.replaces
+        takes_over = old is not None and old in mapped and identity.drive not in mapped
+        expected = old if takes_over else identity.drive
+        return DriveConfig(identity.slot, path, may_adopt=False, expected=expected)
+    served = missed.get(path)
+    if served is None:
+        return DriveConfig(UNASSIGNED_SLOT, path, may_adopt=False)
+    log.error("%s", _not_free(path, served.drive))
+    return DriveConfig(served.slot, path, may_adopt=False, expected=served.drive)
+
+
+def _not_free(path: str, drive: DriveId) -> str:
+    name = drive.hex()[:12]
+    return (
+        f"drive {path} is refused: it is empty or not there, but this node served drive {name} from there, and"
+        " the cluster map names that drive. If its mount failed, mount it: it is taken back by itself. If it is"
+        f" gone for good, mount a new one there and say `ostraka admin drive adopt {path}`"
+    )

@@ -1,0 +1,315 @@
+"""`ostraka node`: serves the drives of one host to the cluster over TCP."""
+
+import asyncio
+import contextlib
+import logging
+import os
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from ops.admin.api.app import health_app
+from ops.admin.api.server import AdminPort
+from ops.config.mistyped_paths import expand_ranges
+from ops.config.process_settings import ClusterSettings
+from ops.config.serve_config import DRIVES_MAX, ConfigError
+from ops.errors import Refused
+from ops.monitoring.node_health import NodeHealth
+from ops.processes.node.adoption import adoption_of
+from ops.processes.node.drives import Successor, cluster_of, drives_of, served_before
+from ops.processes.node.stats import stats_handler
+from ops.runtime.process_metrics import ProcessWatch
+from ops.store.clients import log_to_stderr
+from ops.store.cluster_settings import open_cluster
+from ops.store.drive_probe import run_on_drives
+from ops.store.metadata_age import MetadataAge
+from placement.errors import MetastoreUnavailable
+from placement.ids import DriveId
+from placement.membership.drive_paths import Served, remember
+from placement.membership.records import ClusterRecord, DriveRecord, MembershipRefused, NodeRecord
+from placement.membership.registrar import Registrar
+from placement.metastore.interface import Metastore
+from placement.rpc.handshake import ClusterKey, format_address
+from placement.rpc.server import RpcServer
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.tls import server_context
+from storage_node.drive.recovery import read_boot_id
+from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
+from storage_node.formats.identity import DriveRefused
+from storage_node.interface import LOST, DriveCondition, DriveReport
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from storage_node.rpc.server import serve_node
+from storage_node.rpc.wire import Verb
+
+REPORT_SECONDS = 1.0
+FREE_SHARE = 0.02
+"""A registered drive's free space is written anew when it changed by this share of its capacity."""
+LEAVE_SECONDS = 0.5
+"""From leaving the membership to refusing calls: gateways learn of it by watch meanwhile."""
+
+log = logging.getLogger("ostraka.node")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeOptions:
+    """What the command line says. `address` is what others dial."""
+
+    cluster: ClusterSettings
+    drives: tuple[str, ...]
+    listen_host: str
+    listen_port: int
+    advertise_host: str
+    host: str
+    zone: str
+    tls: ssl.SSLContext | None = None
+    wire_only: bool = False
+    admin_listener: socket.socket | None = None
+    """Where health and metrics are told; None: nowhere."""
+
+
+async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[str], None]) -> None:
+    """Until `stop`, or until another process takes this node's name. Raises Refused."""
+    log_to_stderr()
+    watch = ProcessWatch("node").start()
+    health = NodeHealth(watch)
+    port = await _health_port(options.admin_listener, health)
+    try:
+        await _serve(options, health, stop, ready)
+    finally:
+        watch.stop()
+        if port is not None:
+            await port.stop()
+
+
+async def _health_port(listener: socket.socket | None, health: NodeHealth) -> AdminPort | None:
+    if listener is None:
+        return None
+    port = AdminPort(listener, health_app(health.why_unready, health.metrics))
+    await port.start()
+    return port
+
+
+async def _serve(
+    options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[str], None]
+) -> None:
+    clock, randomness = SystemClock(), SystemRandomness()
+    try:
+        metastore, cluster = await open_cluster(
+            options.cluster, clock, randomness, cluster_id=await cluster_of(options.drives)
+        )
+    except (MembershipRefused, MetastoreUnavailable) as error:
+        raise Refused(str(error)) from error
+    node: Node | None = None
+    server: RpcServer | None = None
+    registrar: Registrar | None = None
+    remembering: asyncio.Task[None] | None = None
+    age: MetadataAge | None = None
+    try:
+        name = f"{options.host}:{options.listen_port}"
+        before = await served_before(metastore, name, options.drives)
+        drives = await drives_of(options.drives, before)
+        successor = Successor(metastore, name, options.host, options.zone)
+        node = await _open_node(drives, cluster, clock, randomness, successor.take_over)
+        _refuse_twins(node.reports())
+        adopting = adoption_of(node, metastore, name, cluster.cluster_id)
+        verbs = {**serve_node(node), Verb.ADOPT: adopting, Verb.STATS: stats_handler(node)}
+        server = RpcServer(verbs, name="node")
+        node.yielding.calls = lambda: server.calls
+        try:
+            port = await server.listen_tcp(
+                options.listen_host,
+                options.listen_port,
+                ClusterKey(options.cluster.cluster_key),
+                options.tls,
+            )
+        except OSError as error:
+            where = format_address(options.listen_host, options.listen_port)
+            raise Refused(
+                f"cannot listen on {where}: {error.strerror}; --listen HOST:PORT says where"
+            ) from error
+        record = NodeRecord(
+            name=f"{options.host}:{port}",
+            address=format_address(options.advertise_host, port),
+            host=options.host,
+            zone=options.zone,
+            run=randomness.token(8),
+            started_ms=clock.now_ns() // 1_000_000,
+            tls=options.tls is not None,
+            boot_id="" if options.wire_only else read_boot_id(),
+        )
+        health.node, health.name = node, record.name
+        age = MetadataAge(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
+        await _patiently(age.check)
+        registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
+        health.registered = True
+        ready(record.name)
+        remembering = supervised(
+            partial(_remember, metastore, name, node, drives), clock, "remembering the drives"
+        )
+        age.start()
+        await _tell_until(stop, registrar, record, node)
+    finally:
+        health.registered = False
+        if remembering is not None:
+            await end(remembering)
+        if age is not None:
+            await age.close()
+        if registrar is not None:
+            await registrar.close()
+            await asyncio.sleep(LEAVE_SECONDS)
+        if server is not None:
+            await server.close()
+        health.node = None
+        if node is not None:
+            await node.close()
+        await metastore.close()
+
+
+async def _patiently(work: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        try:
+            return await work()
+        except MembershipRefused as error:
+            raise Refused(str(error)) from error
+        except MetastoreUnavailable as error:
+            log.warning("cannot tell how old the metadata is (trying on): %s", error)
+            await asyncio.sleep(REPORT_SECONDS)
+
+
+async def _register(
+    metastore: Metastore,
+    record: NodeRecord,
+    node: Node,
+    clock: SystemClock,
+    cluster_id: bytes = b"",
+) -> Registrar:
+    registrar = Registrar(metastore, record, clock, cluster_id=cluster_id)
+    while True:
+        try:
+            await registrar.start(_records(record, node.reports(), {}))
+            return registrar
+        except MembershipRefused as error:
+            raise Refused(str(error)) from error
+        except MetastoreUnavailable as error:
+            log.warning("cannot register (trying on): %s", error)
+            await asyncio.sleep(REPORT_SECONDS)
+
+
+async def _tell_until(
+    stop: asyncio.Event, registrar: Registrar, record: NodeRecord, node: Node
+) -> None:
+    """Keep what is registered of the drives true."""
+    known: dict[bytes, DriveRecord] = {}
+    while not stop.is_set():
+        records = _records(record, node.reports(), known)
+        known = {drive.drive: drive for drive in records}
+        registrar.update(records)
+        if registrar.failed.done():
+            try:
+                registrar.failed.result()
+            except MembershipRefused as error:
+                raise Refused(str(error)) from error
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(REPORT_SECONDS):
+                await stop.wait()
+
+
+async def _remember(
+    metastore: Metastore, name: str, node: Node, drives: Sequence[DriveConfig]
+) -> None:
+    """Write down which drive each folder holds, as often as one has another. Does not end."""
+    slots = {drive.path: drive.slot for drive in drives}
+    written: dict[str, DriveId] = {}
+    while True:
+        for report in node.reports():
+            if report.condition not in LOST and written.get(report.path) != report.drive:
+                served = Served(report.drive, slots[report.path])
+                with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
+                    await remember(metastore, name, report.path, served)
+                    written[report.path] = report.drive
+        await asyncio.sleep(REPORT_SECONDS)
+
+
+def _records(
+    node: NodeRecord, reports: Sequence[DriveReport], known: dict[bytes, DriveRecord]
+) -> list[DriveRecord]:
+    """A record of every drive with an identity; small changes of free space are not worth one."""
+    records = []
+    for report in reports:
+        if not any(report.drive):
+            continue
+        before = known.get(report.drive)
+        free_bytes = report.free_bytes
+        if before is not None:
+            drift = abs(before.free_bytes - report.free_bytes)
+            if drift < report.capacity_bytes * FREE_SHARE:
+                free_bytes = before.free_bytes
+        records.append(
+            DriveRecord(
+                drive=report.drive,
+                node=node.name,
+                address=node.address,
+                host=node.host,
+                zone=node.zone,
+                path=report.path,
+                condition=report.condition.value,
+                capacity_bytes=report.capacity_bytes,
+                free_bytes=free_bytes,
+                # One that makes its index anew counts none yet; one that never held any makes none.
+                holds_shards=report.shards > 0 or report.condition is DriveCondition.RECOVERING,
+            )
+        )
+    return records
+
+
+async def _open_node(
+    drives: tuple[DriveConfig, ...],
+    cluster: ClusterRecord,
+    clock: SystemClock,
+    randomness: SystemRandomness,
+    on_adopted: OnAdopted,
+) -> Node:
+    config = NodeConfig(
+        cluster.cluster_id, cluster.incarnation, drives, dispensable=len(drives) - 1
+    )
+    try:
+        return await Node.open(config, RealFiles(), clock, randomness, on_adopted=on_adopted)
+    except DriveRefused as error:
+        raise Refused(str(error)) from error
+
+
+def _refuse_twins(reports: Sequence[DriveReport]) -> None:
+    seen: dict[bytes, str] = {}
+    for report in reports:
+        if any(report.drive) and report.drive in seen:
+            raise Refused(
+                f"{seen[report.drive]} and {report.path} bear one identity: one of them is a copy"
+            )
+        seen[report.drive] = report.path
+
+
+def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
+    """None without a certificate. Raises ConfigError."""
+    if (certificate is None) != (key is None):
+        raise ConfigError("--tls-cert and --tls-key go together")
+    if certificate is None or key is None:
+        return None
+    try:
+        return server_context(str(certificate.absolute()), str(key.absolute()))
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{certificate} and {key} cannot be used for TLS: {error}") from error
+
+
+def absolute_drives(paths: Sequence[str]) -> tuple[str, ...]:
+    """The drives as given, `/mnt/d{1...6}` as six, made absolute; ValueError when two are one folder."""
+    named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
+    absolute = [os.path.abspath(path) for path in named]
+    resolved = run_on_drives(os.path.realpath, absolute)
+    if len({resolved.get(path, path) for path in absolute}) != len(absolute):
+        raise ValueError("two --drive options name the same folder")
+    return tuple(absolute)

@@ -1,0 +1,36 @@
+"""Answers a cluster node's `STATS` request: its counters, and what the health check needs to know about it."""
+
+from collections.abc import Awaitable, Callable
+
+import msgspec
+
+from ops.build import build_id, parse_client_name
+from ops.store.empty_directories import EmptyDirectories
+from placement.rpc.server import Request
+from storage_node.node import Node
+from storage_node.rpc import wire
+
+_COMMAND_ROLE = "admin"
+"""The role of `ostraka admin` commands, which are not part of the cluster."""
+
+
+def stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
+    """Return the handler. Gateways register nowhere, so only the nodes that they connect to know their builds."""
+    build, directories = build_id(), EmptyDirectories()
+
+    async def handle(request: Request) -> None:
+        empty = await directories.find(node.reports())
+        clients = set()
+        for connection in request.connection.server.connections:
+            role, client_build = parse_client_name(connection.peer_name)
+            if role and role != _COMMAND_ROLE:
+                kind = "keeper" if role.startswith("keeper") else "gateway"
+                clients.add((f"{kind} at {connection.protocol.peer_host}", client_build))
+        details = {
+            "build": build,
+            "clients": sorted(clients),
+            "empty_directories": msgspec.to_builtins(empty),
+        }
+        request.reply(wire.encode(node.stats() | details))
+
+    return handle

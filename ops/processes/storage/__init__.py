@@ -1,0 +1,1 @@
+"""The storage process of `serve`, which owns the drives and the embedded metadata."""

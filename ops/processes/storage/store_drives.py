@@ -1,0 +1,251 @@
+"""Keeps the cluster map of one machine, and the drives in use, true to the list of drives in its folder.
+
+The list is the operator's word. What is added there gets a slot in the map, at a start or while the store runs.
+What is removed there holds nothing any more, as whoever removes it has made sure: it is forgotten, and closed.
+"""
+
+import asyncio
+import dataclasses
+import logging
+import statistics
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from gateway.metadata import keys
+from ops.config.process_settings import NODE, DriveEntry, ProcessSettings, drive_entries
+from ops.processes.storage.metadata_recovery import identities
+from ops.store.directory import DirectoryRefused, load_directory
+from ops.store.map_store import RACES_MAX, MapStore
+from placement.balance import balanced, balanced_again
+from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from placement.errors import Compacted, MetastoreUnavailable
+from placement.ids import DriveId, Epoch, Slot
+from placement.map_changes import LINEAGE_MAX, succeeded, weight_of
+from placement.metastore.interface import Metastore
+from placement.rpc.server import Request
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import end, supervised
+from placement.schemes import Scheme, default_scheme
+from storage_node.drive.supervisor import DriveConfig
+from storage_node.metadata_log.log import MetadataLog
+from storage_node.node import Node
+
+DRIVES_VERB = 98
+"""Of the storage process: the list of drives has changed. It answers why it cannot follow that, or ""."""
+HOST = "local"
+ZONE = "local"
+
+log = logging.getLogger("ostraka.storage")
+
+
+class MapKeeper(MapStore):
+    """The cluster map of one machine: this process says which drives there are, the admin port which of them are
+    emptied, and the schemes."""
+
+    async def adopted(self, slot: Slot, old: DriveId, new: DriveId) -> None:
+        """Another drive lies where the one of that slot was."""
+        now, _ = await self.current()
+        if now is None:
+            return
+        await self.change(lambda current: succeeded(current, slot, new))
+        log.info("slot %d: drive %s takes over from %s", slot, new.hex(), old.hex())
+
+
+def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozenset[Slot]]:
+    """The drives that the store has now, and the slots of those that it had: its list may have changed since the
+    supervisor was started."""
+    try:
+        store = load_directory(Path(settings.directory))
+    except DirectoryRefused:  # a first start writes it last
+        return settings.drives, frozenset()
+    removed = frozenset(Slot(drive.slot) for drive in store.removed if drive.path)
+    known = {drive.slot for drive in (*store.drives, *store.removed)}
+    new = [drive for drive in settings.drives if drive.slot not in known]
+    # The marker gets the paths of drives that have moved only after the start has succeeded.
+    started = {drive.slot: drive for drive in settings.drives}
+    listed = [
+        drive if started.get(drive.slot, drive).path == drive.path else started[drive.slot]
+        for drive in drive_entries(store.drives)
+    ]
+    return [*listed, *new], removed
+
+
+def not_forgotten(settings: ProcessSettings, now: ClusterMap | None) -> list[DriveEntry]:
+    """The drives of the list that the store has. Where the folder was lost these may be too many: no new drive is made
+    in the place of one that had been removed."""
+    slots = {drive.slot for drive in now.drives} if now else set()
+    made = {path for path, _ in identities(settings)}
+    newest = max(slots, default=-1)
+    had = [d for d in settings.drives if d.slot in slots or d.slot > newest or d.path in made]
+    for path in {drive.path for drive in settings.drives} - {drive.path for drive in had}:
+        log.warning("drive %s was removed from this store, and is not used", path)
+    return had
+
+
+class DriveSize(NamedTuple):
+    """The size of a drive's filesystem, and its device number. Both are 0 if unknown."""
+
+    capacity_bytes: int = 0
+    device: int = 0
+
+
+def sizes_of(node: Node) -> dict[DriveId, DriveSize]:
+    """Return the sizes that the node last measured."""
+    return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
+
+
+def next_map(
+    now: ClusterMap | None,
+    drives: Mapping[Slot, DriveId | None],
+    asked: Scheme | None = None,
+    removed: Collection[Slot] = (),
+    sizes: Mapping[DriveId, DriveSize] | None = None,
+) -> ClusterMap | None:
+    """The map that fits these drives by slot (None where one is away), without `removed` ones that were emptied;
+    None for no change.
+
+    Data written under an earlier map stays where it is until it is moved, so that map stays open.
+    """
+    known = now.drives if now else ()
+    slots = {drive.slot for drive in known} | set(removed)
+    new = {slot: drive for slot, drive in drives.items() if drive is not None and slot not in slots}
+    added = _weighted(new, known, sizes or {})
+    if now is None:
+        return balanced(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
+    kept = tuple(d for d in now.drives if d.slot not in removed or d.state is DriveState.UP)
+    # Every process here is of this version: a map of version 0.1.0 gets the newest form at once.
+    updated = dataclasses.replace(
+        now, scheme=asked or now.scheme, drives=kept, fragments_placed=now.balanced
+    )
+    if not added and updated == now:
+        return None
+    now = updated
+    return dataclasses.replace(
+        balanced_again(now, now.drives + added) if added else now,
+        epoch=Epoch(now.epoch + 1),
+        open_epochs=(now.epoch, *now.open_epochs) if added else now.open_epochs,
+        lineage=(*now.lineage, now.epoch)[-LINEAGE_MAX:] if added else now.lineage,
+    )
+
+
+def _weighted(
+    new: Mapping[Slot, DriveId], known: Sequence[MapDrive], sizes: Mapping[DriveId, DriveSize]
+) -> tuple[MapDrive, ...]:
+    """Weight new drives by size, in proportion to the known drives, whose weights stay as they are.
+
+    Earlier versions gave every drive the weight 1. Directories on one filesystem get equal weights.
+    """
+    measured = [(d.weight, sizes.get(d.drive_id, DriveSize())) for d in known]
+    measured = [(weight, size) for weight, size in measured if size.capacity_bytes]
+    by_size = sum(weight_of(size.capacity_bytes) for _, size in measured)
+    scale = sum(weight for weight, _ in measured) / by_size if measured else 1.0
+    by_device = {size.device: weight for weight, size in measured if size.device}
+    weights: dict[Slot, float] = {}
+    for slot, drive in new.items():
+        size = sizes.get(drive, DriveSize())
+        if size.capacity_bytes:
+            weights[slot] = by_device.get(size.device, scale * weight_of(size.capacity_bytes))
+            if size.device:
+                by_device[size.device] = weights[slot]
+    usual = statistics.median([*(drive.weight for drive in known), *weights.values()] or [1.0])
+    return tuple(
+        MapDrive(slot, drive, NODE, HOST, ZONE, weights.get(slot, usual))
+        for slot, drive in new.items()
+    )
+
+
+def unneeded_slots(now: ClusterMap) -> frozenset[Slot]:
+    """Return the slots whose drives a start does not wait for: those that are out or completely drained."""
+    states = {DriveState.OUT} if now.open_epochs else {DriveState.OUT, DriveState.DRAINING}
+    return frozenset(drive.slot for drive in now.drives if drive.state in states)
+
+
+def log_copies(now: ClusterMap) -> int:
+    """On how many drives a record of the metadata's log is to be: it outlives as many losses as objects do."""
+    return min(now.scheme.m + 1, len(now.drives))
+
+
+class StoreDrives:
+    """Of the running storage process."""
+
+    def __init__(
+        self, settings: ProcessSettings, metastore: Metastore, node: Node, clock: Clock
+    ) -> None:
+        self._settings = settings
+        self._metastore = metastore
+        self._maps = MapKeeper(metastore)
+        self._node = node
+        self._clock = clock
+        self._lock = asyncio.Lock()
+        self._following: asyncio.Task[None] | None = None
+        self.metadata_log: MetadataLog | None = None
+
+    async def start(self) -> None:
+        """From now on the metadata's log follows the map: it does without drives that are being emptied. Raises
+        MetastoreUnavailable."""
+        await self._fit_log()
+        self._following = supervised(self._follow, self._clock, "following the cluster map")
+
+    async def close(self) -> None:
+        """End it."""
+        if self._following is not None:
+            await end(self._following)
+
+    async def _fit_log(self) -> None:
+        now, _ = await self._maps.current()
+        drives = () if now is None else now.drives
+        self._node.leaving = frozenset(d.drive_id for d in drives if d.state is not DriveState.UP)
+        if now is not None and self.metadata_log is not None:
+            self.metadata_log.copies = log_copies(now)
+
+    async def _follow(self) -> None:
+        while True:
+            try:
+                async for _ in self._metastore.watch(keys.MAP_CURRENT):  # the first comes at once
+                    await self._fit_log()
+            except (Compacted, MetastoreUnavailable) as error:
+                log.info("the watch of the cluster map ended: %s", error)
+            await self._clock.sleep(1.0)
+
+    def handler(self) -> Callable[[Request], Awaitable[None]]:
+        """Answers `DRIVES_VERB`."""
+
+        async def handle(request: Request) -> None:
+            async with self._lock:
+                reason = await self._follow_list()
+            request.reply(msgspec.msgpack.encode(reason))
+
+        return handle
+
+    async def _follow_list(self) -> str:
+        listed, removed = listed_drives(self._settings)
+        now, _ = await self._maps.current()
+        settings = msgspec.structs.replace(self._settings, drives=listed)
+        for drive in await asyncio.to_thread(not_forgotten, settings, now):
+            if drive.slot not in self._node.slots:
+                config = DriveConfig(Slot(drive.slot), drive.path, may_adopt=drive.may_adopt)
+                if reason := await self._node.take(config):
+                    return reason
+        if not await self._change_map(removed):
+            return "the cluster map changes too fast: try again"
+        for slot in removed & self._node.slots.keys():
+            await self._node.release(slot)
+        return ""
+
+    async def _change_map(self, removed: Collection[Slot]) -> bool:
+        for _ in range(RACES_MAX):
+            now, revision = await self._maps.current()
+            # To balance it takes a moment, and clients are to be answered meanwhile.
+            new = await asyncio.to_thread(
+                next_map, now, self._node.slots, None, removed, sizes_of(self._node)
+            )
+            if new is None:
+                return True
+            if self.metadata_log is not None:
+                self.metadata_log.all_drives = len(new.drives)
+            if await self._maps.replace(new, revision):
+                return True
+        return False

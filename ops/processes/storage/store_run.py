@@ -1,0 +1,63 @@
+"""Records each start of the storage process in the store's lineage, and carries out an operator's choice."""
+
+from pathlib import Path
+
+from gateway.metadata import keys
+from ops.config.process_settings import ProcessSettings
+from ops.errors import Refused
+from ops.processes.storage.metadata_recovery import tell_supervisor
+from ops.store.history_choice import forget_choice, rejection_reason
+from ops.store.metadata_age import supersede
+from ops.store.survey import Survey
+from placement.errors import MetastoreUnavailable
+from placement.metastore.interface import Put, Txn
+from placement.metastore.lineage import Point, encode_lineage
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import Randomness
+from storage_node.io.files import RealFiles
+from storage_node.metadata_log.drive_lineage import LineageAdmission
+from storage_node.metadata_log.log import secret_of
+
+RUN_ID_SIZE_BYTES = 8
+
+
+async def begin_run(
+    settings: ProcessSettings,
+    survey: Survey,
+    owner: SqliteOwner,
+    incarnation: int,
+    randomness: Randomness,
+) -> tuple[int, LineageAdmission]:
+    """Write a new run to DIR. Return its incarnation, and the check that drives must pass. Raises Refused."""
+    try:
+        if survey.is_chosen:
+            incarnation = await supersede(owner, survey.incarnation)
+        runs = survey.agreement.next_lineage(
+            randomness.token(RUN_ID_SIZE_BYTES),
+            Point(incarnation, owner.revision),
+            merges=survey.is_chosen,
+        )
+        await owner.txn(Txn((), (Put(keys.LINEAGE, encode_lineage(runs, settings.cluster_id)),)))
+    except MetastoreUnavailable as error:
+        raise Refused(f"the start cannot be recorded in the metadata: {error}") from error
+    return incarnation, LineageAdmission(
+        RealFiles(),
+        settings.cluster_id,
+        secret_of(settings.cluster_key),
+        runs,
+        rejected=() if survey.is_chosen else survey.agreement.rejected,
+        reason=rejection_reason(Path(settings.directory)),
+    )
+
+
+def finish_choice(settings: ProcessSettings, survey: Survey) -> None:
+    """Remove the operator's choice once the drives know of the new run, and name the next step. Raises Refused."""
+    try:
+        forget_choice(Path(settings.directory))
+    except OSError as error:
+        raise Refused(f"{error.filename} cannot be removed: {error.strerror}") from error
+    if survey.is_chosen:
+        tell_supervisor(settings)(
+            "the store continues from the state that you chose. Nothing is deleted from the drives until you"
+            f" have checked it and run `ostraka admin rebuild confirm --dir {settings.directory}`"
+        )

@@ -1,0 +1,58 @@
+"""systemd socket activation and readiness: sd_listen_fds(3) and sd_notify(3).
+
+Without systemd nothing is handed over, and nobody is told.
+"""
+
+import contextlib
+import os
+import socket
+from collections.abc import MutableMapping
+from typing import Final
+
+from ops.config.serve_config import ConfigError
+
+READY: Final = "READY=1"
+STOPPING: Final = "STOPPING=1"
+_FIRST_DESCRIPTOR: Final = 3
+_UNNAMED: Final = ("", "unknown")
+"""What a socket is called that nobody gave a name."""
+
+
+def passed_sockets(
+    environment: MutableMapping[str, str], names: tuple[str, ...]
+) -> dict[str, socket.socket]:
+    """The listening sockets that systemd opened, each by its FileDescriptorName, one of `names`; one
+    alone may go without and is the first of them. Children are not told of them. Raises ConfigError."""
+    told = [environment.pop(f"LISTEN_{what}", "") for what in ("PID", "FDS", "FDNAMES")]
+    if told[0] != str(os.getpid()):
+        return {}
+    count = int(told[1])
+    given = told[2].split(":") if told[2] else [""] * count
+    if count == 1 and given[0] in _UNNAMED:
+        given = [names[0]]
+    if len(set(given)) < count or not set(given) <= set(names):
+        raise ConfigError(
+            f"systemd passed sockets named {', '.join(map(repr, given))}: FileDescriptorName= must be "
+            f"one of {', '.join(names)}, each once"
+        )
+    sockets = {
+        name: socket.socket(fileno=descriptor)
+        for descriptor, name in enumerate(given, _FIRST_DESCRIPTOR)
+    }
+    for name, one in sockets.items():
+        listens = one.type is socket.SOCK_STREAM and one.getsockopt(
+            socket.SOL_SOCKET, socket.SO_ACCEPTCONN
+        )
+        if not listens or one.family not in (socket.AF_INET, socket.AF_INET6):
+            raise ConfigError(
+                f"the socket {name!r} that systemd passed is no TCP port that listens"
+            )
+    return sockets
+
+
+def notify(state: str) -> None:
+    """Tell systemd, where it started this process and wants to know."""
+    path = os.environ.get("NOTIFY_SOCKET", "")
+    if path:
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as to:
+            to.sendto(state.encode(), path.replace("@", "\0", 1) if path[0] == "@" else path)

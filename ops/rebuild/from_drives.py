@@ -1,0 +1,65 @@
+"""Writes the metadata of `serve` anew from the copy on its drives.
+
+A file of its own is filled, which takes some microseconds a key, and takes the place of what is there when it
+is whole.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from gateway.metadata import keys
+from gateway.metadata.records import MapCurrent, RecordError, decode
+from gateway.metadata.snapshots import SnapshotPart, copied, decode_changes
+from ops.errors import Refused
+from ops.rebuild.drive_contents import read_part
+from ops.rebuild.restore import Newest, Tell, demand_key, part_records
+from placement.cluster_map import ClusterMap
+from placement.ids import Epoch
+from placement.membership.records import CLUSTER
+from placement.metastore.sqlite.draft import MetadataDraft
+from storage_node.interface import NodePort
+
+TOLD_EVERY = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Copied:
+    """What a draft was filled with: up to where it leads, and the cluster map in it."""
+
+    end: SnapshotPart
+    map: ClusterMap
+
+
+async def fill_draft(
+    draft: MetadataDraft,
+    newest: Newest,
+    nodes: Mapping[str, NodePort],
+    cluster_key: bytes,
+    tell: Tell,
+) -> Copied:
+    """Put all that the copy holds, as of its last revision. Raises Refused, Unreadable, RecordError and
+    MetastoreUnavailable."""
+    plan, found = newest.plan, newest.found
+    revision = plan.end.last_revision
+    for place, part in enumerate(plan.parts, 1):
+        data = await read_part(part, found.holders[part.data.blob], nodes)
+        draft.apply(copied(decode_changes(data)), revision)
+        if place % TOLD_EVERY == 0:
+            tell(f"{place} of {len(plan.parts)} parts of the metadata are read from the drives")
+    draft.apply(part_records(plan, found), revision)
+    cluster = draft.get(CLUSTER)
+    demand_key(None if cluster is None else cluster.value, cluster_key)
+    return Copied(plan.end, map_of(draft))
+
+
+def map_of(draft: MetadataDraft) -> ClusterMap:
+    """The cluster map that a draft holds. Raises Refused when it holds none."""
+    current = draft.get(keys.MAP_CURRENT)
+    if current is not None:
+        try:
+            stored = draft.get(keys.map_epoch(Epoch(decode(MapCurrent, current.value).epoch)))
+            if stored is not None:
+                return ClusterMap.decode(stored.value)
+        except (RecordError, ValueError) as error:
+            raise Refused(f"the cluster map on the drives cannot be read: {error}") from error
+    raise Refused("the copy of the metadata on the drives holds no cluster map")

@@ -1,0 +1,1 @@
+"""Information about the current process and the limits of its host."""

@@ -1,0 +1,1 @@
+"""The directory, the drives and the shared clients of a store."""

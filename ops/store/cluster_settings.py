@@ -1,0 +1,176 @@
+"""Connects a process to its cluster: etcd and the cluster key."""
+
+import asyncio
+import logging
+import os
+import ssl
+from collections.abc import Sequence
+from pathlib import Path
+
+from gateway.metadata import keys
+from ops.config.process_settings import ClusterSettings
+from ops.config.serve_config import NODE_CA, ConfigError
+from placement.errors import MetastoreDenied, MetastoreUnavailable
+from placement.membership.records import (
+    CLUSTER,
+    ClusterRecord,
+    MembershipRefused,
+    OtherCluster,
+    demand_cluster,
+    join_cluster,
+)
+from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
+from placement.rpc.handshake import KEY_SIZE_BYTES
+from placement.runtime.clock import Clock, Randomness
+from placement.runtime.tls import TlsFiles, client_context
+
+RETRY_SECONDS = 1.0
+log = logging.getLogger("ostraka.cluster")
+
+
+def etcd_options(settings: ClusterSettings) -> EtcdOptions:
+    """Raises ValueError for what cannot work."""
+    return EtcdOptions(
+        endpoints=tuple(settings.etcd),
+        endpoints_file=settings.etcd_file,
+        files=TlsFiles(settings.etcd_ca, settings.etcd_cert, settings.etcd_key),
+        data_prefixes=(keys.OBJECTS, keys.VERSIONS, keys.UPLOADS, keys.PARTS),
+    )
+
+
+def cluster_settings(
+    etcd: Sequence[str],
+    ca: Path | None,
+    cert: Path | None,
+    key: Path | None,
+    cluster_key_file: Path | None,
+) -> ClusterSettings:
+    """From the command line, and who signs nodes' certificates from the environment. Raises
+    ConfigError."""
+    urls = [url for text in etcd for url in text.split(",") if url]
+    listed = [url.removeprefix("@") for url in urls if url.startswith("@")]
+    if listed:
+        if len(urls) > 1:
+            raise ConfigError("--etcd names members, or one @FILE that lists them")
+        urls = _read(Path(listed[0])).decode(errors="replace").split()
+    if not urls:
+        raise ConfigError("name etcd's members: --etcd URL, once for each")
+    if cluster_key_file is None:
+        raise ConfigError("name the file of the cluster key: --cluster-key-file FILE")
+    settings = ClusterSettings(
+        etcd=urls,
+        etcd_file=_path(Path(listed[0])) if listed else "",
+        cluster_key=_read_key(cluster_key_file),
+        etcd_ca=_path(ca),
+        etcd_cert=_path(cert),
+        etcd_key=_path(key),
+        node_ca=_path(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
+    )
+    try:
+        options = etcd_options(settings)
+    except ValueError as error:
+        raise ConfigError(str(error)) from error
+    if options.tls:
+        try:
+            client_context(options.files)
+        except (OSError, ValueError) as error:
+            raise ConfigError(f"the certificates for etcd cannot be used: {error}") from error
+    return settings
+
+
+def _path(path: Path | None) -> str:
+    """For other processes, too; read here once, so that one that cannot be read is told at once."""
+    if path is None:
+        return ""
+    _read(path)
+    return str(path.absolute())
+
+
+def _read_key(path: Path) -> bytes:
+    data = _read(path)
+    if len(data) != KEY_SIZE_BYTES:
+        raise ConfigError(f"{path} is no cluster key: it holds {len(data)} bytes, not 32")
+    # A group may read it: that is how Kubernetes hands a secret to a process that is not root.
+    if path.stat().st_mode & 0o037:
+        raise ConfigError(f"{path} may be read by others: chmod 600 it")
+    return data
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+
+
+def node_tls(settings: ClusterSettings) -> ssl.SSLContext:
+    """How nodes that speak TLS are spoken to: their certificate must be for the host dialled. The
+    cluster key is proved in either case. Raises ConfigError."""
+    try:
+        return client_context(TlsFiles(settings.node_ca))
+    except (OSError, ValueError) as error:
+        raise ConfigError(
+            f"the authorities of nodes' certificates cannot be read: {error}"
+        ) from error
+
+
+async def open_cluster(
+    settings: ClusterSettings, clock: Clock, randomness: Randomness, *, cluster_id: bytes = b""
+) -> tuple[EtcdMetastore, ClusterRecord]:
+    """The metadata store, once it answers, and the cluster's record. Waits as long as it takes. With
+    `cluster_id` for that cluster to be there: whose drives belong to one makes no other.
+
+    Raises MembershipRefused when the cluster or its key is another one, MetastoreDenied.
+    """
+    while True:
+        metastore = await open_cluster_store(settings, clock, randomness)
+        try:
+            if cluster_id:
+                await demand_cluster(metastore, cluster_id)
+            return metastore, await join_cluster(metastore, settings.cluster_key, randomness)
+        except MetastoreDenied:
+            await metastore.close()
+            raise
+        except OtherCluster as error:
+            await metastore.close()
+            raise MembershipRefused(
+                "a drive of this node belongs to another cluster than the one in etcd"
+            ) from error
+        except MetastoreUnavailable as error:
+            await metastore.close()
+            log.warning("etcd does not answer (trying on): %s", error)
+        except BaseException:
+            await metastore.close()
+            raise
+        await asyncio.sleep(RETRY_SECONDS)
+
+
+async def open_cluster_store(
+    settings: ClusterSettings, clock: Clock, randomness: Randomness
+) -> EtcdMetastore:
+    """The metadata store alone, once it answers. Raises MetastoreDenied."""
+    said = ""
+    while True:
+        try:
+            return await _open_in_cluster_format(settings, clock, randomness)
+        except MetastoreDenied:
+            raise
+        except MetastoreUnavailable as error:
+            if str(error) != said:
+                said = str(error)
+                log.warning("etcd does not answer (trying on): %s", error)
+        await asyncio.sleep(RETRY_SECONDS)
+
+
+async def _open_in_cluster_format(
+    settings: ClusterSettings, clock: Clock, randomness: Randomness
+) -> EtcdMetastore:
+    """Open etcd. Records get checksums in a new cluster, and where the cluster's own record has one."""
+    metastore = await open_etcd(etcd_options(settings), clock=clock, randomness=randomness)
+    try:
+        if await metastore.get_many([CLUSTER]) == (None,):
+            metastore.writes_checksums = True
+    except BaseException:
+        await metastore.close()
+        raise
+    return metastore

@@ -1,0 +1,115 @@
+"""Notices drives of a cluster that are older than etcd, as after restoring them from a snapshot.
+
+Each node records in etcd which mark its drives have flushed. A drive that later shows an older mark was restored.
+Repair rebuilds a few such drives. If a partition has more of them than the scheme tolerates, the versions on the
+drives may be the only readable ones, so all deletion is held.
+"""
+
+from collections.abc import Mapping, Set
+from itertools import islice
+
+from gateway.metadata import keys
+from gateway.metadata.records import Record, RecordError, decode, encode
+from placement.cluster_map import ClusterMap
+from placement.hashing import Placement
+from placement.ids import DriveId, Partition
+from placement.metastore.interface import (
+    OPERATIONS_MAX,
+    DeleteRange,
+    Metastore,
+    Put,
+    Range,
+    Txn,
+    prefix_end,
+)
+from storage_node.formats.metadata_mark import MetadataMark
+
+RESTORED_SECONDS = 86_400
+"""How long a restored drive counts as one. After that, repair is assumed to have caught up."""
+PARTITIONS_MAX = 4096
+"""Partitions are placed independently of each other, so a sample of them is enough."""
+
+
+class FlushedMark(Record, frozen=True, kw_only=True):
+    """The newest mark that a drive is known to have on stable storage."""
+
+    incarnation: int
+    revision: int
+
+
+class RestoredDrive(Record, frozen=True, kw_only=True):
+    """When a node noticed that a drive was restored."""
+
+    noticed_ms: int
+
+
+def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
+    """Return whether some partition has more shards on restored drives than the scheme can do without."""
+    if len(restored) <= cluster.scheme.m:
+        return False
+    placement, scheme = Placement(cluster), cluster.scheme
+    homes = (
+        placement.homes(Partition(partition), scheme.width)
+        for partition in range(cluster.partition_count)
+    )
+    return any(
+        sum(drive.drive_id in restored for drive in drives) > scheme.m
+        for drives in islice(homes, PARTITIONS_MAX)
+    )
+
+
+async def publish_marks(metastore: Metastore, marks: Mapping[DriveId, MetadataMark]) -> None:
+    """Record the marks that one node's drives have flushed. Raises MetastoreUnavailable."""
+    assert len(marks) <= OPERATIONS_MAX
+    puts = tuple(
+        Put(
+            keys.DRIVE_MARKS + drive,
+            encode(FlushedMark(incarnation=mark.incarnation, revision=mark.revision)),
+        )
+        for drive, mark in marks.items()
+    )
+    await metastore.txn(Txn((), puts))
+
+
+async def find_restored(
+    metastore: Metastore, marks: Mapping[DriveId, MetadataMark]
+) -> list[DriveId]:
+    """Return the drives whose mark is older than the one recorded for them. Raises MetastoreUnavailable."""
+    recorded = await metastore.get_many([keys.DRIVE_MARKS + drive for drive in marks])
+    restored = []
+    for (drive, mark), found in zip(marks.items(), recorded, strict=True):
+        try:
+            known = None if found is None else decode(FlushedMark, found.value)
+        except RecordError:  # a damaged record proves nothing, and is overwritten soon
+            continue
+        if known and (known.incarnation, known.revision) > (mark.incarnation, mark.revision):
+            restored.append(drive)
+    return restored
+
+
+async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: int) -> set[DriveId]:
+    """Record restored drives, and return all that any node reported recently. Raises MetastoreUnavailable.
+
+    The write comes before the read, so of two nodes that start together at least one sees both reports.
+    """
+    value = encode(RestoredDrive(noticed_ms=now_ms))
+    await metastore.txn(Txn((), tuple(Put(keys.RESTORED_DRIVES + d, value) for d in drives)))
+    found = await metastore.range(Range(keys.RESTORED_DRIVES, prefix_end(keys.RESTORED_DRIVES)))
+    return {
+        DriveId(kv.key.removeprefix(keys.RESTORED_DRIVES))
+        for kv in found.kvs
+        if _is_recent(kv.value, now_ms)
+    }
+
+
+async def forget_restored(metastore: Metastore) -> None:
+    """Drop all reports once deletion is held for them. Raises MetastoreUnavailable."""
+    everything = DeleteRange(keys.RESTORED_DRIVES, prefix_end(keys.RESTORED_DRIVES))
+    await metastore.txn(Txn((), (everything,)))
+
+
+def _is_recent(value: bytes, now_ms: int) -> bool:
+    try:
+        return now_ms - decode(RestoredDrive, value).noticed_ms < RESTORED_SECONDS * 1000
+    except RecordError:  # the key alone still says that the drive was restored
+        return True

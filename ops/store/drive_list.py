@@ -1,0 +1,45 @@
+"""Changes of the list of drives in DIR/ostraka.json while the store runs: the storage process follows it."""
+
+import os
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
+
+from ops.config.serve_config import DRIVES_MAX, DriveSetting
+from ops.store.directory import Directory, DirectoryRefused, refuse_unfit
+from placement.ids import Slot
+from storage_node.formats.identity import DriveRefused, read_identity
+from storage_node.io.files import RealFiles
+
+
+def with_drive(store: Directory, folder: str | Path) -> Directory:
+    """With one drive more. The same where it is listed already: the storage process may not have followed yet.
+    Raises DirectoryRefused for a folder that cannot be one."""
+    path = os.path.abspath(folder)
+    if any(os.path.realpath(drive.path) == os.path.realpath(path) for drive in store.drives):
+        return store
+    if len(store.drives) >= DRIVES_MAX:
+        raise DirectoryRefused(f"this store has {DRIVES_MAX} drives, and cannot have more")
+    slot = 1 + max(drive.slot for drive in (*store.drives, *store.removed))
+    drive = DriveSetting(path, may_adopt=False, by_command=True, slot=slot)
+    refuse_unfit(drive, store.cluster_id)
+    if _held_slot(path) not in (None, slot):
+        raise DirectoryRefused(
+            f"{path} was a drive of this store, and its old files are still there: delete them first"
+        )
+    return replace(store, drives=(*store.drives, drive))
+
+
+def without_drives(store: Directory, slots: Collection[Slot]) -> Directory:
+    """Without these, whose slots nobody else gets."""
+    gone = tuple(drive for drive in store.drives if drive.slot in slots)
+    left = tuple(drive for drive in store.drives if drive.slot not in slots)
+    return replace(store, drives=left, removed=(*store.removed, *gone))
+
+
+def _held_slot(path: str) -> int | None:
+    try:
+        identity = read_identity(RealFiles(), path)
+    except DriveRefused as error:
+        raise DirectoryRefused(str(error)) from error
+    return None if identity is None else identity.slot

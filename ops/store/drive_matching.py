@@ -1,0 +1,245 @@
+"""Matches the directories given to `serve` with the store's slots, by the identity of the drive in each. Pure.
+
+A drive's identity file names its slot, so paths and their order do not matter. Paths decide only where a slot whose
+drive was not found is expected to come back.
+"""
+
+import itertools
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from ops.config.serve_config import DriveSetting
+from ops.store.drive_probe import Probe
+from storage_node.formats.identity import DriveIdentity
+
+SLOTS_MAX = 1 << 16
+"""More slots than a store ever uses. Drives made by a cluster's node have a higher number."""
+
+
+class DriveMismatch(Exception):
+    """The directories cannot be the store's drives. The message names the remedy."""
+
+
+@dataclass(frozen=True, slots=True)
+class DriveList:
+    """A store's drives and its removed drives. A removed drive has no path if only its slot is known."""
+
+    cluster_id: bytes
+    drives: tuple[DriveSetting, ...] = ()
+    removed: tuple[DriveSetting, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Match:
+    """The result of matching.
+
+    `drives` and `removed` are the updated list. `new` are the drives in it that have yet to be formatted. `skipped`
+    are given paths that belong to removed drives.
+    """
+
+    drives: tuple[DriveSetting, ...]
+    removed: tuple[DriveSetting, ...]
+    new: tuple[DriveSetting, ...]
+    skipped: tuple[str, ...]
+
+
+def require_distinct(paths: Sequence[str], probes: Mapping[str, Probe]) -> None:
+    """Raise DriveMismatch if two paths lead to one directory, through a link or a second mount."""
+    seen: dict[object, str] = {}
+    for path in paths:
+        first = seen.setdefault(probes[path].inode or probes[path].real_path, path)
+        if first != path:
+            raise DriveMismatch(
+                f"{first} and {path} are the same folder: check the mounts, and name each drive once"
+            )
+
+
+def find_cluster_id(paths: Sequence[str], probes: Mapping[str, Probe]) -> bytes | None:
+    """Return the id of the store whose drives are at these paths, or None if there are no drives.
+
+    Raises DriveMismatch if the drives do not all belong to one store of `serve`.
+    """
+    stores: dict[bytes, list[str]] = {}
+    for path in paths:
+        if (identity := probes[path].identity) is not None:
+            if identity.slot >= SLOTS_MAX:
+                raise DriveMismatch(f"{path} is a drive of a cluster's node: leave it out")
+            stores.setdefault(identity.cluster_id, []).append(path)
+    if len(stores) > 1:
+        groups = "; ".join(", ".join(group) for group in stores.values())
+        raise DriveMismatch(
+            f"the drives belong to different stores ({groups}): name the drives of one store only"
+        )
+    return next(iter(stores), None)
+
+
+def match_drives(
+    store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, Probe]
+) -> Match:
+    """Assign a directory to each slot. Without `given`, only the recorded paths are considered.
+
+    `probes` covers the given paths and all recorded ones. Raises DriveMismatch.
+    """
+    return _Matcher(store, given, probes).match()
+
+
+class _Matcher:
+    """Moves directories from `_free` to `_placed`, strongest evidence first."""
+
+    def __init__(
+        self, store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, Probe]
+    ) -> None:
+        self._store = store
+        self._probes = probes
+        self._known = {drive.slot: drive for drive in store.drives}
+        self._recorded = {self._real_path(drive): drive for drive in store.drives}
+        require_distinct([drive.path for drive in given], probes)
+        named = {self._real_path(d): self._recorded.get(self._real_path(d), d) for d in given}
+        named_slots = {found.slot for d in named.values() if (found := self._identity(d))}
+        # `--drive` need not name what `drive add` added. If it names that drive at another path, it wins.
+        implied = {
+            path: drive
+            for path, drive in self._recorded.items()
+            if (drive.by_command or not given)
+            and not ((found := self._identity(drive)) and found.slot in named_slots)
+        }
+        self._named = named
+        self._free = list((implied | named).values())
+        self._placed: dict[int, DriveSetting] = {}
+        self._skipped: list[str] = []
+
+    def match(self) -> Match:
+        self._place_identified()
+        for drive in self._missing():
+            if drive in self._free:
+                self._place(drive.slot, drive, is_identified=False)
+        self._skip_removed()
+        for drive in self._missing():
+            self._place(drive.slot, self._new_path_for(drive), is_identified=False)
+        new = self._place_new()
+        slots = {*self._placed, *(drive.slot for drive in self._store.removed)}
+        gaps = (
+            DriveSetting("", may_adopt=False, slot=slot)
+            for slot in range(max(slots))
+            if slot not in slots
+        )
+        return Match(
+            tuple(self._placed[slot] for slot in sorted(self._placed)),
+            (*self._store.removed, *gaps),
+            new,
+            tuple(self._skipped),
+        )
+
+    def _real_path(self, drive: DriveSetting) -> str:
+        return self._probes[drive.path].real_path
+
+    def _identity(self, directory: DriveSetting) -> DriveIdentity | None:
+        """Return the identity in a directory if it is that of one of this store's drives."""
+        found = self._probes[directory.path].identity
+        if found is None or found.cluster_id != self._store.cluster_id or found.slot >= SLOTS_MAX:
+            return None
+        return found
+
+    def _missing(self) -> list[DriveSetting]:
+        return [drive for slot, drive in self._known.items() if slot not in self._placed]
+
+    def _place(self, slot: int, directory: DriveSetting, *, is_identified: bool) -> None:
+        self._free.remove(directory)
+        before = self._known.get(slot, directory)
+        self._placed[slot] = replace(
+            directory,
+            slot=slot,
+            # An empty directory is reformatted only if `--drives` made both it and the slot's drive.
+            may_adopt=directory.may_adopt and before.may_adopt,
+            is_gone=before.is_gone and not is_identified,
+        )
+
+    def _place_identified(self) -> None:
+        claims: dict[int, list[tuple[DriveSetting, DriveIdentity]]] = {}
+        for directory in self._free:
+            if (identity := self._identity(directory)) is not None:
+                claims.setdefault(identity.slot, []).append((directory, identity))
+        removed = {drive.slot for drive in self._store.removed}
+        for slot, claimants in claims.items():
+            if slot in removed:
+                continue
+            self._require_no_copies(claimants)
+            replaced = {identity.replaces for _, identity in claimants}
+            current = [path for path, identity in claimants if identity.drive not in replaced]
+            at_home = [path for path in current if path.slot == slot]
+            if len(at_home or current) != 1:
+                paths = " and ".join(directory.path for directory, _ in claimants)
+                raise DriveMismatch(
+                    f"{paths} have each been drive {slot + 1} of this store: unmount the one that was"
+                    " replaced"
+                )
+            self._place(slot, (at_home or current)[0], is_identified=True)
+
+    def _require_no_copies(self, claimants: Sequence[tuple[DriveSetting, DriveIdentity]]) -> None:
+        require_distinct([directory.path for directory, _ in claimants], self._probes)
+        for (one, first), (other, second) in itertools.combinations(claimants, 2):
+            if first.drive == second.drive:
+                raise DriveMismatch(
+                    f"{one.path} and {other.path} are two copies of drive {first.slot + 1} of this store:"
+                    " keep the one that the store used last, and unmount or move the other"
+                )
+
+    def _skip_removed(self) -> None:
+        paths = {self._real_path(drive) for drive in self._store.removed if drive.path}
+        slots = {drive.slot for drive in self._store.removed}
+        for directory in list(self._free):
+            if self._real_path(directory) in self._recorded:
+                continue
+            identity = self._identity(directory)
+            if self._real_path(directory) in paths or (identity and identity.slot in slots):
+                self._free.remove(directory)
+                self._skipped.append(directory.path)
+
+    def _new_path_for(self, drive: DriveSetting) -> DriveSetting:
+        """Choose where to wait for a drive that was not found, and whose recorded path is not available."""
+        identity = self._identity(drive)
+        is_left_out = identity is not None and identity.slot == drive.slot
+        # An empty `--drives` folder would get a new drive, and hide that the real one is not mounted.
+        options = [d for d in self._free if self._real_path(d) in self._recorded or not d.may_adopt]
+        if is_left_out or not options:
+            raise DriveMismatch(
+                f"this store has {len(self._known)} drives and {drive.path} is not among those given:"
+                " name every drive with --drive, at its present path, even one that has failed. Drives can be"
+                " added, not left out: add a drive with `ostraka admin drive add`, or empty one with"
+                " `ostraka admin drive drain`"
+            )
+        name = drive.path.rpartition("/")[2]
+        chosen = min(options, key=lambda option: option.path.rpartition("/")[2] != name)
+        if self._real_path(chosen) not in self._recorded:
+            self._require_no_drive(chosen)
+        return chosen
+
+    def _place_new(self) -> tuple[DriveSetting, ...]:
+        taken = {*self._placed, *(drive.slot for drive in self._store.removed)}
+        slots = (slot for slot in itertools.count() if slot not in taken)
+        new = []
+        # A recorded path that nobody named, and that its drive has left, is no longer needed.
+        for directory in [d for d in self._free if self._real_path(d) not in self._recorded]:
+            self._require_no_drive(directory)
+            slot = next(slots)
+            self._place(slot, directory, is_identified=False)
+            new.append(self._placed[slot])
+        for directory in self._free:
+            if self._real_path(directory) in self._named:
+                raise DriveMismatch(
+                    f"{directory.path} no longer holds a drive of this store, and all drives were found"
+                    " elsewhere: leave it out. To add a new drive there, use `ostraka admin drive add`"
+                )
+        return tuple(new)
+
+    def _require_no_drive(self, directory: DriveSetting) -> None:
+        if (own := self._identity(directory)) is not None:
+            raise DriveMismatch(
+                f"drive {directory.path} was drive {own.slot + 1} of this store and has been replaced:"
+                " leave it out, or delete its files to use it as a new drive"
+            )
+        if self._probes[directory.path].identity is not None:
+            raise DriveMismatch(
+                f"drive {directory.path} belongs to another store: serve that store's folder, or name an"
+                " empty drive"
+            )

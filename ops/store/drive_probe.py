@@ -1,0 +1,85 @@
+"""Reads which drive a directory holds, without changing it and without waiting for a drive that hangs."""
+
+import contextlib
+import os
+import threading
+import time
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import TypeVar
+
+from storage_node.drive.identification import identity_told
+from storage_node.formats.identity import DriveIdentity, DriveRefused, read_identity
+from storage_node.io.files import RealFiles
+
+T = TypeVar("T")
+
+TIMEOUT_SECONDS = 10.0
+"""Long enough for a disk to spin up."""
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """The result of reading one directory.
+
+    `identity` is None unless the directory has an identity file that can be trusted. `inode` (device and inode
+    number) is the same for every path to one directory, bind mounts included.
+    """
+
+    real_path: str
+    identity: DriveIdentity | None = None
+    inode: tuple[int, int] | None = None
+    is_responsive: bool = True
+
+
+def run_on_drives(work: Callable[[str], T], paths: Iterable[str]) -> dict[str, T]:
+    """Call `work` for all paths in parallel, and return the results that arrive within the timeout.
+
+    A call to a hung drive cannot be interrupted, so it stays behind in a daemon thread. An exception that `work`
+    raises is raised here.
+    """
+
+    def run(path: str, result: Future[T]) -> None:
+        try:
+            result.set_result(work(path))
+        except Exception as error:
+            result.set_exception(error)
+
+    results = {path: Future[T]() for path in paths}
+    threads = [threading.Thread(target=run, args=item, daemon=True) for item in results.items()]
+    for thread in threads:
+        thread.start()
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    for thread in threads:
+        thread.join(max(0.0, deadline - time.monotonic()))
+    return {path: result.result() for path, result in results.items() if result.done()}
+
+
+def probe_drives(paths: Iterable[str]) -> dict[str, Probe]:
+    """Return a probe for each path, including the paths that do not respond."""
+    unresponsive = {path: Probe(path, is_responsive=False) for path in paths}
+    return unresponsive | run_on_drives(_probe, unresponsive)
+
+
+def _probe(path: str) -> Probe:
+    inode = identity = None
+    # The process that opens the drive reports why it cannot be read.
+    with contextlib.suppress(DriveRefused, OSError):
+        status = os.stat(path)
+        inode = status.st_dev, status.st_ino
+        identity = _read_trusted_identity(path)
+    return Probe(os.path.realpath(path), identity, inode)
+
+
+def _read_trusted_identity(path: str) -> DriveIdentity | None:
+    """Read the identity file, and ignore it if the drive's segments show that it came from another drive."""
+    files = RealFiles()
+    identity = read_identity(files, path)
+    if identity is None:
+        return None
+    with contextlib.suppress(OSError):  # an unreadable segment contradicts nothing
+        owner = identity_told(files, path, identity.cluster_id, identity.slot, is_made_here=False)
+        if owner is not None and owner.drive != identity.drive:
+            return None
+    return identity

@@ -1,0 +1,115 @@
+"""Explains to an operator that DIR and the drives of `serve` disagree, and stores the operator's choice.
+
+`ostraka admin rebuild keep` only records the choice. The next start carries it out.
+"""
+
+import json
+import logging
+import os
+import shlex
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+from ops.errors import Refused
+from ops.store.directory import DirectoryRefused, flush_folder, lock_directory, write_durably
+from ops.store.file_owner import act_as_owner
+from placement.metastore.lineage import Copy, Dispute, Option, Trouble
+from storage_node.formats.checked_fields import is_intact, with_checksum
+from storage_node.formats.layout import SEGMENTS
+
+CHOICE_NAME = "keep.json"
+"""In DIR/run, from the command until the next successful start."""
+
+log = logging.getLogger("ostraka.metadata")
+
+
+def record_choice(directory: Path, drive: Path | None) -> None:
+    """Record that the store continues from `drive`, or from DIR if that is None. Raises Refused and OSError."""
+    if not (directory / "run").is_dir():
+        raise Refused(f"{directory} is not a store: give --dir the directory of `ostraka serve`")
+    if drive is not None and not (drive / SEGMENTS).is_dir():
+        raise Refused(f"{drive} is not a drive: give --drive the path that `ostraka serve` printed")
+    act_as_owner(directory)
+    try:
+        lock = lock_directory(directory)
+    except DirectoryRefused as error:
+        raise Refused(str(error)) from error
+    try:
+        fields = with_checksum({"path": os.path.realpath(drive or directory)})
+        write_durably(directory / "run" / CHOICE_NAME, json.dumps(fields).encode())
+    finally:
+        os.close(lock)
+
+
+def read_choice(directory: Path) -> str | None:
+    """Return the real path of the copy that an operator chose, or None if there is no valid choice."""
+    file = directory / "run" / CHOICE_NAME
+    try:
+        fields = json.loads(file.read_bytes())
+        if isinstance(fields, dict) and is_intact(fields):
+            return str(fields["path"])
+        log.warning("%s is damaged and is ignored", file)
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        log.warning("%s cannot be read and is ignored: %s", file, error)
+    return None
+
+
+def forget_choice(directory: Path) -> None:
+    """Remove the choice, so that it cannot settle a later dispute. Raises OSError."""
+    file = directory / "run" / CHOICE_NAME
+    if file.exists():
+        file.unlink()
+        flush_folder(file.parent)
+
+
+def keep_command(directory: Path, drive: str | None = None) -> str:
+    """Return the command that chooses a drive's state, or DIR's."""
+    words = ["ostraka", "admin", "rebuild", "keep", "--dir", str(directory)]
+    return shlex.join(words if drive is None else [*words, "--drive", drive])
+
+
+def rejection_reason(directory: Path) -> str:
+    """Explain why a drive that was outvoted stays out."""
+    return (
+        "it holds changes that the rest of the store does not, so it comes from a clone or was left out of a"
+        " restore. Put the store's own drive back. To use this drive and give up those changes, stop the store,"
+        f" run `{keep_command(directory)}`, and start it again"
+    )
+
+
+def describe_dispute(dispute: Dispute, paths: Mapping[Copy, str], directory: Path) -> str:
+    """Say what disagrees, and name the command for each way to continue."""
+
+    def names(copies: Iterable[Copy]) -> str:
+        return ", ".join(sorted(paths[copy] for copy in copies))
+
+    def offer(option: Option) -> str:
+        command = keep_command(directory, paths[option.keep] if option.keep.is_drive else None)
+        if dispute.trouble is Trouble.FORKED:
+            goal = f"To continue from the state of {names(option.holders)} and give up the other changes"
+        elif option.keep in dispute.rolled_back:
+            goal = "To go back to the state of the older drives and give up all later changes"
+        else:
+            goal = (
+                f"To keep the newer state of {names(option.holders)}, in which objects written since the"
+                " snapshot may be unreadable"
+            )
+        return f"{goal}, run `{command}`."
+
+    if dispute.trouble is Trouble.FORKED:
+        cause = (
+            "DIR and the drives come from different copies of this store that were each started, and no copy"
+            " has a clear majority"
+        )
+    else:
+        cause = (
+            f"some drives are older than the rest of the store, as after restoring a snapshot"
+            f" ({names(dispute.rolled_back)}), and too few drives are up to date"
+        )
+    offers = " ".join(offer(option) for option in dispute.options)
+    return (
+        f"{cause}. Nothing was changed. If you still have the directories that belong together, put them back."
+        f" {offers} Then start again"
+    )

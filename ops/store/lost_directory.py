@@ -1,0 +1,95 @@
+"""Copies of the cluster key and root's credentials on the drives (`--key-on-drives`), for when DIR is lost."""
+
+import contextlib
+import json
+import os
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple
+
+from ops.config.serve_config import DriveSetting
+from ops.store.drive_probe import run_on_drives
+from storage_node.formats.checked_fields import is_intact, with_checksum
+from storage_node.formats.identity import DriveRefused, read_identity
+from storage_node.io.files import RealFiles, fsync_directory, read_whole, write_whole
+
+SECRETS_NAME = "ostraka.key"
+_SIZE_BYTES_MAX = 64 << 10
+
+
+class Secrets(NamedTuple):
+    """`credentials` are the bytes of credentials.json; None: they are not kept."""
+
+    cluster_key: bytes
+    credentials: bytes | None
+
+
+def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secrets) -> list[str]:
+    """Write them to every drive that is there, where they are not yet; which drives refused them."""
+    fields: dict[str, Any] = {
+        "cluster_id": cluster_id.hex(),
+        "cluster_key": kept.cluster_key.hex(),
+        "credentials": None if kept.credentials is None else kept.credentials.decode(),
+    }
+    data = json.dumps(with_checksum(fields), indent=1).encode()
+
+    def keep(root: str) -> None:
+        if _cluster_of(root) == cluster_id and _read(root) != data:
+            write_whole(RealFiles(), root, SECRETS_NAME, data)
+            fsync_directory(RealFiles(), root)
+
+    return _failures(keep, drives)
+
+
+def drop_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[str]:
+    """Delete the copies, and return the drives on which that failed.
+
+    Another store's drive keeps its copy, which may be the only one.
+    """
+
+    def drop(root: str) -> None:
+        # Check first: on a frozen filesystem, unlink blocks even if there is no such file.
+        if os.path.lexists(f"{root}/{SECRETS_NAME}") and _cluster_of(root) in (None, cluster_id):
+            os.unlink(f"{root}/{SECRETS_NAME}")
+
+    return _failures(drop, drives)
+
+
+def _failures(work: Callable[[str], None], drives: Sequence[DriveSetting]) -> list[str]:
+    """Run `work` on each drive, and return the drives on which it failed or timed out."""
+
+    def attempt(root: str) -> bool:
+        try:
+            work(root)
+        except OSError:
+            return False
+        return True
+
+    paths = [drive.path for drive in drives]
+    succeeded = run_on_drives(attempt, paths)
+    return [path for path in paths if not succeeded.get(path)]
+
+
+def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> Secrets | None:
+    """Return the first intact copy on these drives."""
+    for data in run_on_drives(_read, [drive.path for drive in drives]).values():
+        with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
+            fields = json.loads(data)
+            if is_intact(fields) and fields["cluster_id"] == cluster_id.hex():
+                kept = fields["credentials"]
+                return Secrets(
+                    bytes.fromhex(fields["cluster_key"]), None if kept is None else kept.encode()
+                )
+    return None
+
+
+def _cluster_of(root: str) -> bytes | None:
+    with contextlib.suppress(DriveRefused, OSError):
+        identity = read_identity(RealFiles(), root)
+        return None if identity is None else identity.cluster_id
+    return None
+
+
+def _read(root: str) -> bytes:
+    with contextlib.suppress(OSError):
+        return read_whole(RealFiles(), f"{root}/{SECRETS_NAME}", _SIZE_BYTES_MAX)
+    return b""

@@ -1,0 +1,295 @@
+"""Whether the metadata is as new as the drives remember; what is older deletes nothing.
+
+Older metadata gets an incarnation of its own, which the drives remember from then on, and the record that
+holds back garbage and sweep until an operator confirms (`keys.REBUILT`), in one transaction.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.records import RecordError, decode, encode
+from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
+from ops.store.drive_age import (
+    exceeds_tolerance,
+    find_restored,
+    forget_restored,
+    publish_marks,
+    report_restored,
+)
+from ops.store.drive_probe import run_on_drives
+from ops.store.map_store import MapStore
+from placement.errors import MetastoreUnavailable
+from placement.ids import DriveId
+from placement.membership.records import CLUSTER, ClusterRecord
+from placement.membership.records import decode as decode_membership
+from placement.membership.records import encode as encode_membership
+from placement.metastore.interface import Metastore, Put, Range, Txn, unchanged
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import end, supervised
+from storage_node.formats.metadata_mark import MetadataMark, MetadataMemory, newest_mark, roots_of
+from storage_node.interface import DriveReport
+from storage_node.io.files import RealFiles
+
+RACES_MAX = 8
+LOOK_SECONDS = 5.0
+"""How often a node asks etcd how new it is."""
+PUBLISH_SECONDS = 30.0
+"""How often a node records in etcd how new its drives are."""
+CLOSE_SECONDS = 2.0
+
+log = logging.getLogger("ostraka.metadata")
+
+
+class Present(NamedTuple):
+    """The metadata as it is at one instant. `as_of_ms`: it is not older than that."""
+
+    mark: MetadataMark
+    record: ClusterRecord
+    cluster_revision: int
+    rebuilt: RebuiltRecord | None
+    rebuilt_revision: int
+    as_of_ms: int
+
+
+async def present(metastore: Metastore) -> Present | None:
+    """Linearizable. None where no cluster is recorded. Raises MembershipRefused, MetastoreUnavailable."""
+    cluster, standing, rebuilt = await metastore.read(
+        [Range(CLUSTER), Range(keys.SNAPSHOT), Range(keys.REBUILT)]
+    )
+    if not cluster.kvs:
+        return None
+    record = decode_membership(ClusterRecord, cluster.kvs[0].value)
+    snapshot = part = as_of_ms = 0
+    if standing.kvs:
+        try:
+            state = decode(SnapshotState, standing.kvs[0].value)
+            snapshot, part, as_of_ms = state.number, state.parts, state.logged_ms
+        except RecordError as error:
+            log.warning("where the copy of the metadata stands cannot be read: %s", error)
+    mark = MetadataMark(record.cluster_id, record.incarnation, cluster.revision, snapshot, part)
+    held, held_revision = None, 0
+    if rebuilt.kvs:
+        held_revision = rebuilt.kvs[0].mod_revision
+        try:
+            held = decode(RebuiltRecord, rebuilt.kvs[0].value)
+        except RecordError as error:
+            log.warning("why nothing may be deleted cannot be read: %s", error)
+            held = RebuiltRecord(running=False, incarnation=record.incarnation)
+    return Present(mark, record, cluster.kvs[0].mod_revision, held, held_revision, as_of_ms)
+
+
+async def hold_if_older(
+    metastore: Metastore, remembered: MetadataMark | None, *, is_cut: bool = False
+) -> bool:
+    """Compare with what drives of this cluster remember, and hold back all deleting where the metadata
+    is older, or known to be cut. True when it was."""
+    for _ in range(RACES_MAX):
+        now = await present(metastore)
+        if now is None:
+            return False
+        if remembered is None or remembered.cluster_id != now.mark.cluster_id:
+            remembered = now.mark
+        if not is_cut and not remembered.is_newer_than(now.mark):
+            return False
+        if await _begin_life(
+            metastore, now, max(now.record.incarnation, remembered.incarnation) + 1
+        ):
+            log.error(
+                "the metadata is older than the drives remember (revision %d, they have seen %d)%s:"
+                " nothing is deleted until `ostraka admin rebuild confirm`",
+                now.mark.revision,
+                remembered.revision,
+                ", its log is damaged" if is_cut else "",
+            )
+            return True
+    return False
+
+
+async def hold(metastore: Metastore) -> None:
+    """The same for metadata that may be older than drives which are not here remember. Raises
+    MetastoreUnavailable."""
+    for _ in range(RACES_MAX):
+        now = await present(metastore)
+        if now is None or await _begin_life(metastore, now, now.record.incarnation + 1):
+            return
+    raise MetastoreUnavailable("the cluster's record comes and goes")
+
+
+async def supersede(metastore: Metastore, seen: int) -> int:
+    """Begin an incarnation above `seen` in the metadata of `serve`, hold all deletion, and return the incarnation.
+
+    The log, the marks and the metadata copies of lower incarnations no longer count, whichever drives they are on.
+    Raises MetastoreUnavailable.
+    """
+    now = await present(metastore)
+    assert now is not None
+    incarnation = max(seen, now.record.incarnation) + 1
+    held = now.rebuilt or msgspec.structs.replace(_hold_at(now), behind=False)
+    is_done = await _begin_life(metastore, now, incarnation, held)
+    assert is_done, "nobody else writes before the storage process is ready"
+    return incarnation
+
+
+def _hold_at(now: Present) -> RebuiltRecord:
+    return RebuiltRecord(
+        running=False,
+        incarnation=now.record.incarnation,
+        number=now.mark.snapshot,
+        revision=now.mark.revision,
+        as_of_ms=now.as_of_ms,
+        behind=True,
+    )
+
+
+async def _begin_life(
+    metastore: Metastore, now: Present, incarnation: int, held: RebuiltRecord | None = None
+) -> bool:
+    """With all deleting held back; False when another process was faster."""
+    held = msgspec.structs.replace(held or _hold_at(now), incarnation=incarnation)
+    raised = msgspec.structs.replace(now.record, incarnation=incarnation)
+    done = await metastore.txn(
+        Txn(
+            (
+                unchanged(CLUSTER, now.cluster_revision),
+                unchanged(keys.REBUILT, now.rebuilt_revision),
+            ),
+            (Put(CLUSTER, encode_membership(raised)), Put(keys.REBUILT, encode(held))),
+        )
+    )
+    return done.succeeded
+
+
+class MetadataAge:
+    """A node's part: compares the age of its drives and of etcd in both directions, and writes the drives' marks."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        cluster_id: bytes,
+        reports: Callable[[], Sequence[DriveReport]],
+        is_in_place: Callable[[DriveId], bool],
+        clock: Clock,
+    ) -> None:
+        self._metastore = metastore
+        self._cluster_id = cluster_id
+        self._reports = reports
+        self._clock = clock
+        self._memory = MetadataMemory(RealFiles(), is_in_place)
+        self._newest: MetadataMark | None = None
+        self._checked: dict[str, DriveId] = {}
+        """The drives in use whose marks were compared, and may therefore be overwritten."""
+        self._task: asyncio.Task[None] | None = None
+
+    async def check(self) -> None:
+        """Compare etcd with the drives that came into use since the last call. Raises MetastoreUnavailable."""
+        in_use = roots_of(self._reports())
+        self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
+        read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
+        found = await asyncio.to_thread(read) if in_use != self._checked else {}
+        marks = {path: mark for path, mark in found.items() if mark is not None}
+        self._newest = max(filter(None, [self._newest, *marks.values()]), default=None)
+        await self._look()
+        if marks:
+            await self._hold_if_restored({in_use[path]: mark for path, mark in marks.items()})
+        self._checked |= {path: in_use[path] for path in found}
+
+    def _read_mark(self, path: str) -> MetadataMark | None:
+        return newest_mark(RealFiles(), [path], self._cluster_id)
+
+    async def _hold_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
+        metastore = self._metastore
+        own = await find_restored(metastore, marks)
+        if not own:
+            return
+        names = ", ".join(report.path for report in self._reports() if report.drive in own)
+        log.warning("drives hold less than they once did, as after restoring a snapshot: %s", names)
+        restored = await report_restored(metastore, set(own), self._clock.now_ns() // 1_000_000)
+        cluster, _ = await MapStore(metastore).current()
+        if cluster is not None and await asyncio.to_thread(exceeds_tolerance, cluster, restored):
+            await hold(metastore)
+            await forget_restored(metastore)
+            log.error(
+                "%d drives are older than the metadata, more than scheme %s tolerates: nothing is deleted. Go"
+                " back to the drives' state with `ostraka admin rebuild cluster`, or keep the metadata with"
+                " `ostraka admin rebuild confirm`",
+                len(restored),
+                cluster.scheme,
+            )
+
+    async def _look(self) -> None:
+        await hold_if_older(self._metastore, self._newest)
+        now = await present(self._metastore)
+        if now is not None and now.mark.cluster_id == self._cluster_id:
+            self._newest = now.mark
+
+    def start(self) -> None:
+        """Check, and write the drives' marks, every few seconds from now on."""
+
+        async def go_on() -> None:
+            publish_at = self._clock.monotonic() + PUBLISH_SECONDS
+            while True:
+                with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
+                    await self.check()
+                    if self._newest is not None:
+                        self._memory.remember(self._newest, self._checked)
+                    if self._clock.monotonic() >= publish_at:
+                        await self._publish()
+                        publish_at = self._clock.monotonic() + PUBLISH_SECONDS
+                await self._clock.sleep(LOOK_SECONDS)
+
+        self._task = supervised(go_on, self._clock, "looking at the metadata's age")
+
+    async def _publish(self) -> None:
+        flushed = self._memory.flushed.copy()
+        if marks := {drive: flushed[drive] for drive in self._checked.values() if drive in flushed}:
+            await publish_marks(self._metastore, marks)
+
+    async def close(self) -> None:
+        """Write and publish the last marks, unless etcd does not answer."""
+        if self._task is None:
+            return
+        await end(self._task)
+        with contextlib.suppress(MetastoreUnavailable, TimeoutError):
+            async with asyncio.timeout(CLOSE_SECONDS):
+                await self.check()
+                if self._newest is not None:
+                    await asyncio.to_thread(self._memory.finish, self._newest, self._checked)
+                await self._publish()
+
+
+class MetadataGuard:
+    """What a keeper may do by the metadata it sees. It remembers how new that was, as drives do: an etcd
+    may be replaced by an older one while the keeper runs."""
+
+    def __init__(self, metastore: Metastore) -> None:
+        self._metastore = metastore
+        self._newest: MetadataMark | None = None
+        self.may_delete = False
+        self.is_held = False
+        """An operator must confirm first."""
+        self.is_behind = False
+        """And what happened since is not brought back."""
+
+    async def look(self) -> None:
+        """Before each piece of work that deletes. Raises MetastoreUnavailable."""
+        self.may_delete = False
+        newest, now = self._newest, await present(self._metastore)
+        if newest is not None and (now is None or now.mark.cluster_id != newest.cluster_id):
+            if not self.is_held:
+                log.error("the metadata is that of another cluster: nothing is deleted")
+            self.is_held = self.is_behind = True
+            return
+        if now is not None and newest is not None and newest.is_newer_than(now.mark):
+            await hold_if_older(self._metastore, newest)
+            now = await present(self._metastore)
+        self._newest = None if now is None else now.mark
+        held = None if now is None else now.rebuilt
+        self.is_held, self.is_behind = held is not None, held is not None and held.behind
+        self.may_delete = not self.is_held

@@ -1,0 +1,33 @@
+"""Gives a store that is there the scheme that `serve --scheme` asks for."""
+
+from ops.errors import Refused
+from ops.store.map_store import MapStore
+from placement.cluster_map import ClusterMap
+from placement.map_changes import MapRefused, with_scheme
+from placement.schemes import Scheme
+
+
+async def apply_scheme(maps: MapStore, asked: Scheme, *, less_redundancy: bool) -> None:
+    """New objects get it; what is stored keeps its own. Raises Refused for one that survives the loss of
+    fewer drives, unless that is wanted."""
+
+    def edit(now: ClusterMap) -> ClusterMap:
+        if asked.m < now.scheme.m and not less_redundancy:
+            raise Refused(
+                f"new objects of this store survive the loss of {_drives(now.scheme.m)}"
+                f" ({now.scheme}), with --scheme {asked} only of {_drives(asked.m)}: leave --scheme out,"
+                " or add --less-redundancy"
+            )
+        return with_scheme(now, asked)
+
+    now, _ = await maps.current()
+    if now is None or now.scheme == asked:
+        return
+    try:
+        await maps.change(edit)
+    except MapRefused as error:
+        raise Refused(str(error)) from error
+
+
+def _drives(count: int) -> str:
+    return "1 drive" if count == 1 else f"{count} drives"

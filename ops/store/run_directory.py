@@ -1,0 +1,52 @@
+"""A temporary folder for a gateway's sockets. Folders of killed gateways are removed at the next
+start."""
+
+import contextlib
+import fcntl
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from placement.runtime.clock import SystemClock
+
+_PREFIX: Final = "ostraka-gateway-"
+_YOUNG_SECONDS: Final = 60.0
+"""So old a folder is locked by its gateway, if that lives."""
+
+
+@contextlib.contextmanager
+def run_folder() -> Iterator[str]:
+    """A new one. It is locked for as long as this process lives."""
+    for left in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
+        _remove_if_abandoned(left)
+    folder = tempfile.mkdtemp(prefix=_PREFIX)
+    descriptor = _locked(folder)
+    try:
+        yield folder
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+        os.close(descriptor)
+
+
+def _locked(folder: str | Path) -> int:
+    """Raises OSError: another process has it, it is not ours, or gone."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+def _remove_if_abandoned(folder: Path) -> None:
+    with contextlib.suppress(OSError):
+        found, now = folder.lstat(), SystemClock().now_ns() / 1e9
+        if found.st_uid != os.geteuid() or now - found.st_mtime < _YOUNG_SECONDS:
+            return
+        descriptor = _locked(folder)
+        shutil.rmtree(folder, ignore_errors=True)
+        os.close(descriptor)

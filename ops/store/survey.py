@@ -1,0 +1,246 @@
+"""The first step of opening a store of `serve`: lock its drives, and check that they and DIR share one history.
+
+Nothing is written here, so a refusal leaves DIR and the drives as they were. The rules are in
+`placement.metastore.lineage`.
+"""
+
+import errno
+import logging
+import os
+import sqlite3
+import threading
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from gateway.metadata import keys
+from ops.config.process_settings import DriveEntry, drive_entries
+from ops.errors import Refused
+from ops.store.directory import Directory
+from ops.store.drive_probe import run_on_drives
+from ops.store.history_choice import describe_dispute, read_choice
+from placement.errors import MetastoreUnavailable
+from placement.metastore.commit_log import LogRecord
+from placement.metastore.lineage import (
+    Agreement,
+    Copy,
+    Dispute,
+    Point,
+    Redundancy,
+    TermSpan,
+    decide,
+    decode_lineage,
+)
+from placement.metastore.sqlite.log_use import FileState, Position, peek
+from storage_node.drive.lock import DriveLock, PrelockedFiles, in_use_message
+from storage_node.formats.identity import DriveIdentity, DriveRefused, read_identity
+from storage_node.io.files import RealFiles
+from storage_node.metadata_log.drive_lineage import LATEST, read_copy, read_last_records
+from storage_node.metadata_log.log import secret_of
+from storage_node.metadata_log.recovery import DrivesLog
+
+log = logging.getLogger("ostraka.metadata")
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """The result of comparing DIR and the drives, with the drives' locks. Call `files.release()` once the drives are open.
+
+    `drives` is the store's list, in which those that must not be read are marked. `is_chosen` means that an operator
+    settled a dispute: the rejected drives are then taken over. `incarnation` is the highest that any drive has seen.
+    `log` holds only the last records of each drive.
+    """
+
+    files: PrelockedFiles
+    drives: list[DriveEntry]
+    agreement: Agreement
+    is_chosen: bool
+    incarnation: int
+    log: DrivesLog
+
+    @property
+    def discards_metadata(self) -> bool:
+        """Whether DIR's metadata belongs to the history that the operator gave up."""
+        return any(not copy.is_drive for copy in self.agreement.rejected)
+
+    @property
+    def rejected(self) -> list[DriveEntry]:
+        """The drives that belong to another history."""
+        slots = {copy.slot for copy in self.agreement.rejected}
+        return [drive for drive in self.drives if drive.slot in slots]
+
+
+class _Inspected(NamedTuple):
+    identity: DriveIdentity | None
+    records: Sequence[LogRecord]
+    copy: Copy | None
+
+
+def survey_store(
+    directory: Path, cluster_id: bytes, cluster_key: bytes, drives: Sequence[DriveEntry]
+) -> Survey:
+    """Lock and compare the drives of a store whose DIR is locked already. Blocks. Raises Refused."""
+    state = _read_metadata(directory, cluster_id, verifies=False)
+    own = None if state is None else _copy_of(state, cluster_id)
+    # Without a lineage, a fork shows only in the records around DIR's revision.
+    since = own.committed.revision if own is not None and not own.runs else LATEST
+    inspector = _Inspector(cluster_id, secret_of(cluster_key), since, drives)
+    try:
+        results = run_on_drives(inspector.inspect, [drive.path for drive in drives])
+    except BaseException:
+        inspector.finish().release()
+        raise
+    files = inspector.finish()
+    found = {path: inspected for path, inspected in results.items() if inspected is not None}
+    paths = {copy: path for path, one in found.items() if (copy := one.copy) is not None}
+    redundancy = _redundancy([record for one in found.values() for record in one.records], drives)
+    # A file with pages of different ages can look like another history. It is rebuilt from the drives as usual.
+    if own is not None and (
+        isinstance(decide([*paths, own], redundancy), Agreement)
+        or _read_metadata(directory, cluster_id, verifies=True) is not None
+    ):
+        paths[own] = str(directory)
+    try:
+        agreement, is_chosen = _settle(directory, paths, redundancy)
+    except Refused:
+        files.release()
+        raise
+    rejected = {paths[copy] for copy in agreement.rejected}
+    readable = [path for path in found if path not in rejected]
+    marked = [
+        msgspec.structs.replace(
+            drive,
+            is_withheld=drive.path not in readable,
+            is_gone=drive.is_gone or (is_chosen and drive.path in rejected),
+        )
+        for drive in drives
+    ]
+    incarnations = [copy.logged.incarnation for copy in paths]
+    incarnations += [one.identity.incarnation for one in found.values() if one.identity]
+    present = [path for path in readable if found[path].identity or found[path].copy]
+    last_records = DrivesLog(
+        files,
+        present,
+        secret_of(cluster_key),
+        Position(LATEST, None if state is None else state.place),
+        [record for path in present for record in found[path].records],
+        away=[drive.path for drive in drives if drive.path not in present],
+        slots={drive.path: drive.slot for drive in drives},
+    )
+    return Survey(files, marked, agreement, is_chosen, max(incarnations, default=0), last_records)
+
+
+def survey_directory(directory: Directory) -> Survey:
+    """Survey a locked store for an offline command. Raises Refused if only a start of `serve` can settle it."""
+    drives = drive_entries(directory.drives)
+    survey = survey_store(directory.path, directory.cluster_id, directory.cluster_key, drives)
+    if survey.is_chosen:
+        survey.files.release()
+        raise Refused(
+            f"the choice of `ostraka admin rebuild keep` has not been carried out: run `ostraka serve` for"
+            f" {directory.path} once"
+        )
+    return survey
+
+
+def _settle(
+    directory: Path, paths: Mapping[Copy, str], redundancy: Redundancy
+) -> tuple[Agreement, bool]:
+    """Return the copies to continue from, and whether an operator chose them. Raises Refused."""
+    verdict = decide(list(paths), redundancy)
+    wanted = read_choice(directory)
+    chosen = next((copy for copy, path in paths.items() if os.path.realpath(path) == wanted), None)
+    if not isinstance(verdict, Dispute):
+        return verdict, bool(verdict.rejected) and chosen in verdict.accepted
+    if chosen is not None and (option := verdict.option_of(chosen)) is not None:
+        return option.agreement, True
+    raise Refused(describe_dispute(verdict, paths, directory))
+
+
+def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> Redundancy:
+    """Take the scheme from the log, which is readable even when DIR's metadata is not."""
+    slots = sorted(drive.slot for drive in drives)
+    if not records:
+        return Redundancy(frozenset(slots), 0)
+    newest_first = sorted(records, key=lambda record: (record.place, record.after), reverse=True)
+    copies = next((record.copies for record in newest_first if not record.is_short), 1)
+    last = newest_first[0]
+    return Redundancy(frozenset(last.members or slots[: last.drives]), copies - 1)
+
+
+def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> FileState | None:
+    """Return None if the metadata cannot say where it stands. Opening it later repairs or reports that."""
+    try:
+        return peek(
+            str(directory / "metadata" / "metadata.sqlite"),
+            keys.LINEAGE,
+            cluster_id,
+            verifies=verifies,
+        )
+    except (sqlite3.Error, OSError, MetastoreUnavailable) as error:
+        log.info("the metadata in %s cannot be compared with the drives: %s", directory, error)
+        return None
+
+
+def _copy_of(state: FileState, cluster_id: bytes) -> Copy:
+    return Copy(
+        None,
+        decode_lineage(state.value, cluster_id),
+        committed=Point(state.place.incarnation, state.revision),
+        logged=Point(state.place.incarnation, state.logged),
+        term=TermSpan(state.place, state.revision, state.revision),
+    )
+
+
+class _Inspector:
+    """Locks and reads drives, each in its own thread. A drive that responds too late gets its lock back."""
+
+    def __init__(
+        self, cluster_id: bytes, secret: bytes, since: int, drives: Sequence[DriveEntry]
+    ) -> None:
+        self._cluster_id = cluster_id
+        self._secret = secret
+        self._since = since
+        self._slots = {drive.path: drive.slot for drive in drives}
+        self._files = RealFiles()
+        self._guard = threading.Lock()
+        self._locks: list[DriveLock] | None = []
+
+    def inspect(self, path: str) -> _Inspected | None:
+        """Return None if the directory cannot be read or holds another drive. Raises Refused."""
+        files, slot = self._files, self._slots[path]
+        lock = DriveLock(files, path)
+        try:
+            identity = self._read_identity(path)
+            if identity and (identity.cluster_id, identity.slot) != (self._cluster_id, slot):
+                return None
+            lock.acquire()
+            records = read_last_records(files, path, self._secret, self._since)
+            copy = read_copy(files, path, slot, self._cluster_id, records)
+            with self._guard:
+                if self._locks is not None:
+                    self._locks.append(lock)
+                    lock = DriveLock(files, path)
+            return _Inspected(identity, records, copy)
+        except OSError as error:
+            if error.errno == errno.EBUSY:
+                raise Refused(in_use_message(path)) from error
+            log.warning("the metadata's log on %s cannot be read: %s", path, error)
+            return None
+        finally:
+            lock.release()
+
+    def _read_identity(self, path: str) -> DriveIdentity | None:
+        try:
+            return read_identity(self._files, path)
+        except DriveRefused:  # opening the drive repairs or reports it
+            return None
+
+    def finish(self) -> PrelockedFiles:
+        """Hand over the locks that were taken in time."""
+        with self._guard:
+            locks, self._locks = self._locks, None
+        return PrelockedFiles(locks or ())

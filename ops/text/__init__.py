@@ -1,0 +1,1 @@
+"""Text for people: translations and the formatting of sizes."""

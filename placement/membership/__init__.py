@@ -1,0 +1,1 @@
+"""Registration of nodes and drives, and leader election."""

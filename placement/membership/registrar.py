@@ -1,0 +1,211 @@
+"""Registers a node and its drives in the metadata store, under one lease."""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Sequence
+
+from placement.errors import LeaseNotFound, MetastoreUnavailable
+from placement.ids import DriveId
+from placement.membership.records import (
+    DriveRecord,
+    MembershipRefused,
+    NodeRecord,
+    decode,
+    demand_cluster,
+    drive_key,
+    encode,
+    node_key,
+)
+from placement.metastore.interface import (
+    OPERATIONS_MAX,
+    Compare,
+    DeleteRange,
+    KeyValue,
+    Metastore,
+    Put,
+    Txn,
+    unchanged,
+)
+from placement.runtime.clock import Clock
+from placement.runtime.supervised_tasks import end
+
+LEASE_SECONDS = 10
+_log = logging.getLogger("ostraka.membership")
+
+
+class Registrar:
+    """Registers one node. `failed` is set when that ended, mostly as another process took its name."""
+
+    def __init__(
+        self,
+        metastore: Metastore,
+        node: NodeRecord,
+        clock: Clock,
+        *,
+        lease_seconds: int = LEASE_SECONDS,
+        cluster_id: bytes = b"",
+    ) -> None:
+        """`cluster_id`: it registers in that cluster alone; b"": wherever it is."""
+        self._metastore = metastore
+        self._node = node
+        self._clock = clock
+        self._lease_seconds = lease_seconds
+        self._cluster_id = cluster_id
+        self._cluster: tuple[Compare, ...] = ()
+        self._lease = 0
+        self._node_written = False
+        self._wanted: dict[DriveId, DriveRecord] = {}
+        self._told: set[DriveId] = set()
+        """Of whom a record may stand there under our lease."""
+        self._refused: set[DriveId] = set()
+        self._changed = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    @property
+    def refused(self) -> frozenset[DriveId]:
+        """Drives that another live node serves too: a copied identity. They are not registered."""
+        return frozenset(self._refused)
+
+    async def start(self, drives: Sequence[DriveRecord]) -> None:
+        """Register and go on doing so. Raises MembershipRefused, MetastoreUnavailable."""
+        self.update(drives)
+        while self._changed.is_set():  # by what one round could not write
+            self._changed.clear()
+            await self._round()
+        self._task = asyncio.create_task(self._run(), name="membership")
+        self._task.add_done_callback(self._ended)
+
+    def update(self, drives: Sequence[DriveRecord]) -> None:
+        """What the drives are like now."""
+        wanted = {DriveId(record.drive): record for record in drives}
+        if wanted != self._wanted:
+            self._wanted = wanted
+            self._changed.set()
+
+    async def close(self) -> None:
+        """Leave: the records go at once."""
+        if self._task is not None:
+            await end(self._task)
+        if self._lease:
+            with contextlib.suppress(MetastoreUnavailable, LeaseNotFound):
+                await self._metastore.lease_revoke(self._lease)
+        self.failed.cancel()
+
+    def _ended(self, task: "asyncio.Task[None]") -> None:
+        """A fault of ours: a node that nobody sees any more had better start again."""
+        error = None if task.cancelled() else task.exception()
+        if error is not None and not self.failed.done():
+            self.failed.set_exception(error)
+
+    async def _run(self) -> None:
+        troubled = False
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._lease_seconds / 3):
+                    await self._changed.wait()
+            self._changed.clear()
+            try:
+                await self._round()
+                if troubled:
+                    troubled = False
+                    _log.warning("the registration is renewed again")
+            except MetastoreUnavailable as error:
+                if not troubled:  # once, however long it lasts
+                    _log.warning("the registration cannot be renewed (trying on): %s", error)
+                troubled = True
+                await self._clock.sleep(0.5)
+                self._changed.set()
+            except MembershipRefused as error:
+                self.failed.set_exception(error)
+                return
+
+    async def _round(self) -> None:
+        """Renew the lease, or take a new one, and write what is not written."""
+        if self._cluster_id:
+            self._cluster = (await demand_cluster(self._metastore, self._cluster_id),)
+        if self._lease:
+            try:
+                await self._metastore.lease_keep_alive(self._lease)
+            except LeaseNotFound:
+                _log.warning("the node's lease has ended: registering again")
+                self._lease = 0
+        if not self._lease:
+            self._lease = await self._metastore.lease_grant(self._lease_seconds)
+            self._node_written = False
+        try:
+            await self._write_node()
+            await self._write_drives()
+        except LeaseNotFound:
+            self._lease = 0
+            self._changed.set()
+
+    async def _write_node(self) -> None:
+        key = node_key(self._node.name)
+        (found,) = await self._metastore.get_many([key])
+        if self._node_written:
+            if found is not None and decode(NodeRecord, found.value).run == self._node.run:
+                return
+            if found is not None:
+                raise MembershipRefused(f"another process has registered as node {self._node.name}")
+        cluster = self._cluster
+        if not await self._put(key, encode(self._node), found) and self._cluster_id:
+            self._cluster = (await demand_cluster(self._metastore, self._cluster_id),)
+            if self._cluster != cluster:  # it was not our record that had changed
+                self._changed.set()
+                return
+        self._node_written = True
+
+    async def _write_drives(self) -> None:
+        """Make the records what they should be. What stands there is read each time: an answer may
+        have been lost, and whatever took a record away, the drive is to be seen again."""
+        wanted = self._wanted
+        self._refused &= set(wanted)
+        drives = sorted(self._told | set(wanted))
+        for start in range(0, len(drives), OPERATIONS_MAX):
+            some = drives[start : start + OPERATIONS_MAX]
+            found = await self._metastore.get_many([drive_key(drive) for drive in some])
+            for drive, stands in zip(some, found, strict=True):
+                record = wanted.get(drive)
+                if record is None:
+                    await self._forget_drive(drive, stands)
+                else:
+                    await self._write_drive(drive, record, stands)
+
+    async def _write_drive(
+        self, drive: DriveId, record: DriveRecord, found: KeyValue | None
+    ) -> None:
+        if found is not None and (other := decode(DriveRecord, found.value)).node != record.node:
+            if drive not in self._refused:
+                _log.error(
+                    "drive %s (%s) is served by node %s already, as %s: two drives have one identity",
+                    drive.hex(),
+                    record.path,
+                    other.node,
+                    other.path,
+                )
+            self._refused.add(drive)
+            return
+        self._refused.discard(drive)
+        value = encode(record)
+        if found is not None and found.value == value and found.lease == self._lease:
+            return
+        self._told.add(drive)
+        if not await self._put(drive_key(drive), value, found):
+            self._changed.set()
+
+    async def _put(self, key: bytes, value: bytes, found: KeyValue | None) -> bool:
+        before = unchanged(key, 0 if found is None else found.mod_revision)
+        done = await self._metastore.txn(
+            Txn((before, *self._cluster), (Put(key, value, self._lease),))
+        )
+        return done.succeeded
+
+    async def _forget_drive(self, drive: DriveId, found: KeyValue | None) -> None:
+        if found is not None and found.lease == self._lease:
+            key = drive_key(drive)
+            await self._metastore.txn(
+                Txn((unchanged(key, found.mod_revision),), (DeleteRange(key),))
+            )
+        self._told.discard(drive)

@@ -1,0 +1,48 @@
+"""Which of the transactions that wait go into the next batch of the embedded metastore."""
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from placement.metastore.commit_log import Cargo
+from placement.metastore.history import Change
+from placement.metastore.interface import Txn
+
+BATCH_MAX = 512
+DUTIES_MIN = 16
+"""So many of the keeper's transactions go with a batch, or twice as many as there are of clients, whose deletes
+leave it two each. One takes some 0.1 ms, in which clients wait."""
+
+Work = Callable[[int], tuple[object, list[Change]]]
+
+
+class Waiting(NamedTuple):
+    """A transaction, or other work, and who is told of it. `is_duty`: no client waits for it."""
+
+    work: Txn | Work
+    promise: Any
+    cargo: Cargo | None = None
+    is_duty: bool = False
+
+
+class Applied(NamedTuple):
+    """One of the running batch."""
+
+    member: Waiting
+    result: object
+    has_changed: bool
+
+
+def clients_among(waiting: list[Waiting]) -> int:
+    """How many of these are for clients."""
+    return len(waiting) - sum([one.is_duty for one in waiting])
+
+
+def next_batch(waiting: list[Waiting]) -> tuple[list[Waiting], list[Waiting]]:
+    """What goes now, and what waits on."""
+    duties = [one for one in waiting if one.is_duty]
+    allowed = max(DUTIES_MIN, 2 * (len(waiting) - len(duties)))
+    if len(duties) <= allowed:
+        return waiting[:BATCH_MAX], waiting[BATCH_MAX:]
+    clients = [one for one in waiting if not one.is_duty]
+    now = clients[:BATCH_MAX] + duties[:allowed]
+    return now, clients[BATCH_MAX:] + duties[allowed:]

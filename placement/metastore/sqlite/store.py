@@ -1,0 +1,207 @@
+"""The embedded metastore. Only this process writes its SQLite file.
+
+Leases start anew when the store is opened, as in etcd, and older revisions answer `Compacted`.
+"""
+
+import asyncio
+import logging
+import os
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Sequence
+
+from placement.errors import LeaseNotFound, MetastoreFull, MetastoreUnavailable, PlacementError
+from placement.metastore.commit_log import Cargo
+from placement.metastore.history import Change
+from placement.metastore.interface import (
+    Guarded,
+    GuardedScan,
+    KeyValue,
+    Range,
+    RangeResult,
+    Txn,
+    TxnResult,
+    WatchBatch,
+)
+from placement.metastore.leases import LEASES_MAX, clamp_ttl
+from placement.metastore.sqlite.check import SHARE
+from placement.metastore.sqlite.commits import CARGO_SIZE_BYTES_MAX, GroupCommit
+from placement.metastore.sqlite.damage import is_noted, note_damage
+from placement.metastore.sqlite.file import Promise, Room, room_of
+from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SCARCE_SIZE_BYTES
+from placement.metastore.sqlite.tables import delete_lease, put_lease
+from placement.metastore.transactions import check_revision, check_txn, end_lease
+from placement.runtime.clock import Clock, Randomness
+
+_logger = logging.getLogger(__name__)
+
+
+class SqliteOwner(GroupCommit):
+    """All of the port, and the only writer. Belongs to one event loop."""
+
+    def __init__(
+        self,
+        path: str,
+        clock: Clock,
+        *,
+        cluster_id: bytes = b"",
+        randomness: Randomness | None = None,
+        tell: Callable[[str], None] = _logger.info,
+    ) -> None:
+        """As GroupCommit."""
+        super().__init__(path, clock, cluster_id=cluster_id, randomness=randomness, tell=tell)
+        self._leases.watch(self._expire)
+
+    async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
+        """The named keys at one instant."""
+        return self._reads.get_many(keys)
+
+    def get_guarded_now(self, key: bytes, guard: bytes) -> Guarded:
+        """A key beside a guard, without waiting."""
+        return self._reads.get_guarded(key, guard)
+
+    def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
+        """A range beside a guard, without waiting."""
+        return self._reads.scan_guarded(key, end, limit, guard)
+
+    async def range(self, request: Range) -> RangeResult:
+        """Range read."""
+        return self._reads.read((request,), self._history)[0]
+
+    async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
+        """Several range reads at one instant."""
+        return self._reads.read(requests, self._history)
+
+    async def txn(self, txn: Txn) -> TxnResult:
+        """Apply atomically and durably."""
+        return await self.submit(txn)
+
+    def submit(self, txn: Txn) -> "asyncio.Future[TxnResult]":
+        """The same without a coroutine; refusals, too, are in the future."""
+        future: asyncio.Future[TxnResult] = self._loop.create_future()
+        self.submit_to(txn, future)
+        return future
+
+    def submit_to(
+        self, txn: Txn, promise: Promise, cargo: Cargo | None = None, *, is_duty: bool = False
+    ) -> None:
+        """The same without a future; refusals, too, go to the promise. `cargo` is stored with the transaction,
+        if the log takes that (`takes_cargo`); when it is not, the promise gets CargoLost. `is_duty`: no
+        client waits for it, nor sends the next one then."""
+        try:
+            check_txn(txn)
+        except (PlacementError, ValueError) as error:
+            promise.set_exception(error)
+            return
+        if not (self.is_starting or self._room.takes(txn)):
+            promise.set_exception(
+                MetastoreFull("the metadata's disk is full: only deletes are taken")
+            )
+            return
+        self._enqueue(txn, promise, cargo, is_duty=is_duty)
+
+    @property
+    def keeps_log(self) -> bool:
+        """Whether the store has a log on its drives."""
+        return self._use.is_kept
+
+    def unsure_blobs(self) -> set[bytes]:
+        """Those that came with the last batch before a crash: perhaps not all of their shards were stored.
+        Before `use_log`."""
+        return {blob for record in self._use.kept() for blob in record.needs}
+
+    @property
+    def takes_cargo(self) -> bool:
+        """Whether shards can be stored with transactions now."""
+        return self._log is not None and self._cargo_bytes < CARGO_SIZE_BYTES_MAX
+
+    def watch(
+        self,
+        key: bytes,
+        range_end: bytes | None = None,
+        *,
+        start_revision: int = 0,
+        previous: bool = False,
+    ) -> AsyncIterator[WatchBatch]:
+        """Every change to the range, without a gap."""
+        return self._watches.watch(key, range_end, start_revision, previous=previous)
+
+    async def lease_grant(self, ttl_seconds: int) -> int:
+        """A new lease id."""
+        if len(self._leases) >= LEASES_MAX:
+            raise MetastoreUnavailable("too many leases")
+        lease, ttl_seconds = self._leases.new_id(), clamp_ttl(ttl_seconds)
+
+        def grant(revision: int) -> tuple[None, list[Change]]:
+            put_lease(self._connection, lease, ttl_seconds)
+            self._use.leases.append((lease, ttl_seconds))
+            return None, []
+
+        await self._run(grant)
+        self._leases.add(lease, ttl_seconds)
+        self._leases.watch(self._expire)
+        return lease
+
+    async def lease_keep_alive(self, lease: int) -> int:
+        """Renew; the seconds left."""
+        return self._leases.renew(lease)
+
+    async def lease_revoke(self, lease: int) -> None:
+        """End a lease and delete its keys. Raises LeaseNotFound."""
+
+        def revoke(revision: int) -> tuple[None, list[Change]]:
+            if not self._leases.remove(lease):
+                raise LeaseNotFound(f"lease {lease} has expired or never was")
+            delete_lease(self._connection, lease)
+            self._use.leases.append((lease, 0))
+            return None, end_lease(self._space, lease, revision)
+
+        await self._run(revoke)
+
+    async def compact(self, revision: int) -> None:
+        """Forget history below that revision."""
+        check_revision(self._history, revision, self._watches.revision)
+        self._history.compact(revision)
+
+    async def verify(self, *, afresh: bool = False, share: float = SHARE) -> None:
+        """Look at all keys, in that share of the loop's time. See the port."""
+        try:
+            await self._rows.look(share, afresh=afresh)
+        except sqlite3.Error as error:
+            note_damage(self._path, error)
+            self.look_for_damage()
+            raise MetastoreUnavailable(f"cannot read metadata: {error}") from error
+
+    async def close(self) -> None:
+        """Commit what was accepted, then close the file."""
+        if self._disk.closed:
+            return
+        await self._leases.close()
+        while (self._waiting or self._committing) and self._broken is None:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+        self._break("closed")
+        _logger.info("%d transactions in %d commits", self.transactions, self.batches)
+        self._checkpoints.close()
+        self._disk.close()
+        self._reads.close()
+        self._connection.close()
+        # Also with little space: whatever is free now may be taken by others before the next start.
+        self._room.reserve.make(room_bytes=RESERVE_SIZE_BYTES + SCARCE_SIZE_BYTES)
+        os.close(self._lock)
+
+    def look_for_damage(self) -> None:
+        """Give the file up if anybody who reads it found it damaged, or it is gone: the next start mends it."""
+        if self._broken is None and (is_noted(self._path) or not self._reads.is_there):
+            self._break("its file is damaged")
+
+    def room(self) -> Room:
+        """Raises MetastoreUnavailable."""
+        return room_of(self._path, self._reads.used_bytes(), full=self._room.is_scarce)
+
+    async def _expire(self, lease: int) -> None:
+        try:
+            await self.lease_revoke(lease)
+        except LeaseNotFound:
+            return
+        except MetastoreUnavailable as error:
+            _logger.warning("lease %d not ended yet: %s", lease, error)
+            self._leases.add(lease, 1)

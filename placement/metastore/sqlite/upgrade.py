@@ -1,0 +1,107 @@
+"""Opens the tables of a metadata file. Those of an earlier format get checksums first."""
+
+import sqlite3
+from collections.abc import Callable
+
+from placement.errors import MetastoreUnavailable
+from placement.metastore.history import Change
+from placement.metastore.interface import KeyValue
+from placement.metastore.sqlite.file import sync_folder
+from placement.metastore.sqlite.rows import RowSums, checksum_of, refuse_text, seal
+from placement.metastore.sqlite.tables import (
+    FORMAT_VERSION,
+    MIN_READER_VERSION,
+    StoreFacts,
+    create_tables,
+    put_lease,
+    read_facts,
+    write_facts,
+)
+
+ROWS_AT_ONCE = 10_000
+TOLD_EVERY = 50 * ROWS_AT_ONCE
+
+_ADDED = {
+    "kv": ["checksum"],
+    "lease": ["checksum"],
+    "meta": ["sums", "checksum"],
+    "log_place": ["checksum"],
+    "unlogged": ["checksum"],
+}
+_ROWS = (
+    "SELECT key, value, create_revision, mod_revision, version, lease FROM kv"
+    " WHERE key > ? ORDER BY key LIMIT ?"
+)
+
+
+def open_tables(
+    connection: sqlite3.Connection, path: str, cluster_id: bytes, tell: Callable[[str], None]
+) -> StoreFacts:
+    """Make the tables where there are none, and bring them to the present format. Raises sqlite3.Error, and
+    MetastoreUnavailable for those of another cluster."""
+    if read_facts(connection) is None:
+        create_tables(connection, cluster_id)
+        sync_folder(path)
+    facts = upgrade_tables(connection, tell)
+    if cluster_id and facts.cluster_id != cluster_id:
+        raise MetastoreUnavailable(f"{path} belongs to another cluster")
+    connection.text_factory = refuse_text
+    return facts
+
+
+def upgrade_tables(connection: sqlite3.Connection, tell: Callable[[str], None]) -> StoreFacts:
+    """The row about the store, once all is of the present format; nobody else may have the file open. One that
+    is interrupted begins again. Raises sqlite3.Error."""
+    facts = read_facts(connection)
+    assert facts is not None
+    if facts.format_version >= FORMAT_VERSION:
+        return facts
+    for table, names in _ADDED.items():
+        there = {column[1] for column in connection.execute(f"PRAGMA table_info({table})")}
+        for name in names if there else ():
+            if name not in there:
+                connection.execute(f"ALTER TABLE {table} ADD COLUMN {name} BLOB")
+    sums = _add_checksums(connection, tell)
+    connection.execute("BEGIN IMMEDIATE")
+    for lease, seconds in connection.execute("SELECT id, ttl_seconds FROM lease").fetchall():
+        put_lease(connection, lease, seconds)
+    _seal_log(connection)
+    facts = StoreFacts(
+        FORMAT_VERSION, MIN_READER_VERSION, facts.revision, facts.cluster_id, sums.encode()
+    )
+    write_facts(connection, facts)
+    connection.execute("COMMIT")
+    return facts
+
+
+def _add_checksums(connection: sqlite3.Connection, tell: Callable[[str], None]) -> RowSums:
+    sums = RowSums()
+    last, done = b"", 0
+    while found := connection.execute(_ROWS, (last, ROWS_AT_ONCE)).fetchall():
+        rows = [KeyValue(*row) for row in found]
+        connection.execute("BEGIN IMMEDIATE")
+        connection.executemany(
+            "UPDATE kv SET checksum = ? WHERE key = ?", [(checksum_of(kv), kv.key) for kv in rows]
+        )
+        connection.execute("COMMIT")
+        connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+        sums.apply([Change(kv.key, None, kv) for kv in rows])
+        last, done = rows[-1].key, done + len(rows)
+        if done % TOLD_EVERY == 0:
+            tell(f"the metadata is upgraded: {done} keys are done")
+    return sums
+
+
+def _seal_log(connection: sqlite3.Connection) -> None:
+    """Only stores that have been served with a log have these tables."""
+    if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'").fetchone():
+        for incarnation, term in connection.execute(
+            "SELECT incarnation, term FROM log_place"
+        ).fetchall():
+            checksum = seal(numbers=(incarnation, term))
+            connection.execute("UPDATE log_place SET checksum = ?", (checksum,))
+        for before, record in connection.execute("SELECT before, record FROM unlogged").fetchall():
+            connection.execute(
+                "UPDATE unlogged SET checksum = ? WHERE before = ?",
+                (seal(record, numbers=(before,)), before),
+            )

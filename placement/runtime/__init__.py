@@ -1,0 +1,1 @@
+"""Process-level services: clock, TLS, memory allocator and task scheduling."""

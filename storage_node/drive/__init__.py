@@ -1,0 +1,1 @@
+"""A drive: writing, committing, compacting, recovering and supervising it."""

@@ -1,0 +1,101 @@
+"""The lock that gives one process the sole right to change a drive.
+
+The lock is on the drive's directory, so it survives replacing any file in it. The identity file is locked as well,
+because earlier releases know only that lock.
+"""
+
+import errno
+import os
+import threading
+from collections.abc import Iterable
+
+from storage_node.formats.identity import IDENTITY_NAME
+from storage_node.io.files import FileLayer, RealFiles
+
+
+class DriveLock:
+    """The lock of one drive. Its methods block."""
+
+    def __init__(self, files: FileLayer, root: str) -> None:
+        self._files = files
+        self._paths = (root, f"{root}/{IDENTITY_NAME}")
+        self.descriptors: dict[str, int] = {}
+
+    def acquire(self) -> None:
+        """Lock the directory and the identity file, as far as they exist.
+
+        Call it again after the identity file was created or replaced. Raises OSError, with EBUSY if another
+        process holds the lock.
+        """
+        for path in self._paths:
+            try:
+                held = self.descriptors.get(path)
+                if held is None or not _is_same_file(self._files, held, path):
+                    self.descriptors[path] = self._files.lock(path)
+                    if held is not None:
+                        self._files.close(held)
+            except (FileNotFoundError, NotADirectoryError):
+                return
+
+    def release(self) -> None:
+        """Release whatever is held."""
+        while self.descriptors:
+            self._files.close(self.descriptors.popitem()[1])
+
+
+class PrelockedFiles(RealFiles):
+    """The real files, for a process that locked its drives before it opens them.
+
+    A node that is opened with these files shares the locks, so there is no moment in which another process could
+    take a drive.
+    """
+
+    def __init__(self, locks: Iterable[DriveLock]) -> None:
+        self._locks = list(locks)
+        self._guard = threading.Lock()
+        self._held = {
+            path: (descriptor, os.fstat(descriptor))
+            for lock in self._locks
+            for path, descriptor in lock.descriptors.items()
+        }
+
+    def lock(self, path: str) -> int:
+        """Share the lock if this process holds it already."""
+        named = self.stat(path)  # outside the guard, because the drive may hang
+        with self._guard:
+            held, status = self._held.get(path, (-1, None))
+            if status is not None and os.path.samestat(status, named):
+                return os.dup(held)
+        return super().lock(path)
+
+    def release(self) -> None:
+        """Release the early locks. Drives that a node has opened stay locked until it closes them."""
+        with self._guard:
+            self._held = {}
+        for lock in self._locks:
+            lock.release()
+
+
+def is_in_use(root: str) -> bool:
+    """Return whether another process, or an open node of this process, holds the drive's lock."""
+    lock = DriveLock(RealFiles(), root)
+    try:
+        lock.acquire()
+    except OSError as error:
+        return error.errno == errno.EBUSY
+    finally:
+        lock.release()
+    return False
+
+
+def in_use_message(root: str) -> str:
+    """Tell an operator that a drive is locked, and what to do."""
+    return (
+        f"drive {root} is in use by another ostraka process: stop that process first. A copy of a store needs"
+        " its own copies of the drives, and a new store needs empty drives"
+    )
+
+
+def _is_same_file(files: FileLayer, descriptor: int, path: str) -> bool:
+    held, named = files.fstat(descriptor), files.stat(path)
+    return (held.st_dev, held.st_ino) == (named.st_dev, named.st_ino)

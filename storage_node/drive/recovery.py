@@ -1,0 +1,327 @@
+"""Opens a drive: checks its index, replays newer records, or rebuilds it.
+
+Index and segments are written back and sealed in one order: an index that knows a segment has all
+that earlier ones hold. So only the last one that it knows, and later ones, are read. What they hold
+beyond the index is entered with the drive's next write-back. An index that cannot be believed
+(`index_trust`) is made anew from segments and files, while the drive already takes writes.
+"""
+
+import contextlib
+import logging
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from placement.ids import DriveId
+from storage_node.drive.drive import Drive
+from storage_node.drive.segment_replay import Replay, enter_record, read_file_entry, replay_segments
+from storage_node.drive.segments import Segment, list_segments, remove_segment, segment_name
+from storage_node.drive.shard_verification import verify_shard
+from storage_node.formats.bad_sectors import read_unless_unreadable
+from storage_node.formats.layout import (
+    CLEAN_MARKER_NAME,
+    FILES,
+    INDEX_NAME,
+    QUARANTINE,
+    SEGMENTS,
+    file_path,
+    parse_file_name,
+)
+from storage_node.formats.segment_record import (
+    SEGMENT_HEADER_SIZE_BYTES,
+    RecordKind,
+    record_size_bytes,
+    scan_segment,
+    shard_key,
+)
+from storage_node.index.index import (
+    CONDEMNED,
+    Index,
+    IndexDamaged,
+    SegmentFacts,
+    decode_entry,
+)
+from storage_node.index.trust import Trust, trust, trust_of
+from storage_node.interface import ShardId
+from storage_node.io.files import FileLayer, exists, fsync_directory
+
+log = logging.getLogger(__name__)
+
+_BATCH_COUNT = 5000
+"""Shards written at once. Each may change a page of its own, and the log of all must fit on a full disk."""
+
+
+@dataclass(slots=True)
+class OpenedIndex:
+    """What opening found: the index, where to append, and whether it must be rebuilt first."""
+
+    index: Index
+    facts: dict[int, SegmentFacts]
+    active: Segment | None
+    next_segment: int
+    trust: Trust
+    """NONE: it is empty and to be rebuilt."""
+    replay: Replay
+    was_damaged: bool = False
+    """Or gone, or of a drive that had failed: not because of a crash of the machine."""
+
+
+def open_index(
+    files: FileLayer,
+    root: str,
+    drive: DriveId,
+    boot: str,
+    *,
+    trusted: bool,
+    continue_segment: bool,
+) -> OpenedIndex:
+    """Open the index of a drive and learn what it lacks (or make an empty one to be rebuilt). `boot`: see
+    `name_boot`.
+
+    Runs in a worker thread. Raises OSError for a drive that cannot be used.
+    """
+    marker = f"{root}/{CLEAN_MARKER_NAME}"
+    clean = exists(files, marker)
+    if clean:  # it holds for one opening only, and must not come back after a crash
+        files.unlink(marker)
+        fsync_directory(files, root)
+    path = files.sqlite_path(f"{root}/{INDEX_NAME}")
+    segments = list_segments(files, f"{root}/{SEGMENTS}")
+    was_damaged = not trusted
+    if trusted:
+        try:
+            opened = _open_trusted(
+                files, root, path, drive, boot, clean, segments, continue_segment
+            )
+            if opened is not None:
+                return opened
+        except IndexDamaged:
+            was_damaged = True
+    _remove_index(files, root, path)
+    try:
+        index = Index(path)
+    except IndexDamaged as error:
+        raise OSError(f"cannot make an index in {root}: {error}") from error
+    next_segment = segments[-1] + 1 if segments else 1
+    if not segments and not _any_files(files, root):
+        trust(index, boot, drive)
+        return OpenedIndex(index, {}, None, next_segment, Trust.WHOLE, Replay())
+    return OpenedIndex(index, {}, None, next_segment, Trust.NONE, Replay(), was_damaged)
+
+
+def _open_trusted(
+    files: FileLayer,
+    root: str,
+    path: str,
+    drive: DriveId,
+    boot: str,
+    clean: bool,
+    segments: list[int],
+    continue_segment: bool,
+) -> OpenedIndex | None:
+    if not os.path.exists(path):
+        raise IndexDamaged("it is gone")
+    index = Index(path)
+    keep = False
+    try:
+        found = trust_of(index, boot, drive, clean=clean)
+        if found is Trust.NONE:
+            return None
+        facts = index.segments()
+        _finish_removals(files, root, index, facts, segments)
+        last = max(facts, default=0)
+        if any(segment not in segments for segment in facts):
+            raise IndexDamaged("it knows of segments that are not there")
+        unread = [s for s in segments if s >= last or s not in facts]
+        if found is Trust.WHOLE:
+            trust(index, boot, drive)
+        elif unread and unread[0] < last:
+            raise IndexDamaged("it does not know a segment that is there")
+        elif not segments and not _any_files(files, root):
+            return None  # a new one knows as much
+        # After a power cut the last segment may hold anything behind its last record.
+        active, replay = replay_segments(
+            files, root, index, facts, unread, continue_segment and found is Trust.WHOLE
+        )
+        keep = True
+    finally:
+        if not keep:
+            index.abandon()
+    next_segment = segments[-1] + 1 if segments else 1
+    return OpenedIndex(index, facts, active, next_segment, found, replay)
+
+
+def _finish_removals(
+    files: FileLayer,
+    root: str,
+    index: Index,
+    facts: dict[int, SegmentFacts],
+    segments: list[int],
+) -> None:
+    """Remove segments whose compaction was over but for that."""
+    condemned = [s for s, known in facts.items() if known.dead_bytes == CONDEMNED]
+    for segment in condemned:
+        if segment in segments:
+            remove_segment(files, root, segment)
+            segments.remove(segment)
+        del facts[segment]
+    if condemned:
+        index.write_back({}, {}, {}, condemned)
+
+
+def rebuild_index(
+    drive: Drive, segments: list[int], stopping: Callable[[], bool]
+) -> tuple[dict[int, SegmentFacts], list[ShardId]] | None:
+    """Fill the empty index from segments and files (in a worker thread, the drive taking writes
+    into later segments meanwhile). What is known of the segments, and whose files were passed over; None
+    when it was stopped: the next start begins anew. Raises OSError and IndexDamaged.
+    """
+    files, root, index = drive.files, drive.root, drive.index
+    facts: dict[int, SegmentFacts] = {}
+    for segment in segments:
+        if stopping():
+            return None
+        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
+        try:
+            facts[segment] = SegmentFacts(_rebuild_segment(files, fd, segment, index), 0)
+        finally:
+            files.close(fd)
+    strays = _rebuild_files(drive, stopping)
+    if strays is None:
+        return None
+    facts = _count_dead(index, facts)
+    index.write_back({}, {}, facts)
+    return facts, strays
+
+
+def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: Index) -> int:
+    changes: dict[bytes, bytes] = {}
+    marks: dict[bytes, bool] = {}
+    end = SEGMENT_HEADER_SIZE_BYTES
+    size = files.fstat(fd).st_size
+    for record in scan_segment(files, fd, segment, SEGMENT_HEADER_SIZE_BYTES, size):
+        end = record.offset + record.size_bytes
+        if record.kind == RecordKind.FILE:
+            continue  # the files themselves are looked at
+        enter_record(record, segment, changes, marks, index)
+        if len(changes) >= _BATCH_COUNT:
+            index.write_back(changes, marks, {})
+            changes, marks = {}, {}
+    index.write_back(changes, marks, {})
+    return end
+
+
+def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] | None:
+    """Enter the shards that are files; those whose file is not to be read. None when it was stopped.
+
+    Files are removed and put aside without a flush, so a power cut brings some back. One whose shard
+    was stored in a segment since then must not take its place, and one that was found damaged is
+    believed only when all of it is verified.
+    """
+    files, root, index = drive.files, drive.root, drive.index
+    aside = {name: parse_file_name(name) for name in files.listdir(f"{root}/{QUARANTINE}")}
+    quarantined = {shard_key(s.blob, s.index): name for name, s in aside.items() if s is not None}
+    suspected = index.marked_stored() | quarantined.keys()
+    strays: list[ShardId] = []
+    for folder in sorted(files.listdir(f"{root}/{FILES}")):
+        if stopping():
+            return None
+        changes: dict[bytes, bytes] = {}
+        marks: dict[bytes, bool] = {}
+        for name in files.listdir(f"{root}/{FILES}/{folder}"):
+            shard = parse_file_name(name)
+            if shard is None:
+                log.warning("%s/%s/%s/%s is no shard", root, FILES, folder, name)
+                continue
+            key = shard_key(shard.blob, shard.index)
+            if index.find_stored(key) is not None:
+                strays.append(shard)
+                continue
+            entry = _read_file(drive, shard, is_suspected=key in suspected)
+            marks[key] = entry is None
+            if entry is not None:
+                changes[key] = entry
+            else:
+                log.warning("the shard file %s/%s is damaged", folder, name)
+                strays.append(shard)
+        index.write_back(changes, marks, {})
+    lost = {}
+    for key, name in quarantined.items():
+        if index.find_stored(key) is None:
+            lost[key] = True
+        else:
+            files.unlink(f"{root}/{QUARANTINE}/{name}")
+    index.write_back({}, lost, {})
+    return strays
+
+
+def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | None:
+    """The index entry of a shard's file; None when it is not to be read."""
+    files, root = drive.files, drive.root
+
+    def read() -> bytes | None:
+        entry = read_file_entry(files, file_path(root, shard), shard)
+        if entry is None or not is_suspected or verify_shard(drive, shard, decode_entry(entry)):
+            return entry
+        return None
+
+    return read_unless_unreadable(files, root, read)
+
+
+def _count_dead(index: Index, facts: dict[int, SegmentFacts]) -> dict[int, SegmentFacts]:
+    """Dead bytes of each segment: what no entry of the index points to."""
+    live = dict.fromkeys(facts, 0)
+    after = b""
+    while rows := index.after(after, _BATCH_COUNT):
+        for _, data in rows:
+            entry = decode_entry(data)
+            if entry.segment in live:
+                size = record_size_bytes(entry.envelope_length, entry.length)
+                live[entry.segment] += size
+        after = rows[-1][0]
+    return {
+        segment: SegmentFacts(
+            known.scanned, known.scanned - SEGMENT_HEADER_SIZE_BYTES - live[segment]
+        )
+        for segment, known in facts.items()
+    }
+
+
+def mark_clean(files: FileLayer, root: str) -> None:
+    """Say that the index was closed whole. Raises OSError."""
+    files.close(files.open(f"{root}/{CLEAN_MARKER_NAME}", os.O_WRONLY | os.O_CREAT))
+    fsync_directory(files, root)
+
+
+def _any_files(files: FileLayer, root: str) -> bool:
+    return any(
+        files.listdir(f"{root}/{FILES}/{folder}") for folder in files.listdir(f"{root}/{FILES}")
+    )
+
+
+def index_size_bytes(files: FileLayer, root: str) -> int:
+    """What the index of a drive takes."""
+    path, size = files.sqlite_path(f"{root}/{INDEX_NAME}"), 0
+    for suffix in ("", "-wal"):
+        with contextlib.suppress(FileNotFoundError):
+            size += os.path.getsize(path + suffix)
+    return size
+
+
+def _remove_index(files: FileLayer, root: str, path: str) -> None:
+    """Durably: no power cut may bring back what is not believed."""
+    was_there = os.path.exists(path)
+    for suffix in ("", "-wal", "-shm"):
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(path + suffix)
+    if was_there:
+        fsync_directory(files, root)
+
+
+def read_boot_id() -> str:
+    """Names this boot of the machine; "" where the system does not tell."""
+    try:
+        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as source:
+            return source.read().strip()
+    except OSError:
+        return ""

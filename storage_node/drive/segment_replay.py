@@ -1,0 +1,191 @@
+"""Reads what a drive's segments hold beyond its index, or beyond what was read of them."""
+
+import os
+from dataclasses import dataclass, field
+
+from storage_node.drive.segments import Segment, segment_name
+from storage_node.formats.bad_sectors import read_unless_unreadable
+from storage_node.formats.layout import (
+    QUARANTINE,
+    SEGMENTS,
+    file_folder,
+    file_path,
+    flush_folder,
+    parse_file_name,
+)
+from storage_node.formats.segment_record import (
+    SEGMENT_HEADER_SIZE_BYTES,
+    RecordKind,
+    ScannedRecord,
+    scan_segment,
+    shard_key,
+    shard_of,
+)
+from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, tail_length
+from storage_node.index.index import (
+    GONE,
+    KEY_SIZE_BYTES,
+    UNNAMED,
+    Index,
+    SegmentFacts,
+    decode_entry,
+    encode_entry,
+)
+from storage_node.interface import ShardId
+from storage_node.io.files import FileLayer, exists
+
+_FILE = (0, 0)
+EARLIER_RUN = 0
+"""The run that shards of unknown age are said to be from."""
+
+
+@dataclass(slots=True)
+class Replay:
+    """What the segments hold beyond the index. `removals`: shards whose files are not wanted any more, and
+    whether to put them aside."""
+
+    changes: dict[bytes, bytes] = field(default_factory=dict)
+    marks: dict[bytes, bool] = field(default_factory=dict)
+    removals: dict[ShardId, bool] = field(default_factory=dict)
+    put_aside: list[ShardId] = field(default_factory=list)
+    """Shards that have been stored again or deleted since their damaged files were put aside."""
+    segments: set[int] = field(default_factory=set)
+
+
+def replay_segments(
+    files: FileLayer,
+    root: str,
+    index: Index,
+    facts: dict[int, SegmentFacts],
+    segments: list[int],
+    continue_segment: bool,
+) -> tuple[Segment | None, Replay]:
+    """What the segments hold beyond the index; the last one may be continued."""
+    replay = Replay(segments=set(segments))
+    had_files: set[bytes] = set()
+    active = None
+    for segment in segments:
+        known = facts.get(segment, SegmentFacts(SEGMENT_HEADER_SIZE_BYTES, 0))
+        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
+        size = files.fstat(fd).st_size
+        end = known.scanned
+        for record in scan_segment(files, fd, segment, known.scanned, size):
+            enter_record(record, segment, replay.changes, replay.marks, index)
+            if record.kind not in (RecordKind.PUT, RecordKind.LOG):
+                had_files.add(record.key)
+            end = record.offset + record.size_bytes
+        if end > known.scanned:
+            # Written by a process that died, perhaps before its flush.
+            files.fdatasync(fd)
+        facts[segment] = SegmentFacts(end, known.dead_bytes)
+        if continue_segment and segment == segments[-1] and size > end:
+            active = Segment(segment, fd, end, size)
+        else:
+            if size > end:
+                files.ftruncate(fd, end)
+            files.close(fd)
+    try:
+        had_files |= _unnamed_files(index, replay)
+        for key in had_files:
+            _settle_file(files, root, key, replay)
+        for name in files.listdir(f"{root}/{QUARANTINE}"):
+            shard = parse_file_name(name)
+            if shard is not None and replay.marks.get(shard_key(shard.blob, shard.index)) is False:
+                replay.put_aside.append(shard)
+    except BaseException:
+        if active is not None:
+            files.close(active.fd)
+        raise
+    return active, replay
+
+
+def _unnamed_files(index: Index, replay: Replay) -> set[bytes]:
+    """Large shards whose files may have got their names since the index was written, or never did."""
+    keys = index.meta(UNNAMED) or b""
+    found = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
+    for key in found - replay.changes.keys():
+        replay.changes[key] = index.find_stored(key) or GONE
+    return found
+
+
+def enter_record(
+    record: ScannedRecord,
+    segment: int,
+    changes: dict[bytes, bytes],
+    marks: dict[bytes, bool],
+    index: Index,
+) -> None:
+    """What a record found in a segment means for the index."""
+    if record.kind == RecordKind.LOG:
+        return
+    key = record.key
+    if not record.intact or record.kind == RecordKind.MARK:
+        # Torn or decayed. An earlier good record of the shard, if there is one, still counts.
+        known = changes.get(key)
+        if not (index.find_stored(key) if known is None else known):
+            marks[key] = True
+        return
+    if (
+        record.kind in (RecordKind.TOMBSTONE, RecordKind.DAMAGED)
+        and record.target != (segment, record.offset)  # else it is aimed at all before it
+    ):
+        known = changes.get(key)
+        if known is None:
+            known = index.find_stored(key)
+        if known and _is_late(record, segment, decode_entry(known)[:2]):
+            return  # it was stored again; this is a late copy of an earlier delete
+    marks[key] = record.kind == RecordKind.DAMAGED
+    if record.kind == RecordKind.PUT:
+        changes[key] = encode_entry(
+            segment, record.offset, record.envelope_length, record.payload_length, EARLIER_RUN, 0
+        )
+    elif record.kind == RecordKind.FILE:  # settled from the file itself
+        changes[key] = encode_entry(0, 0, 0, 0, EARLIER_RUN, 0)
+    else:
+        changes[key] = GONE
+
+
+def _is_late(record: ScannedRecord, segment: int, place: tuple[int, int]) -> bool:
+    """Whether a delete or a mark of damage was aimed at what was there before the shard at `place`."""
+    if place > record.target:
+        return True
+    # Where a file was noted is not known; but only deletes of shards in segments are copied.
+    return place == _FILE != record.target and record.target != (segment, record.offset)
+
+
+def _settle_file(files: FileLayer, root: str, key: bytes, replay: Replay) -> None:
+    """Make what is known of a shard agree with its file."""
+    change = replay.changes.get(key)
+    if change is None:
+        return
+    shard = shard_of(key)
+    if change == GONE:
+        replay.removals[shard] = replay.marks.get(key, False)
+    elif decode_entry(change).segment:  # stored there since the file was deleted or put aside
+        replay.removals[shard] = False
+    else:
+        path = file_path(root, shard)
+        entry = read_unless_unreadable(files, root, lambda: read_file_entry(files, path, shard))
+        replay.changes[key] = entry if entry is not None else GONE
+        if entry is None and exists(files, path):
+            replay.marks[key] = replay.removals[shard] = True
+        # The process may have died between renaming it and flushing its folder.
+        flush_folder(files, file_folder(root, shard))
+
+
+def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None:
+    """The index entry of a shard's file, from its footer; None when it is no whole shard."""
+    try:
+        fd = files.open(path, os.O_RDONLY)
+    except FileNotFoundError:
+        return None
+    try:
+        size = files.fstat(fd).st_size
+        fixed = files.pread(fd, FOOTER_SIZE_BYTES, max(0, size - FOOTER_SIZE_BYTES))
+        wanted = min(size, tail_length(fixed))
+        footer = decode_footer(files.pread(fd, wanted, size - wanted), size)
+    finally:
+        files.close(fd)
+    if footer is None or footer.shard != shard:
+        return None
+    return encode_entry(0, 0, footer.envelope_length, footer.body_length, EARLIER_RUN, 0)

@@ -1,0 +1,82 @@
+"""The state of one slot of a node, which outlives the drives that fail and return there."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass, field
+
+from placement.ids import DriveId, Slot
+from storage_node.drive.drive import Drive
+from storage_node.drive.lock import DriveLock
+from storage_node.index.shard_count import ShardCount
+from storage_node.interface import DriveCondition, DriveReport
+
+REOPEN_SECONDS_MIN = 0.5
+
+IDENTITY_MENDED = "its identity file was damaged or gone, and was written anew"
+INDEX_MENDED = "its index was damaged, gone or in doubt, and was made anew"
+INDEX_IN_WORK = "its index was damaged, gone or in doubt, and is being made anew"
+
+
+@dataclass(slots=True)
+class DrivePlace:
+    """One slot of a node, and the drive in use there, if any."""
+
+    slot: Slot
+    path: str
+    may_adopt: bool
+    expected: DriveId | None
+    lock: DriveLock
+    drive: Drive | None = None
+    condition: DriveCondition = DriveCondition.MISSING
+    reason: str = ""
+    capacity_bytes: int = 0
+    free_bytes: int = 0
+    errors: int = 0
+    written_bytes: int = 0
+    busy: float = 0.0
+    read_seconds: float = 0.0
+    measured_at: float = 0.0
+    reopen_at: float = 0.0
+    reopen_wait: float = REOPEN_SECONDS_MIN
+    opened_at: float = 0.0
+    try_room_at: float = 0.0
+    names_at: float = 0.0
+    index_damaged: bool = False
+    index_size_bytes: int = 0
+    """The size that an index may reach while it is being rebuilt."""
+    has_lost: bool = False
+    boot: str = ""
+    """As `name_boot` named the time and device of the drive that was last in use."""
+    used_before: bool = False
+    holds_reserve: bool = False
+    mended: Counter[str] = field(default_factory=Counter)
+    rebuild: "asyncio.Future[None] | None" = field(default=None)
+    count: ShardCount | None = None
+    counting: "asyncio.Future[None] | None" = field(default=None)
+    care: "asyncio.Task[None] | None" = field(default=None)
+
+    def report(self) -> DriveReport:
+        """Describe the drive, whether it is in use or not."""
+        drive = self.drive
+        mended = _mended_text(self.mended)
+        if drive is not None and drive.recovering:
+            mended = mended.replace(INDEX_MENDED, INDEX_IN_WORK)
+        return DriveReport(
+            drive=drive.id if drive is not None else self.expected or DriveId(bytes(16)),
+            path=self.path,
+            condition=drive.condition if drive is not None else self.condition,
+            capacity_bytes=self.capacity_bytes,
+            free_bytes=self.free_bytes,
+            shards=drive.index.count if drive is not None else 0,
+            quarantined=len(drive.index.damaged) if drive is not None else 0,
+            errors=self.errors + (drive.counters.errors if drive is not None else 0),
+            reason=drive.reason if drive is not None else self.reason,
+            busy=self.busy if drive is not None else 0.0,
+            mended=mended,
+            device=drive.device if drive is not None else 0,
+        )
+
+
+def _mended_text(mended: Counter[str]) -> str:
+    times = [f"{what} ({count} times)" if count > 1 else what for what, count in [*mended.items()]]
+    return "; ".join(times)

@@ -1,0 +1,1 @@
+"""The index that maps the shards of a drive to their locations."""

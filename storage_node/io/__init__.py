@@ -1,0 +1,1 @@
+"""File system calls, flushing, and the threads that run them."""

@@ -1,0 +1,138 @@
+"""Reads and writes what a drive of `serve` knows about its history: its lineage file, its mark and its log."""
+
+import contextlib
+import errno
+import logging
+import sys
+from collections.abc import Collection, Mapping, Sequence
+
+from placement.metastore.commit_log import LogRecord
+from placement.metastore.lineage import (
+    BEGINNING,
+    Copy,
+    Lineage,
+    Point,
+    TermSpan,
+    decode_lineage,
+    encode_lineage,
+    have_forked,
+)
+from storage_node.formats.identity import ForeignContent
+from storage_node.formats.metadata_mark import newest_mark
+from storage_node.io.files import FileLayer, fsync_directory, read_whole, write_whole
+from storage_node.metadata_log.log import LOOKED_AT, read_tail
+
+LINEAGE_NAME = "ostraka.lineage"
+LATEST = sys.maxsize
+"""A revision that is later than any real one."""
+_SIZE_BYTES_MAX = 1 << 20
+
+log = logging.getLogger("ostraka.metadata")
+
+
+def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
+    """Return a drive's runs, or no runs if its file is missing or damaged."""
+    with contextlib.suppress(OSError):
+        stored = read_whole(files, f"{root}/{LINEAGE_NAME}", _SIZE_BYTES_MAX)
+        return decode_lineage(stored, cluster_id)
+    return ()
+
+
+def read_last_records(
+    files: FileLayer, root: str, secret: bytes, revision: int = LATEST
+) -> list[LogRecord]:
+    """Return the log records near the end of a drive, at most back to `revision`. Raises OSError."""
+    try:
+        return read_tail(files, root, secret, 0, revision, windows_max=LOOKED_AT)
+    except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
+        return []
+
+
+def read_copy(
+    files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
+) -> Copy | None:
+    """Describe a drive whose log ends with `records`. Returns None if it has seen no metadata yet."""
+    mark = newest_mark(files, [root], cluster_id)
+    marked = BEGINNING if mark is None else Point(mark.incarnation, mark.revision)
+    runs = read_lineage(files, root, cluster_id)
+    if not records:
+        return None if mark is None else Copy(slot, runs, marked, marked)
+    last = max(records, key=lambda record: (record.place, record.after))
+    if last.run and all(run.id != last.run for run in runs):
+        runs = ()  # the file is older than the log, and would make the drive look like a clone's
+    # A record proves only the revision before it: a crash may have kept the record itself from counting.
+    in_term = [record.before for record in records if record.place == last.place]
+    return Copy(
+        slot,
+        runs,
+        committed=max(marked, *(Point(r.incarnation, r.before) for r in records)),
+        logged=max(marked, *(Point(r.incarnation, r.after) for r in records)),
+        term=TermSpan(last.place, min(in_term), max(in_term)),
+        witnessed={n: Point(last.incarnation, revision) for n, revision in last.flushed.items()},
+    )
+
+
+class LineageAdmission:
+    """Keeps drives of other histories out of a running store, and writes the current run to all others."""
+
+    def __init__(
+        self,
+        files: FileLayer,
+        cluster_id: bytes,
+        secret: bytes,
+        runs: Lineage,
+        *,
+        rejected: Collection[Copy],
+        reason: str,
+    ) -> None:
+        """`rejected` are the drives that the start outvoted. `reason` tells an operator why a drive stays out."""
+        self._files = files
+        self._cluster_id = cluster_id
+        self._secret = secret
+        self._runs = runs
+        self._rejected = {(copy.runs, copy.logged) for copy in rejected}
+        self._reason = reason
+        self.run_id = runs[-1].id
+        self.flushed: Mapping[int, int] = {}
+        """Set to `MetadataLog.flushed` once this run has a log."""
+
+    def check(self, root: str, slot: int) -> None:
+        """Raise ForeignContent if the drive is of another history, or went back in time during this run.
+
+        Raises OSError.
+        """
+        runs = read_lineage(self._files, root, self._cluster_id)
+        flushed = self.flushed.get(slot)
+        if flushed is None and not (runs or self._rejected):
+            return
+        records = read_last_records(self._files, root, self._secret)
+        drive = read_copy(self._files, root, slot, self._cluster_id, records)
+        if drive is None:
+            return
+        now = Point(LATEST, LATEST)
+        is_rejected = (drive.runs, drive.logged) in self._rejected
+        if is_rejected or have_forked(drive, Copy(None, self._runs, now, now)):
+            raise ForeignContent(self._reason)
+        # New records would hide the gap from the next start, which decides whether the store can do without it.
+        if flushed is not None and drive.logged < Point(self._runs[-1].start.incarnation, flushed):
+            raise ForeignContent(
+                "it holds less than it did earlier, as after restoring a snapshot. Put the up-to-date drive back,"
+                " or restart the store to use this one"
+            )
+
+    def record(self, root: str) -> None:
+        """Write the lineage to a drive, durably. Raises OSError."""
+        files = self._files
+        if read_lineage(files, root, self._cluster_id) == self._runs:
+            return
+        try:
+            write_whole(files, root, LINEAGE_NAME, encode_lineage(self._runs, self._cluster_id))
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            # A full drive must still serve reads. With its old lineage, this run's records would look like a fork.
+            log.warning("drive %s has no room for %s: %s", root, LINEAGE_NAME, error.strerror)
+            for name in (LINEAGE_NAME, f"{LINEAGE_NAME}.new"):
+                with contextlib.suppress(FileNotFoundError):
+                    files.unlink(f"{root}/{name}")
+        fsync_directory(files, root)

@@ -1,0 +1,411 @@
+"""The log of the embedded metadata on the drives of one machine.
+
+A record lies in the segments, beside the shards that it makes visible and under the same flush. It is cut
+into pieces, each a `RecordKind.LOG` of its own that no index knows. After a crash the segments are searched
+from their end. What a client stores could look like a piece there, so each bears a code that only who has
+the cluster key can make.
+"""
+
+import contextlib
+import hashlib
+import hmac
+import os
+import struct
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
+from itertools import islice
+from typing import NamedTuple
+
+import msgspec
+import xxhash
+
+from placement.ids import Slot
+from placement.metastore.commit_log import (
+    Cargo,
+    LogDamaged,
+    LogRecord,
+    decode_record,
+    encode_record,
+)
+from storage_node.drive.committer import NodeBusy, Part, Ticket
+from storage_node.drive.drive import Drive
+from storage_node.drive.segments import list_segments, segment_name
+from storage_node.formats.bad_sectors import pread_around
+from storage_node.formats.layout import SEGMENTS
+from storage_node.formats.log_keys import LogKey, decode_log_key, encode_log_key
+from storage_node.formats.segment_record import (
+    ALIGNMENT,
+    COPIED_LOG,
+    HEADER_SIZE_BYTES,
+    LOG_MARK,
+    MAGIC,
+    RECORD_SIZE_BYTES_MAX,
+    RECORD_VERSION,
+    SEGMENT_HEADER_SIZE_BYTES,
+    RecordKind,
+    ScannedRecord,
+    parse_record,
+    record_size_bytes,
+)
+from storage_node.formats.shard import decode_envelope
+from storage_node.interface import Outcome, PutShard
+from storage_node.io.files import FileLayer
+from storage_node.node import Node
+
+PIECE_SIZE_BYTES = 96 << 10
+WINDOW_SIZE_BYTES = 1 << 20
+WINDOW_SIZE_BYTES_MAX = 16 << 20
+LOOKED_AT = 6
+"""Windows in which a drive of a store that has a log holds some of it."""
+_CODE_SIZE_BYTES = 16
+_PUT_MARK = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
+_STORED = Outcome.STORED
+_NUMBERS = struct.Struct(">II")
+_NEW, _checksum = b"ostraka metadata log", xxhash.xxh3_64_intdigest
+
+
+class _Piece(NamedTuple):
+    key: bytes
+    is_copy: bool
+    number: int
+    of: int
+    data: bytes
+
+
+class _Window(NamedTuple):
+    """A part of a segment from `start` on; what begins in its first `length` bytes is there whole."""
+
+    data: bytes
+    segment: int
+    start: int
+    length: int
+
+
+def secret_of(cluster_key: bytes) -> bytes:
+    """What pieces are signed with."""
+    return hmac.digest(cluster_key, _NEW, hashlib.sha256)
+
+
+class ShardCargo:
+    """Shards that are stored with a record. `outcomes` are known when `is_stored` is."""
+
+    __slots__ = ("_parts", "_refused", "_ticket", "blob", "is_stored", "outcomes", "size_bytes")
+
+    def __init__(self, node: Node, shards: Sequence[PutShard], payload: memoryview) -> None:
+        """Of one blob, at least one. Raises ValueError for what cannot be stored."""
+        self._ticket = Ticket(len(shards), _nobody)
+        self._parts, self._refused = node.parts_of(shards, payload, self._ticket)
+        self.blob: bytes = shards[0].blob
+        self.size_bytes = len(payload)
+        self.is_stored = False
+        self.outcomes = self._ticket.outcomes
+
+    def take(self, ended: Callable[[], None]) -> list[Part]:
+        """What the committer is to append; `ended` is called when that is settled, and `refuse` was called."""
+
+        def done(outcomes: list[Outcome]) -> None:
+            self.is_stored = outcomes.count(_STORED) == len(outcomes)
+            del self._ticket  # it refers to this
+            ended()
+
+        self._ticket.done = done
+        parts, self._parts = self._parts, []
+        return parts
+
+    def refuse(self) -> None:
+        """Settle the shards whose drives are not in use."""
+        for position in self._refused:
+            self._ticket.settle(position, Outcome.DRIVE_FAILED)
+
+
+def _nobody(outcomes: list[Outcome]) -> None:
+    """Waits for them yet."""
+
+
+class MetadataLog:
+    """Appends records to the drives of a node. One record at a time."""
+
+    def __init__(
+        self, node: Node, secret: bytes, copies: int, drives: int, run: bytes = b""
+    ) -> None:
+        """The store has so many drives, those included that are away."""
+        self.copies = copies
+        self.all_drives = drives
+        self._node = node
+        self._secret = secret
+        self._run = run
+        self._turn = 0
+        self._members: list[Slot] = []
+        self.flushed: dict[int, int] = {}
+        """By slot, the revision of the last record that the drive has flushed."""
+
+    @property
+    def drives(self) -> int:
+        """See CommitLog."""
+        return len(self._node.log_drives())
+
+    def append(
+        self,
+        record: LogRecord | None,
+        cargo: Sequence[Cargo],
+        done: Callable[[bool], None],
+        *,
+        everywhere: bool = False,
+        is_late: bool = False,
+    ) -> None:
+        """See CommitLog."""
+        target = COPIED_LOG if is_late else (0, 0)
+        if record is not None:
+            node = self._node
+            members = [slot for slot, drive in node.slots.items() if drive not in node.leaving]
+            if members != self._members:
+                # Recovery trusts the members in the last record it finds, so every drive must learn of new ones.
+                everywhere |= bool(self._members) and not set(members) <= set(self._members)
+                self._members = members
+            record = msgspec.structs.replace(
+                record, drives=self.all_drives, members=members, flushed=self.flushed, run=self._run
+            )
+        self._turn += 1
+        # A record that is sent again is older than what its drive may hold already.
+        flushed = {} if is_late else self.flushed
+        one = _Append(self._node, self._secret, record, cargo, done, target, flushed)
+        one.begin(None if everywhere else self._turn)
+
+
+class _Append:
+    """One record on its way."""
+
+    def __init__(
+        self,
+        node: Node,
+        secret: bytes,
+        record: LogRecord | None,
+        cargo: Sequence[Cargo],
+        done: Callable[[bool], None],
+        target: tuple[int, int],
+        flushed: dict[int, int],
+    ) -> None:
+        """Each drive that stores the record is entered in `flushed`, by its slot."""
+        self._flushed = flushed
+        self._node = node
+        self._target = target
+        self._record = record
+        self._cargo = [one for one in cargo if isinstance(one, ShardCargo)]
+        self._done = done
+        self._pieces = [] if record is None else pieces_of(record, secret)
+        self._tried: set[bytes] = set()
+        self._holding = 0
+        self._left = 0
+
+    def begin(self, turn: int | None) -> None:
+        """Everything goes into one group. The record goes to as many drives as it must be on, to others in
+        each turn; None: to all."""
+        parts: list[Part] = []
+        self._left = len(self._cargo)
+        for one in self._cargo:
+            parts += one.take(self._ended_one)
+        if self._record is not None:
+            drives = self._node.log_drives()
+            flushed = {part.drive for part in parts}
+            if turn is not None:
+                # Those that are flushed anyway, and each in its turn: so every drive's log is recent.
+                shift = turn % len(drives) if drives else 0
+                drives = drives[shift:] + drives[:shift]
+                drives.sort(key=lambda d: (d.full, d not in flushed))
+                drives = drives[: self._record.copies]
+            parts += self._log_parts(drives)
+        self._submit(parts)
+        for one in self._cargo:
+            one.refuse()
+        if not parts and not self._cargo:
+            self._ended()
+
+    def _submit(self, parts: list[Part]) -> None:
+        if not parts:
+            return
+        try:
+            self._node.submit_log(parts)
+        except NodeBusy:  # the node was closed
+            for part in parts:
+                part.ticket.settle(part.position, Outcome.DRIVE_FAILED)
+
+    def _log_parts(self, drives: Collection[Drive]) -> list[Part]:
+        parts = []
+        for drive in drives:
+            self._tried.add(drive.id)
+            self._left += 1
+            ticket = Ticket(len(self._pieces), partial(self._copied, drive.identity.slot))
+            for position, (key, payload, checksum) in enumerate(self._pieces):
+                size, kind = record_size_bytes(0, len(payload)), RecordKind.LOG
+                parts.append(
+                    Part(
+                        drive,
+                        kind,
+                        key,
+                        ticket,
+                        position,
+                        size,
+                        payload=payload,
+                        checksum=checksum,
+                        target=self._target,
+                    )
+                )
+        return parts
+
+    def _copied(self, slot: int, outcomes: list[Outcome]) -> None:
+        if outcomes.count(Outcome.STORED) == len(outcomes):
+            assert self._record is not None
+            self._holding += 1
+            self._flushed[slot] = self._record.after
+        self._ended_one()
+
+    def _ended_one(self) -> None:
+        self._left -= 1
+        if self._left == 0:
+            self._ended()
+
+    def _ended(self) -> None:
+        record = self._record
+        if record is None or self._holding >= record.copies:
+            self._done(True)
+            return
+        others = [d for d in self._node.log_drives() if d.id not in self._tried]
+        if self._holding + len(others) < record.copies:
+            self._done(False)
+            return
+        self._submit(self._log_parts(others[: record.copies - self._holding]))
+
+
+def pieces_of(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes, int]]:
+    """Key, payload and checksum of each. The payload: a code over the key and the rest, the piece's number
+    and how many there are, then its part of the record."""
+    data = encode_record(record)
+    is_first = record.before == record.after
+    key = encode_log_key(LogKey(record.before, record.term, record.after, is_first))
+    count = -(-len(data) // PIECE_SIZE_BYTES)
+    pieces = []
+    for number in range(count):
+        part = data[number * PIECE_SIZE_BYTES : (number + 1) * PIECE_SIZE_BYTES]
+        body = _NUMBERS.pack(number, count) + part
+        payload = _code_of(secret, key, body) + body
+        pieces.append((key, payload, _checksum(payload)))
+    return pieces
+
+
+def _code_of(secret: bytes, key: bytes, body: bytes) -> bytes:
+    return hashlib.blake2b(key + body, key=secret, digest_size=_CODE_SIZE_BYTES).digest()
+
+
+def read_tail(
+    files: FileLayer,
+    root: str,
+    secret: bytes,
+    incarnation: int,
+    revision: int,
+    passed_over: Callable[[], None] = lambda: None,
+    *,
+    windows_max: int | None = None,
+) -> list[LogRecord]:
+    """The records at the end of a drive's log, back to one that begins at that revision or before. `passed_over`
+    is told of places that the disk cannot read. `windows_max` limits how far back the search goes. Raises
+    OSError."""
+
+    def pread(fd: int, length: int, offset: int) -> bytes:
+        try:
+            return files.pread(fd, length, offset)
+        except OSError:
+            found = pread_around(files, fd, length, offset)
+            passed_over()
+            return found
+
+    pieces: dict[bytes, dict[int, _Piece]] = {}
+    records: list[LogRecord] = []
+    for window in islice(_windows(files, root, pread), windows_max):
+        is_enough = False
+        for piece in _pieces_in(window, secret):
+            own = pieces.setdefault(piece.key, {})
+            own[piece.number] = piece
+            if len(own) == piece.of:
+                try:
+                    record = decode_record(b"".join([own[n].data for n in range(piece.of)]))
+                except (LogDamaged, KeyError):
+                    continue
+                records.append(record)
+                if not piece.is_copy:
+                    is_enough |= record.before <= revision or record.incarnation < incarnation
+        if is_enough:
+            break
+    return records
+
+
+def newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
+    """That of the last records of a drive's log; 0: there is none near its end. Raises OSError."""
+    for window in islice(_windows(files, root, partial(pread_around, files)), LOOKED_AT):
+        found = [0]
+        for piece in _pieces_in(window, secret):
+            if piece.of == 1:
+                with contextlib.suppress(LogDamaged):
+                    found.append(decode_record(piece.data).incarnation)
+        if max(found):
+            return max(found)
+    return 0
+
+
+def blobs_in_tail(
+    files: FileLayer, root: str, secret: bytes, blobs: Collection[bytes], before: int
+) -> Iterator[tuple[bytes, int, int]]:
+    """Blob, index and k of those blobs' whole shards that came after the log's revision `before`: with a
+    record that begins there. What lies where the disk cannot read is passed over. Raises OSError."""
+    for window in _windows(files, root, partial(pread_around, files)):
+        for at, record in _records_in(window, _PUT_MARK):
+            if record.key[:16] in blobs:
+                start = at + HEADER_SIZE_BYTES
+                with contextlib.suppress(ValueError):
+                    envelope = decode_envelope(window.data[start : start + record.envelope_length])
+                    yield record.key[:16], record.key[16], envelope.k
+        pieces = [piece for piece in _pieces_in(window, secret) if not piece.is_copy]
+        if any(decode_log_key(piece.key).before < before for piece in pieces):
+            return
+
+
+def _windows(
+    files: FileLayer, root: str, pread: Callable[[int, int, int], bytes]
+) -> Iterator[_Window]:
+    """A drive's segments, window by window from the end."""
+    size = WINDOW_SIZE_BYTES
+    for segment in reversed(list_segments(files, f"{root}/{SEGMENTS}")):
+        fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
+        try:
+            end = files.fstat(fd).st_size
+            while end > SEGMENT_HEADER_SIZE_BYTES:
+                start = max(0, end - size)
+                # Beyond the window, for what begins in it.
+                data = pread(fd, end - start + RECORD_SIZE_BYTES_MAX, start)
+                yield _Window(data, segment, start, end - start)
+                end, size = start, min(size * 2, WINDOW_SIZE_BYTES_MAX)
+        finally:
+            files.close(fd)
+
+
+def _records_in(window: _Window, mark: bytes) -> Iterator[tuple[int, ScannedRecord]]:
+    """The whole records that begin with that mark in the window, and where."""
+    at = window.data.find(mark)
+    while 0 <= at < window.length:
+        if (window.start + at) % ALIGNMENT == 0:
+            record = parse_record(window.data, at, window.segment, window.start + at)
+            if record is not None and record.intact:
+                yield at, record
+        at = window.data.find(mark, at + 1)
+
+
+def _pieces_in(window: _Window, secret: bytes) -> list[_Piece]:
+    found = []
+    for at, record in _records_in(window, LOG_MARK):
+        body = at + HEADER_SIZE_BYTES + record.envelope_length
+        code = window.data[body : body + _CODE_SIZE_BYTES]
+        rest = window.data[body + _CODE_SIZE_BYTES : body + record.payload_length]
+        if hmac.compare_digest(code, _code_of(secret, record.key, rest)):
+            number, count = _NUMBERS.unpack_from(rest)
+            is_copy = record.target == COPIED_LOG
+            found.append(_Piece(record.key, is_copy, number, count, rest[_NUMBERS.size :]))
+    return found

@@ -1,0 +1,1 @@
+"""The RPC protocol of storage nodes, with its server and clients."""

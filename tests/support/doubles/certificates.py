@@ -1,0 +1,48 @@
+"""Makes self-signed certificates for 127.0.0.1."""
+
+import datetime
+import ipaddress
+import re
+import subprocess
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import NameOID
+
+BY_HAND = Path(__file__).parents[3] / "ops" / "docs" / "by-hand.md"
+
+
+def certificate_for_loopback(folder: Path) -> tuple[Path, Path]:
+    """Files of the certificate, which is its own authority, and of its key."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "node")])
+    now = datetime.datetime.now(datetime.UTC)
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(now - datetime.timedelta(hours=1))
+        .not_valid_after(now + datetime.timedelta(hours=1))
+        .add_extension(
+            x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), False
+        )
+        .sign(key, hashes.SHA256())
+    )
+    pem = serialization.Encoding.PEM
+    (folder / "cert.pem").write_bytes(certificate.public_bytes(pem))
+    (folder / "key.pem").write_bytes(
+        key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    )
+    return folder / "cert.pem", folder / "key.pem"
+
+
+def documented_certificates(folder: Path) -> None:
+    """Made by the very commands of the page, for a machine that is called localhost."""
+    blocks = re.findall(r"```sh\n(.*?)```", BY_HAND.read_text(), re.DOTALL)
+    (commands,) = [block for block in blocks if "openssl req -x509" in block]
+    commands = commands.replace("HOST:IP", "localhost:127.0.0.1")
+    subprocess.run(["bash", "-euc", commands], cwd=folder, check=True, capture_output=True)

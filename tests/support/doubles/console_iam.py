@@ -1,0 +1,48 @@
+"""The account's IAM as the console's pages see it, without a server."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from gateway.domain.identity.iam import IamRefused
+from gateway.iam.operator_actions import act
+from ops.console.store import Refused
+from tests.support.doubles.metadata_doubles import Rig
+
+
+class Iam:
+    """What the pages use of a store. `refused` is an action that the user may not take."""
+
+    def __init__(self, rig: Rig, refused: str = "") -> None:
+        self.rig = rig
+        self.refused = refused
+
+    async def iam(self, action: str, **told: str) -> Any:
+        if action == self.refused:
+            raise Refused(403, "AccessDenied", "")
+        try:
+            return as_texts(await act(self.rig.metadata, "root", action, told))
+        except IamRefused as refused:
+            code, status = refused.refusal.value
+            raise Refused(status, code, refused.message, refused.message) from refused
+
+
+def as_texts(answer: Any) -> Any:
+    """What XML makes of it."""
+    match answer:
+        case dict():
+            return {name: as_texts(value) for name, value in answer.items()}
+        case list():
+            return [as_texts(value) for value in answer]
+        case None:
+            return ""
+    return str(answer).lower() if isinstance(answer, bool) else str(answer)
+
+
+def run(scenario: Callable[[Iam], Awaitable[None]], refused: str = "") -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        await scenario(Iam(rig, refused))
+
+    asyncio.run(main())

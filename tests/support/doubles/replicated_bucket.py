@@ -1,0 +1,182 @@
+"""An in-memory bucket with replication to recording stores."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from gateway.domain.notifications import Cause
+from gateway.domain.replication import (
+    Replication,
+    ReplicationRule,
+    destination_id,
+    parse_replica,
+)
+from gateway.domain.versions import version_text
+from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed
+from gateway.metadata import keys
+from gateway.metadata.buckets.replication import ExistingRecord, pack_replication
+from gateway.metadata.records import BucketRecord, ObjectRecord, encode
+from gateway.s3.message import Buffer
+from ops.keeper.replication.replicator import Headway, Replications
+from placement.metastore.interface import Put, Range, Txn, prefix_end
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
+
+RULE = ReplicationRule(
+    id="all",
+    is_enabled=True,
+    arn="arn:aws:s3:::far/copies",
+    priority=1,
+    prefix="",
+    replicates_markers=True,
+)
+
+
+class FarStore:
+    """Remembers what it took, unless it is `down` or the key is one that it refuses."""
+
+    def __init__(self) -> None:
+        self.taken: list[tuple[str, str, str]] = []
+        self.is_down = False
+        self.refused: set[str] = set()
+        self.failing: set[str] = set()
+        self.answer: RemoteAnswer | None = None
+        self.unseen: dict[str, RemoteAnswer] = {}
+        """By key: the answer to whatever is asked about it; to a HEAD without its body."""
+        self.server = "Ostraka"
+        self.kept: dict[str, str] = {}
+        """Headers of the retention that it gives to all that comes."""
+        self.known: set[str] = set()
+        """Keys of which it has every version that comes."""
+        self.tags: dict[str, str] = {}
+        """What objects came with."""
+        self.before: Callable[[], Awaitable[None]] | None = None
+
+    async def ask(
+        self,
+        method: str,
+        bucket: str,
+        key: str = "",
+        query: tuple[tuple[str, str], ...] = (),
+        headers: Mapping[str, str] | None = None,
+        body: bytes | AsyncIterator[Buffer] = b"",
+        size_bytes: int = 0,
+    ) -> RemoteAnswer:
+        assert bucket == "copies"
+        await asyncio.sleep(0)
+        if self.is_down:
+            raise RemoteFailed("down")
+        if self.before is not None:
+            before, self.before = self.before, None
+            await before()
+        if key in self.refused:
+            return RemoteAnswer(403, {}, b"<Error><Code>AccessDenied</Code></Error>")
+        if key in self.failing:
+            return RemoteAnswer(500, {}, b"")
+        if self.answer is not None:
+            return self.answer
+        if key in self.unseen:
+            told = self.unseen[key]
+            return told._replace(body=b"") if method == "HEAD" else told
+        if method == "PUT" and not query and key in self.known:
+            return RemoteAnswer(412, {}, b"")
+        if method != "HEAD":
+            self.tags[key] = (headers or {}).get("x-amz-tagging", "")
+            replica = parse_replica((headers or {}).get("x-ostraka-replica", ""))
+            version = "" if replica is None else version_text(replica.version_id)
+            self.taken.append((method + "".join(f"?{name}" for name, _ in query), key, version))
+        status = 204 if method == "DELETE" else 200
+        return RemoteAnswer(status, {"server": self.server, "etag": '"e"', **self.kept}, b"")
+
+    def close(self) -> None:
+        """Nothing to end."""
+
+    def told(self) -> list[tuple[str, str]]:
+        return [(method, key) for method, key, _ in self.taken]
+
+
+class Scene:
+    """A bucket whose rule names the far store, the duty, and a second store."""
+
+    def __init__(self) -> None:
+        self.rig, self.far, self.other = Rig(), FarStore(), FarStore()
+        stores = {"far": self.far, "other": self.other}
+        context: Any = SimpleNamespace(
+            metadata=self.rig.metadata, clock=self.rig.clock, objects=None, encryption=None
+        )
+        self.duty = Replications(context, lambda remote, _: stores[remote.name])
+
+    async def ready(self, rule: ReplicationRule | None = RULE) -> "Scene":
+        await self.rig.ready()
+        for name in ("far", "other"):
+            await self.rig.metadata.remotes.create(name, f"http://{name}", "AKIA", "secret")
+        await self.configure(rule)
+        return self
+
+    async def configure(self, *rules: ReplicationRule | None, earlier: str = "") -> None:
+        asked = tuple(rule for rule in rules if rule is not None)
+        replication = Replication(role="r", rules=asked, earlier=earlier)
+        packed = pack_replication(replication) if asked else b""
+
+        def change(record: BucketRecord) -> BucketRecord:
+            return msgspec.structs.replace(record, versioning="Enabled", replication=packed)
+
+        await self.rig.metadata.change_bucket("bucket", OWNER, change)
+
+    async def put(self, key: str, bucket: str = "bucket") -> ObjectRecord:
+        record = msgspec.structs.replace(self.rig.record(), size_bytes=0)
+        entry, previous = await self.rig.metadata.lookup(bucket, key, OWNER)
+        return await self.rig.metadata.commits.commit(
+            entry,
+            entry.object_key(key),
+            record,
+            stored=stored(record),
+            previous=previous,
+            cause=Cause("ObjectCreated:Put"),
+        )
+
+    async def delete(self, key: str, event: str = "ObjectRemoved") -> None:
+        entry = await self.rig.metadata.bucket("bucket", OWNER)
+        await self.rig.metadata.versions.delete(entry, key, cause=Cause(event))
+
+    async def tag(self, key: str) -> None:
+        entry, current = await self.rig.metadata.lookup("bucket", key, OWNER)
+        assert current is not None
+        changed = msgspec.structs.replace(
+            current.record, tags=(("a", "b"),), commit_id=self.rig.randomness.token(8)
+        )
+        assert await self.rig.metadata.versions.amend(entry, current, changed)
+
+    async def status(self, key: str) -> str:
+        _, current = await self.rig.metadata.lookup("bucket", key, OWNER)
+        assert current is not None
+        return current.record.replication
+
+    async def later(self, seconds: float = 0.0) -> None:
+        self.rig.clock.seconds += seconds
+        self.rig.clock.now_ms += int(seconds * 1000)
+        while await self.duty.work():
+            pass
+
+    async def look_for_existing(self, rule: ReplicationRule = RULE) -> None:
+        """As when a rule for what is there already is put."""
+        entry = await self.rig.metadata.bucket("bucket", OWNER)
+        queue = keys.replication_queue(entry.bucket_id, destination_id(rule.destination))
+        begun = Put(keys.existing(queue), encode(ExistingRecord(bucket="bucket")))
+        await self.rig.memory.txn(Txn((), (begun,)))
+
+    def headway(self, rule: ReplicationRule = RULE) -> Headway:
+        return self.duty.headways["bucket", rule.destination]
+
+    async def waiting(self) -> int:
+        every = Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS))
+        return (await self.rig.memory.range(every)).count
+
+
+def play(scene: Callable[[Scene], Awaitable[None]]) -> None:
+    async def run() -> None:
+        await scene(await Scene().ready())
+
+    asyncio.run(run())

@@ -1,0 +1,143 @@
+"""Machines of a cluster by `ostraka up`, each on a loopback address of its own."""
+
+import json
+import random
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from botocore.config import Config
+from typer.testing import CliRunner
+
+from ops.cli.admin.cluster_gateway import root_of
+from ops.cli.admin.main import admin
+from tests.support import warm_start
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import awaiting_descendants, etcd_binary
+from tests.support.store_process import CLEAN_ENVIRONMENT
+from tests.support.waiting import eventually
+
+PORT = 21_700
+START_SECONDS = 60.0
+
+
+class Machine:
+    """One of them. Its folder outlives its processes."""
+
+    def __init__(self, folder: Path, name: str, address: str, store: Path | None = None) -> None:
+        """`store`: the folder of `serve` that it was before."""
+        self.folder, self.name, self.address = folder, name, address
+        self.state = store or folder / "state"
+        self.log = folder / "output"
+        self.process: warm_start.WarmProcess | None = None
+        self.etcd_program = etcd_binary()
+        self.constants: dict[str, float] = {}
+        self.environment: dict[str, str] = {}
+        self.drives: tuple[Path, ...] = () if store else (folder / "d1", folder / "d2")
+        for drive in self.drives:
+            drive.mkdir(parents=True)
+
+    @property
+    def output(self) -> str:
+        return self.log.read_text()
+
+    def command(self, *options: str) -> list[str]:
+        """That starts it; the options of its first start need not be said again."""
+        words = ["up", "--foreground", "--dir", str(self.state), *options]
+        if not any((self.state / name).exists() for name in ("machine.json", "spare.json")):
+            words += ["--name", self.name, "--address", self.address, "--bind", self.address]
+            words += ["--port", str(PORT), "--admin-port", str(PORT + 1)]
+            words += ["--cluster-port", str(PORT + 10), "--workers", "1"]
+            words += [word for drive in self.drives for word in ("--drive", str(drive))]
+            words += ["--etcd-program", self.etcd_program, "--accept-faulty-etcd"]
+        return words
+
+    def up(self, *options: str, constants: Mapping[str, float] | None = None) -> "Machine":
+        """Start it."""
+        with self.log.open("w") as log:
+            number = log.fileno()
+            self.process = warm_start.start(
+                self.command(*options),
+                CLEAN_ENVIRONMENT | self.environment,
+                number,
+                number,
+                {**self.constants, **(constants or {})},
+            )
+        return self
+
+    def await_words(self, words: str) -> None:
+        """Until it has said them."""
+
+        def said() -> bool:
+            assert self.process is not None
+            assert words in self.output or self.process.poll() is None, self.output
+            return words in self.output
+
+        eventually(said, START_SECONDS)
+
+    def admin(self, *words: str) -> Any:
+        """`ostraka admin … --json` as its operator types it; the decoded answer."""
+        # In this process: to start one takes longer than the command, and some are asked again and again.
+        done = CliRunner().invoke(admin, [*words, "--json"], env={"OSTRAKA_DIR": str(self.state)})
+        assert done.exit_code == 0, done.output
+        return json.loads(done.stdout)
+
+    def invite(self) -> str:
+        """A token for one more machine, as the printed command has it."""
+        eventually((self.state / "machine.json").exists, START_SECONDS)
+        done = warm_start.run(["invite", "--dir", str(self.state)], CLEAN_ENVIRONMENT, 60)
+        found = re.fullmatch(r"ostraka up --join (\S+) --drive …\n", done.stdout)
+        assert found, done.stderr
+        return found[1]
+
+    def client(self, credentials: Path, region: str = "us-east-1") -> Any:
+        """Root's, of this machine's gateway, without retries."""
+        content = json.loads(credentials.read_text())
+        return SESSION.client(
+            "s3",
+            endpoint_url=f"http://{self.address}:{PORT}",
+            aws_access_key_id=content["access_key"],
+            aws_secret_access_key=content["secret_key"],
+            region_name=region,
+            config=Config(s3={"addressing_style": "path"}, retries={"total_max_attempts": 1}),
+        )
+
+    def kill(self) -> None:
+        """As when the power fails: all its processes die with the first."""
+        if self.process is not None:
+            with awaiting_descendants(self.process.pid):
+                self.process.kill()
+                self.process.wait()
+            self.process = None
+
+
+def new_machines(folder: Path, count: int) -> list[Machine]:
+    """On addresses that no other test has."""
+    network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}"
+    return [
+        Machine(folder / f"m{number}", f"m{number}", f"{network}.{number}")
+        for number in range(1, count + 1)
+    ]
+
+
+@contextmanager
+def killed_at_the_end(machines: list[Machine]) -> Iterator[list[Machine]]:
+    """Whatever runs of them then."""
+    try:
+        yield machines
+    finally:
+        for machine in machines:
+            machine.kill()
+        root_of.cache_clear()  # asked once a command: those of later tests run in this process, too
+
+
+def start_cluster(machines: list[Machine], *options: str) -> None:
+    """The first begins it with these options, the others join. Until all serve."""
+    first, *others = machines
+    first.up(*options)
+    for machine in others:
+        machine.up("--join", first.invite())
+    for machine in machines:
+        machine.await_words("ready http://")

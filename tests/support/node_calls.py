@@ -1,0 +1,20 @@
+"""Calls to a storage node in the test's own process."""
+
+import asyncio
+from collections.abc import Sequence
+
+from storage_node.interface import Buffer, Outcome, PutShard
+from storage_node.node import Node
+
+
+async def put_shards(
+    node: Node, shards: Sequence[PutShard], payload: Sequence[Buffer]
+) -> tuple[Outcome, ...]:
+    """As `NodePort.put`."""
+    settled: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
+    node.put(
+        shards,
+        memoryview(b"".join(payload)),
+        lambda outcomes: None if settled.done() else settled.set_result(outcomes),
+    )
+    return tuple(await settled)

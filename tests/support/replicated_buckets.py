@@ -1,0 +1,47 @@
+"""Sets up replicated buckets within one store or between stores."""
+
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from tests.support.iam_clients import User, client_of, let_changes_arrive, policy
+from tests.support.store_process import StoreProcess
+
+DOCUMENTATION = Path(__file__).parents[2] / "ops" / "docs" / "replication.md"
+SOURCE, TARGET = "near", "far"
+
+
+def name_remote(store: StoreProcess, other: StoreProcess, name: str = "other") -> None:
+    """With a key that may do there what the documentation asks for."""
+    iam = let_changes_arrive(client_of(other, "iam", *other.credentials))
+    user = User(other, iam, "replicator")
+    needed = DOCUMENTATION.read_text().partition("## Permissions of the key")[2].partition("##")[0]
+    actions = re.findall(r"`(s3:\w+)`", needed)
+    iam.put_user_policy(UserName=user.name, PolicyName="p", PolicyDocument=policy("Allow", actions))
+    access_key, secret_key = user.key, user.secret
+    secret = store.directory.parent / "secret"
+    secret.write_text(secret_key)
+    store.admin(
+        *("remote", "create", name, other.endpoint),
+        *("--access-key", access_key, "--secret-key-file", str(secret)),
+    )
+
+
+def replicate(
+    s3: Any, endpoint: str, credentials: tuple[str, str], admin: Callable[..., Any], folder: Path
+) -> None:
+    """Make them. The store is named as if it were a second one; `admin` runs its commands."""
+    access_key, secret_key = credentials
+    secret = folder / "secret"
+    secret.write_text(secret_key)
+    keys = ("--access-key", access_key, "--secret-key-file", str(secret))
+    admin("remote", "create", "itself", endpoint, *keys)
+    enabled = {"Status": "Enabled"}
+    for bucket in (TARGET, SOURCE):
+        s3.create_bucket(Bucket=bucket)
+        s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration=enabled)
+    rule = {"Prefix": "", **enabled, "Destination": {"Bucket": f"arn:aws:s3:::itself/{TARGET}"}}
+    s3.put_bucket_replication(
+        Bucket=SOURCE, ReplicationConfiguration={"Role": "r", "Rules": [rule]}
+    )

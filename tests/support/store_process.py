@@ -1,0 +1,216 @@
+"""Runs a real `ostraka serve` for tests, as its own process group on free ports."""
+
+import contextlib
+import functools
+import json
+import os
+import re
+import select
+import subprocess
+import sys
+import time
+import urllib.request
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import typer.testing
+from botocore.config import Config
+from typer.testing import CliRunner, Result
+
+from ops.cli.admin.main import admin
+from tests.support import warm_start
+from tests.support.aws_session import SESSION
+from tests.support.local_cluster import kill_group
+from tests.support.warm_start import WarmProcess
+
+# Else each command that a test runs in this process builds the parsers of all of them first.
+typer.testing._get_command = functools.cache(typer.testing._get_command)  # type: ignore[attr-defined]
+
+PROGRAM = "from ops.cli import main; getattr(main, 'main', main)()"
+"""Also starts checkouts of earlier releases, in which `ops.cli.main` is the function itself."""
+CLEAN_ENVIRONMENT = {
+    name: value
+    for name, value in os.environ.items()
+    if not name.startswith(("OSTRAKA_", "AWS_", "S3_"))
+}
+
+
+@dataclass
+class StoreProcess:
+    """Starts, kills and restarts one store. `options` go to `ostraka serve` as they are."""
+
+    directory: Path
+    options: tuple[str, ...] = ()
+    environment: dict[str, str] = field(default_factory=dict)
+    started_in: Path | None = None
+    """The present folder; None: that of the tests."""
+    launcher: tuple[str, ...] = ()
+    """A command that runs the words behind it."""
+    descriptors: tuple[int, ...] = ()
+    """What it inherits."""
+    constants: dict[str, float] = field(default_factory=dict)
+    """Of its modules, by their full names: times that a test need not wait for."""
+    process: subprocess.Popen[bytes] | WarmProcess | None = None
+    endpoint: str = ""
+    admin_url: str = ""
+    output: str = ""
+    _stdout: int = -1
+
+    def start(self, timeout_seconds: float = 60) -> "StoreProcess":
+        """Start and wait for the ready line; AssertionError with the output otherwise."""
+        port = self.endpoint.rpartition(":")[2] or "0"
+        admin = self.admin_url.rpartition(":")[2] or "0"
+        words = [
+            "serve", str(self.directory), "--port", port, "--admin-port", admin, *self.options
+        ]  # fmt: skip
+        environment = {**CLEAN_ENVIRONMENT, **self.environment}
+        self._stdout, output = os.pipe()
+        try:
+            if self.launcher or self.started_in or self.descriptors:
+                self.process = subprocess.Popen(
+                    [*self.launcher, sys.executable, "-P", "-c", PROGRAM, *words],
+                    stdout=output,
+                    stderr=output,
+                    env=environment,
+                    cwd=self.started_in,
+                    start_new_session=True,
+                    pass_fds=self.descriptors,
+                )
+            else:
+                self.process = warm_start.start(words, environment, output, output, self.constants)
+        finally:
+            os.close(output)
+        self.output = ""
+        end = time.monotonic() + timeout_seconds
+        while "my-bucket" not in self.output:
+            assert time.monotonic() < end, f"not ready in time:\n{self.output}"
+            self.read(0.2)
+            if self.process.poll() is not None:
+                self.read(0.2)
+                raise AssertionError(f"ended with {self.process.returncode}:\n{self.output}")
+        self.endpoint = self._announced(r"^ready (\S+)$")
+        self.admin_url = self._announced(r"^admin (\S+)")
+        return self
+
+    def _announced(self, pattern: str) -> str:
+        found = re.search(pattern, self.output, re.MULTILINE)
+        assert found is not None, self.output
+        return found[1]
+
+    def read(self, seconds: float) -> None:
+        """Take what the store printed."""
+        ready, _, _ = select.select([self._stdout], [], [], seconds)
+        if ready:
+            self.output += os.read(self._stdout, 65536).decode(errors="replace")
+
+    def run_to_end(self, timeout_seconds: float = 30) -> tuple[int, str]:
+        """For starts that must be refused: exit status and output."""
+        done = warm_start.run(
+            ["serve", str(self.directory), "--port", "0", "--admin-port", "0", *self.options],
+            {**CLEAN_ENVIRONMENT, **self.environment},
+            timeout_seconds,
+        )
+        return done.returncode, done.stdout + done.stderr
+
+    def stop(self, timeout_seconds: float = 45) -> int:
+        """SIGTERM and wait; the exit status."""
+        assert self.process is not None
+        self.process.terminate()
+        try:
+            return self.process.wait(timeout_seconds)
+        finally:
+            self.kill()
+
+    def kill(self) -> None:
+        """SIGKILL the whole process group, as a power cut for processes would."""
+        if self.process is None:
+            return
+        kill_group(self.process)
+        os.close(self._stdout)
+        self.process = None
+
+    @property
+    def credentials(self) -> tuple[str, str]:
+        """Access key and secret key of root."""
+        if "OSTRAKA_ROOT_ACCESS_KEY" in self.environment:
+            return (
+                self.environment["OSTRAKA_ROOT_ACCESS_KEY"],
+                self.environment["OSTRAKA_ROOT_SECRET_KEY"],
+            )
+        content = json.loads((self.directory / "credentials.json").read_text())
+        return content["access_key"], content["secret_key"]
+
+    def client(
+        self, access_key: str | None = None, secret_key: str | None = None, **config: Any
+    ) -> Any:
+        """A boto3 client without retries."""
+        root_access, root_secret = self.credentials
+        settings = {
+            "s3": {"addressing_style": "path"},
+            "retries": {"total_max_attempts": 1},
+            "signature_version": "s3v4",
+            "connect_timeout": 5,
+            "read_timeout": 60,
+            "max_pool_connections": 64,
+            **config,
+        }
+        return SESSION.client(
+            "s3",
+            endpoint_url=self.endpoint,
+            aws_access_key_id=access_key or root_access,
+            aws_secret_access_key=secret_key or root_secret,
+            region_name="us-east-1",
+            config=Config(**settings),
+            verify=False,
+        )
+
+    def admin(self, *arguments: str) -> Any:
+        """Run `ostraka admin … --json` against this store; its decoded answer."""
+        done = self.run_admin(*arguments, "--json")
+        assert done.exit_code == 0, done.output
+        return json.loads(done.stdout)
+
+    def refused(self, *arguments: str) -> str:
+        """What `ostraka admin …` says, which this store refuses."""
+        done = self.run_admin(*arguments)
+        assert done.exit_code == 1, done.output
+        return done.stderr
+
+    def run_admin(self, *arguments: str) -> Result:
+        """`ostraka admin …` against this store."""
+        # In this process: most of what a command costs is to start an interpreter for it.
+        access_key, secret_key = self.credentials
+        return CliRunner().invoke(
+            admin,
+            [*arguments, "--url", self.admin_url],
+            env={"OSTRAKA_ROOT_ACCESS_KEY": access_key, "OSTRAKA_ROOT_SECRET_KEY": secret_key},
+        )
+
+    def run_admin_apart(self, *arguments: str) -> Result:
+        """`ostraka admin …` that asks no store."""
+        return CliRunner().invoke(admin, [*arguments])
+
+    def metrics(self) -> dict[str, float]:
+        """Every sample of /metrics by its name and labels as printed."""
+        with urllib.request.urlopen(f"{self.admin_url}/metrics", timeout=10) as answer:
+            lines = answer.read().decode().splitlines()
+        samples = (line.rpartition(" ") for line in lines if not line.startswith("#"))
+        return {name: float(value) for name, _, value in samples}
+
+
+@contextlib.contextmanager
+def served(
+    directory: Path,
+    options: tuple[str, ...] = (),
+    environment: dict[str, str] | None = None,
+    constants: dict[str, float] | None = None,
+) -> Iterator[StoreProcess]:
+    """A running store, which must stop in order too."""
+    running = StoreProcess(directory, options, environment or {}, constants=constants or {})
+    try:
+        yield running.start()
+        assert running.stop() == 0, running.output
+    finally:
+        running.kill()

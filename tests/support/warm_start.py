@@ -1,0 +1,276 @@
+"""Starts commands of `ostraka` by fork(2), from a process that has loaded what they need.
+
+Each is there in a tenth of the time that an interpreter needs to load it. For trials and tests, which start
+hundreds. They end with the process that asked for them.
+"""
+
+import atexit
+import contextlib
+import functools
+import gc
+import importlib
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import weakref
+from collections.abc import Mapping, Sequence
+from typing import NoReturn
+
+REQUEST_SIZE_BYTES_MAX = 128 << 10
+LOADED_LATE = (
+    "caio.linux_aio",
+    "ops.machine.etcd.runner",
+    "ops.machine.etcd.maintenance",
+    "placement.balance_tuning",
+    "placement.metastore.sqlite.log",
+    "pydantic.v1",
+    "uvicorn.lifespan.off",
+    "uvicorn.protocols.http.auto",
+    "uvicorn.protocols.websockets.auto",
+)
+"""What processes load only when they need it; nearly every one does."""
+
+
+class WarmProcess:
+    """A command that was started, with the part of `subprocess.Popen`'s interface that is needed."""
+
+    def __init__(self, arguments: Sequence[str], pid: int, status: int) -> None:
+        self.args = ("ostraka", *arguments)
+        self.pid = pid
+        self.returncode: int | None = None
+        self._status = status
+        self._lock = threading.Lock()
+        weakref.finalize(self, os.close, status)
+
+    def poll(self) -> int | None:
+        """The exit status, negative for the signal that ended it; None while it runs."""
+        return self.returncode if self._has_ended(0) else None
+
+    def wait(self, timeout: float | None = None) -> int:
+        """The exit status. Raises subprocess.TimeoutExpired."""
+        end = None if timeout is None else time.monotonic() + timeout
+        while not self._has_ended(None if end is None else max(0.0, end - time.monotonic())):
+            if end is not None and time.monotonic() >= end:
+                raise subprocess.TimeoutExpired(self.args, timeout or 0.0)
+        assert self.returncode is not None
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        """Nothing happens to one that has ended: its id may be another's by now."""
+        if self.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+    def terminate(self) -> None:
+        """SIGTERM."""
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        """SIGKILL."""
+        self.send_signal(signal.SIGKILL)
+
+    def _has_ended(self, seconds: float | None) -> bool:
+        waiting = select.poll()
+        waiting.register(self._status, select.POLLIN)
+        if self.returncode is None and waiting.poll(None if seconds is None else seconds * 1000):
+            with self._lock:
+                if self.returncode is None:
+                    told = os.read(self._status, 4)  # nothing, when the parent of both was killed
+                    self.returncode = int.from_bytes(told, signed=True) or (0 if told else -9)
+        return self.returncode is not None
+
+
+class _Parent:
+    """The process with everything loaded."""
+
+    def __init__(self) -> None:
+        self._door, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with theirs:
+            number = theirs.fileno()
+            self._process = subprocess.Popen(
+                [sys.executable, "-P", __file__, str(number)],
+                stdin=subprocess.DEVNULL,
+                pass_fds=[number],
+                start_new_session=True,
+                # numpy's: a process that forks has no threads.
+                env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
+            )
+        self._lock = threading.Lock()
+        atexit.register(self.close)
+
+    def start(
+        self,
+        arguments: Sequence[str],
+        environment: Mapping[str, str],
+        output: int,
+        errors: int,
+        constants: Mapping[str, float],
+    ) -> WarmProcess:
+        request = json.dumps([list(arguments), dict(environment), dict(constants)]).encode()
+        assert len(request) <= REQUEST_SIZE_BYTES_MAX, "too many words for a command"
+        status, theirs = os.pipe()
+        try:
+            with self._lock:
+                socket.send_fds(self._door, [request], [output, errors, theirs])
+                pid = int.from_bytes(self._door.recv(4))
+        finally:
+            os.close(theirs)
+        assert pid, "the process that starts others has ended"
+        return WarmProcess(arguments, pid, status)
+
+    def close(self) -> None:
+        """It ends, and so does what it started."""
+        self._door.close()
+        self._process.wait()
+
+
+_parent = functools.cache(_Parent)
+
+
+def start(
+    arguments: Sequence[str],
+    environment: Mapping[str, str],
+    output: int,
+    errors: int,
+    constants: Mapping[str, float] | None = None,
+) -> WarmProcess:
+    """`ostraka ARGUMENTS` in a session of its own, with an empty standard input.
+
+    `constants` are set in its modules first: a test need not wait for `ops.keeper.gc.garbage.GRACE_SECONDS`.
+    """
+    return _parent().start(arguments, environment, output, errors, constants or {})
+
+
+def run(
+    arguments: Sequence[str], environment: Mapping[str, str], timeout_seconds: float
+) -> subprocess.CompletedProcess[str]:
+    """The same until it ends. Raises subprocess.TimeoutExpired."""
+    with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
+        started = start(arguments, environment, output.fileno(), errors.fileno())
+        try:
+            code = started.wait(timeout_seconds)
+        finally:
+            started.kill()
+        output.seek(0)
+        errors.seek(0)
+        return subprocess.CompletedProcess(started.args, code, output.read(), errors.read())
+
+
+# The other side.
+
+
+def _load() -> None:
+    import ops.cli.admin.main
+    import ops.cli.cluster
+    import ops.processes.console_command
+    import ops.processes.gateway_command
+    import ops.processes.keeper_command
+    import ops.processes.node.process
+    import ops.processes.serve  # noqa: F401
+    from gateway.metadata.sealing import CLUSTER_KEY_SIZE_BYTES, SealingKey
+    from ops.cli.main import parser
+    from ops.processes.roles import main_of
+    from placement.codec import codec_for
+
+    for role in ("storage", "worker", "keeper", "admin", "console"):
+        main_of(role)
+    for late in LOADED_LATE:
+        importlib.import_module(late)
+    for with_admin in (False, True):
+        parser(with_admin=with_admin)
+    codec_for(4, 2)  # opens ISA-L
+    SealingKey(bytes(CLUSTER_KEY_SIZE_BYTES))  # has OpenSSL look for its algorithms
+
+
+def _await_fork(door: socket.socket) -> None:
+    """Start what is asked for; return in each child, as the program that it shall be."""
+    statuses: dict[int, int] = {}
+    wake, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(waker)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    waiting = select.poll()
+    waiting.register(wake, select.POLLIN)
+    waiting.register(door, select.POLLIN)
+    parent = os.getpid()
+    while True:
+        ready = [number for number, _ in waiting.poll()]
+        if wake in ready:
+            os.read(wake, 4096)
+            _reap(statuses)
+        if door.fileno() not in ready:
+            continue
+        request, descriptors, _, _ = socket.recv_fds(door, REQUEST_SIZE_BYTES_MAX, 3)
+        if not request:
+            os._exit(0)
+        pid = os.fork()
+        if pid == 0:
+            door.detach()
+            arguments, environment, constants = json.loads(request)
+            _become(arguments, environment, descriptors, parent)
+            _set(constants)
+            return
+        output, errors, statuses[pid] = descriptors
+        os.close(output)
+        os.close(errors)
+        door.send(pid.to_bytes(4))
+
+
+def _reap(statuses: dict[int, int]) -> None:
+    with contextlib.suppress(ChildProcessError):
+        while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+            status = statuses.pop(ended[0])
+            with contextlib.suppress(BrokenPipeError):
+                os.write(status, os.waitstatus_to_exitcode(ended[1]).to_bytes(4, signed=True))
+            os.close(status)
+
+
+def _become(
+    arguments: list[str], environment: dict[str, str], descriptors: list[int], parent: int
+) -> None:
+    from ops.processes.forks import call_itself, die_with
+
+    die_with(parent)
+    os.setsid()
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    for number, descriptor in enumerate(descriptors[:2], 1):
+        os.dup2(descriptor, number)
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    call_itself(f"ostraka {arguments[0]}")
+    os.environ.clear()
+    os.environ.update(environment)
+    sys.argv = ["ostraka", *arguments]
+
+
+def _end(status: int) -> NoReturn:
+    """Leave without taking the interpreter apart: that touches, and so copies, all that was loaded."""
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(OSError):
+            stream.flush()
+    os._exit(status)
+
+
+def _set(constants: dict[str, float]) -> None:
+    for path, value in constants.items():
+        module, _, name = path.rpartition(".")
+        assert isinstance(getattr(sys.modules[module], name), int | float), path
+        setattr(sys.modules[module], name, value)
+
+
+if __name__ == "__main__":
+    _load()
+    gc.freeze()  # else each child's first collection would copy all that is loaded
+    _await_fork(socket.socket(fileno=int(sys.argv[1])))
+    from ops.cli.main import main
+
+    try:
+        main()
+    except SystemExit as ended:
+        _end(int(ended.code or 0))

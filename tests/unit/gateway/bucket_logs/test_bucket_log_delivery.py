@@ -1,0 +1,96 @@
+"""Delivery of access logs: under which day lines are stored."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from gateway.bucket_logs import delivery
+from gateway.bucket_logs.delivery import BucketLogs
+from gateway.context import Context
+from gateway.domain.bucket_logging import DELIVERY_TIME, EVENT_TIME, LoggingTarget
+from gateway.http.message import HttpRequest, RawBody
+from tests.support.doubles.metadata_doubles import SeededRandomness
+
+MIDNIGHT_SECONDS = 1_766_361_600  # 2025-12-22
+
+
+def bucket(target: LoggingTarget, owner: str = "1", bucket_id: bytes = b"first   ") -> Any:
+    record = SimpleNamespace(logging=target, owner=owner, region="r")
+    return SimpleNamespace(name="b", bucket_id=bucket_id, record=record)
+
+
+class Scene:
+    """A worker whose requests are all of bucket b, as it is `now`, and where its logs went."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, entry: Any) -> None:
+        self.now_seconds = MIDNIGHT_SECONDS - 60
+        self.stored: list[tuple[str, str, str]] = []
+        self.cached = {"b": entry}
+        monkeypatch.setattr(delivery, "put_service_object", self._put)
+        context = SimpleNamespace(
+            clock=SimpleNamespace(now_ns=lambda: self.now_seconds * 1_000_000_000),
+            randomness=SeededRandomness(1),
+            metadata=SimpleNamespace(
+                buckets=SimpleNamespace(cached=self.cached, read_unasked=self._read_unasked),
+                accounts=SimpleNamespace(account=self._account),
+            ),
+        )
+        self.logs = BucketLogs(cast("Context", context), ())
+
+    async def _read_unasked(self, name: str) -> Any:
+        """Each account has a bucket that is named after it."""
+        return SimpleNamespace(name=name, record=SimpleNamespace(owner=name[-1]))
+
+    async def _account(self, account_id: str) -> Any:
+        return SimpleNamespace(account_id=account_id, canonical_id="c")
+
+    async def _put(self, _: object, target: Any, key: str, text: bytes) -> None:
+        self.stored.append((target.name, key, text.decode()))
+
+    def ask(self, path: str) -> None:
+        body = cast("RawBody", None)
+        self.logs.write(
+            HttpRequest(
+                *("GET", path.encode(), {}, body),
+                secure=False,
+                remote="10.0.0.1",
+                received_monotonic=0.0,
+                request_id="ID",
+                bucket="b",
+                status=200,
+            )
+        )
+
+
+@pytest.mark.parametrize(
+    ("partition", "day"), [(EVENT_TIME, "2025/12/21"), (DELIVERY_TIME, "2025/12/22")]
+)
+def test_what_was_asked_before_midnight_is_of_that_day(
+    partition: str, day: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Lines wait for minutes before they are stored."""
+
+    async def scene() -> list[str]:
+        it = Scene(monkeypatch, bucket(LoggingTarget(bucket="logs-1", partition=partition)))
+        it.ask("/b/k")
+        it.now_seconds = MIDNIGHT_SECONDS + 60
+        await it.logs.close()
+        return [key for _, key, _ in it.stored]
+
+    assert [key.rpartition("/")[0] for key in asyncio.run(scene())] == [f"1/r/b/{day}"]
+
+
+def test_who_makes_a_bucket_of_the_same_name_is_not_told_of_the_one_before(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scene() -> list[tuple[str, bool, bool]]:
+        it = Scene(monkeypatch, bucket(LoggingTarget(bucket="logs-1")))
+        it.ask("/b/secret")
+        it.cached["b"] = bucket(LoggingTarget(bucket="logs-2"), "2", b"second  ")
+        it.ask("/b/other")
+        await it.logs.close()
+        return [(name, "secret" in text, "other" in text) for name, _, text in it.stored]
+
+    assert sorted(asyncio.run(scene())) == [("logs-1", True, False), ("logs-2", False, True)]

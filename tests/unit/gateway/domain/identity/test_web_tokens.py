@@ -1,0 +1,146 @@
+"""OpenID Connect tokens: signatures and claims."""
+
+import contextlib
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gateway.domain.identity.web_tokens import (
+    SKEW_SECONDS,
+    TokenExpired,
+    TokenInvalid,
+    check_claims,
+    claim_values,
+    has_key,
+    read_keys,
+    read_token,
+    verify,
+)
+from tests.support.doubles.web_token_maker import TokenMaker, encoded
+
+MAKER = TokenMaker()
+KEYS = read_keys(MAKER.jwks())
+CLAIMS: dict[str, Any] = {"iss": "https://idp", "sub": "me", "aud": ["app", "x"], "exp": 1000}
+
+
+@pytest.mark.parametrize(("algorithm", "kid"), [("RS256", "r"), ("ES256", "e"), ("RS256", "")])
+def test_a_token_of_the_provider_is_believed(algorithm: str, kid: str) -> None:
+    token = read_token(MAKER.token(CLAIMS, algorithm=algorithm, kid=kid))
+    assert has_key(token, KEYS)
+    verify(token, KEYS)
+    assert (token.issuer, token.subject, token.audiences) == ("https://idp", "me", ("app", "x"))
+    assert check_claims(token, ("app",), 999) == "app"
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "kid"),
+    [("none", "r"), ("none", ""), ("HS256", "r"), ("RS256", "e"), ("ES256", "r"), ("RS256", "z")],
+)
+def test_a_token_with_another_algorithm_or_key_is_not(algorithm: str, kid: str) -> None:
+    with pytest.raises(TokenInvalid):
+        verify(read_token(MAKER.token(CLAIMS, algorithm=algorithm, kid=kid)), KEYS)
+
+
+@pytest.mark.parametrize("algorithm", ["PS256", "ES512", "EdDSA", "HS256", "none"])
+def test_an_unsupported_algorithm_is_named_with_the_supported_ones(algorithm):
+    with pytest.raises(TokenInvalid, match=f"'{algorithm}' is not supported.* RS256, .* ES384"):
+        verify(read_token(MAKER.token(CLAIMS, algorithm=algorithm)), KEYS)
+
+
+def test_a_changed_token_is_not_believed() -> None:
+    header, _, signature = MAKER.token(CLAIMS).split(".")
+    forged = f"{header}.{encoded(b'{}')}.{signature}"
+    with pytest.raises(TokenInvalid):
+        verify(read_token(forged), KEYS)
+    with pytest.raises(TokenInvalid):
+        verify(read_token(MAKER.token(CLAIMS)), read_keys(TokenMaker().jwks()))
+
+
+@pytest.mark.parametrize(
+    ("change", "now", "error"),
+    [
+        ({}, 1000 + SKEW_SECONDS + 1, TokenExpired),
+        ({"nbf": 500}, 500 - SKEW_SECONDS - 1, TokenInvalid),
+        ({"aud": "other"}, 1, TokenInvalid),
+        ({"aud": None}, 1, TokenInvalid),
+        ({"exp": None}, 1, TokenInvalid),
+        ({"exp": "1000"}, 1, TokenInvalid),
+        ({"exp": True}, 0, TokenInvalid),
+    ],
+)
+def test_claims_must_hold(change: dict[str, Any], now: float, error: type[Exception]) -> None:
+    token = read_token(MAKER.token({**CLAIMS, **change}))
+    with pytest.raises(error):
+        check_claims(token, ("app",), now)
+
+
+def test_policies_may_name_a_token_of_google_by_azp_and_by_its_audience() -> None:
+    """Those of service accounts have an id in azp, and in aud what they were asked for."""
+    claims = {**CLAIMS, "iss": "https://accounts.google.com", "azp": "app", "aud": "backend"}
+    token = read_token(MAKER.token(claims))
+    assert check_claims(token, ("app",), 1) == "app"
+    assert check_claims(token, ("backend",), 1) == "backend"
+    values = claim_values(token)
+    assert (values["aud"], values["oaud"]) == (("app", "backend"), ("backend",))
+    del claims["azp"]
+    values = claim_values(read_token(MAKER.token(claims)))
+    assert (values["aud"], values["oaud"]) == (("backend",), ("backend",))
+
+
+@pytest.mark.parametrize("client", ["7-a.apps.googleusercontent.com", "108"])
+def test_a_service_account_of_google_does_not_pass_for_another_client(client: str) -> None:
+    """Google gives it tokens for any audience."""
+    claims = {**CLAIMS, "iss": "https://accounts.google.com", "azp": "109", "aud": client}
+    token = read_token(MAKER.token(claims))
+    with pytest.raises(TokenInvalid):
+        check_claims(token, (client,), 1)
+    assert claim_values(token)["aud"] == ("109",)
+    token = read_token(MAKER.token({**claims, "aud": "backend"}))
+    assert check_claims(token, ("backend",), 1) == "backend"
+    token = read_token(MAKER.token({**claims, "azp": "7-b.apps.googleusercontent.com"}))
+    assert check_claims(token, (client,), 1) == client  # two programs of one project
+
+
+def test_the_client_that_a_token_was_given_to_counts_with_every_provider() -> None:
+    token = read_token(MAKER.token({**CLAIMS, "azp": "app", "aud": "account"}))
+    assert token.audiences == ("account",)
+    assert check_claims(token, ("app",), 1) == "app"
+    assert check_claims(token, ("account",), 1) == "account"
+    with pytest.raises(TokenInvalid):
+        check_claims(token, ("other",), 1)
+    values = claim_values(token)
+    assert (values["aud"], values["oaud"]) == (("app", "account"), ("account",))
+    same = claim_values(read_token(MAKER.token({**CLAIMS, "azp": "app", "aud": "app"})))
+    assert same["aud"] == ("app",)
+
+
+def test_a_token_may_name_the_roles_that_it_is_for() -> None:
+    def authorizes(roles: Any) -> bool | None:
+        claims = {**CLAIMS, "https://aws.amazon.com/roles": roles}
+        return read_token(MAKER.token(claims)).authorizes("arn:role/a")
+
+    assert read_token(MAKER.token(CLAIMS)).authorizes("arn:role/a") is None
+    assert authorizes("arn:role/a")
+    assert authorizes(["arn:role/b", "arn:role/a"])
+    for roles in ("arn:role/*", ["arn:role/b"], [], None, 7):
+        assert authorizes(roles) is False
+
+
+def test_conditions_see_texts_only() -> None:
+    token = read_token(MAKER.token({"Sub": "me", "aud": ["a", "b"], "n": 1, "mixed": ["a", 1]}))
+    assert claim_values(token) == {"Sub": ("me",), "aud": ("a", "b"), "oaud": ("a", "b")}
+
+
+@given(st.text(max_size=60) | st.binary(max_size=40).map(lambda data: f"{encoded(data)}.e30.AA"))
+def test_random_text_is_no_token_and_no_crash(text: str) -> None:
+    with contextlib.suppress(TokenInvalid):
+        verify(read_token(text), KEYS)
+
+
+@given(st.binary(max_size=60))
+def test_random_keys_are_none(data: bytes) -> None:
+    with contextlib.suppress(TokenInvalid):
+        assert read_keys(data) == ()
+    assert read_keys(b'{"keys": [{"kty": "RSA", "n": 1, "e": []}, {"kty": "EC"}, 3]}') == ()

@@ -1,0 +1,41 @@
+"""The header that describes a replicated version."""
+
+from pathlib import Path
+
+import pytest
+
+from gateway.domain.replication import REPLICA_HEADER, Replica, parse_replica, replica_text
+from gateway.domain.versions import ENABLED, new_stamp
+from gateway.s3.headers import format_http_date
+from tests.support.doubles.multipart_service import Service, runner_in
+
+VERSION = new_stamp(ENABLED, above=0, now_ns=10**18, random=bytes(range(16))).version_id
+
+
+@pytest.mark.parametrize("version_id", [VERSION, b""])
+@pytest.mark.parametrize("modified_ms", [0, 1_700_000_000_000, 9_223_372_036_854])
+def test_it_is_read_as_it_was_written(version_id: bytes, modified_ms: int) -> None:
+    replica = Replica(version_id, modified_ms)
+    assert parse_replica(replica_text(replica)) == replica
+    assert format_http_date(modified_ms // 1000)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("", "null", "null ", "null -1", "null 1.5", "null  1", "x 1", "null ¹"),
+        *("null 9223372036855", "null " + "9" * 15, "null " + "9" * 5000),
+    ],
+)
+def test_what_cannot_be_kept_is_refused(text: str) -> None:
+    assert parse_replica(text) is None
+
+
+def test_a_bucket_says_that_the_header_is_known_there(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(service: Service) -> None:
+        response = await service.call("HeadBucket", "HEAD", "")
+        assert REPLICA_HEADER in dict(response.headers)
+
+    runner_in(tmp_path, monkeypatch)(scenario)

@@ -1,0 +1,134 @@
+"""The audit log: what is told of whom, and what is lost."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+from typing import Any
+
+from gateway.http import audit_log
+from gateway.http.audit_log import AuditLog, WebhookLines
+from gateway.http_client.webhook import DeliveryFailed, Webhook
+from gateway.s3.message import ObjectAccess
+from ops.admin.api.audited_names import named_in, signer_of
+from placement.runtime.clock import SystemClock
+from tests.support.waiting import eventually_async
+from tests.unit.gateway.http.test_request_watch import finished
+
+
+class Kept:
+    """Lines in memory."""
+
+    def __init__(self) -> None:
+        self.lost_total = 0
+        self.lines: list[str] = []
+
+    def write_line(self, line: str) -> None:
+        self.lines.append(line)
+
+    async def close(self) -> None:
+        pass
+
+
+def told(**noted: Any) -> list[dict[str, Any]]:
+    kept = Kept()
+    arns = {"KEY1": "arn:aws:iam::1:user/ada"}
+    AuditLog(kept, SystemClock(), lambda key: arns.get(key, "")).write(finished(**noted))
+    assert all(line.isascii() and line.count("\n") == 1 for line in kept.lines)
+    return [json.loads(line) for line in kept.lines]
+
+
+def test_it_says_who_did_what_from_where_and_no_secret() -> None:
+    (line,) = told(
+        access_key="KEY1", key="a\n{\x1b[2J\u009b}", operation="DeleteObject", status=204
+    )
+    assert line.pop("time") > 1e9
+    assert line == {
+        "source": "s3", "request_id": "ID1", "remote": "192.0.2.7", "access_key": "KEY1",
+        "requester": "arn:aws:iam::1:user/ada", "operation": "DeleteObject", "bucket": "b",
+        "key": "a\n{\x1b[2J\u009b}", "status": 204,
+    }  # fmt: skip
+
+
+def test_who_only_claims_to_be_somebody_is_not_named() -> None:
+    (line,) = told(access_key="KEY1", status=403, error_code="SignatureDoesNotMatch")
+    assert "requester" not in line
+    assert line["access_key"] == "KEY1"
+    (line,) = told(access_key="KEY1", status=403, error_code="AccessDenied")
+    assert line["requester"].endswith("ada")
+
+
+def test_each_key_of_a_batch_has_its_line() -> None:
+    deletes = [ObjectAccess("k1", "", 204), ObjectAccess("k2", "", 403, "AccessDenied")]
+    assert [(line.get("key"), line["status"]) for line in told(deletes=deletes, key="")] == [
+        (None, 200),
+        ("k1", 204),
+        ("k2", 403),
+    ]
+
+
+def test_the_admin_port_tells_names_and_no_secrets() -> None:
+    made = {"name": "ada", "secret_key": "s3cret", "access_key": "KEY2"}
+    assert named_in(json.dumps(made).encode()) == "name=ada"
+    parameters = {"UserName": "bob", "SecretAccessKey": "s3cret", "PolicyDocument": "{}"}
+    action = {"account": "ada", "action": "CreateUser", "parameters": parameters}
+    assert named_in(json.dumps(action).encode()) == "account=ada action=CreateUser UserName=bob"
+    for odd in (b"", b"[", b"[1]", b'{"name": 5, "parameters": 3}'):
+        assert named_in(odd) == ""
+    assert signer_of("AWS4-HMAC-SHA256 Credential=KEY1/2026/x, Signature=0123") == "KEY1"
+
+
+def test_a_webhook_gets_every_line_or_they_are_counted(monkeypatch: Any) -> None:
+    async def scene() -> None:
+        taken: list[str] = []
+        failures = [DeliveryFailed("away"), None]
+
+        async def post(_: Webhook, message: bytes) -> None:
+            if failures and (failure := failures.pop(0)) is not None:
+                raise failure
+            taken.extend(message.decode().splitlines())
+
+        async def sleep(_: float) -> None:
+            await asyncio.sleep(0)
+
+        monkeypatch.setattr(audit_log, "WAITING_BYTES_MAX", 1000)
+        clock = SimpleNamespace(sleep=sleep)
+        lines = WebhookLines(Webhook("http://hook"), clock)
+        monkeypatch.setattr(lines, "_webhooks", SimpleNamespace(post=post, close=lambda: None))
+        for number in range(120):
+            lines.write_line(f"line {number:03}\n")
+        assert lines.lost_total == 9
+        await eventually_async(lambda: len(taken) == 111, 5)
+        assert taken == [f"line {number:03}" for number in range(111)]
+        await lines.close()
+        lines.write_line("late\n")
+        assert lines.lost_total == 10
+
+    asyncio.run(scene())
+
+
+def test_a_process_that_ends_tries_a_webhook_again_that_was_away(monkeypatch: Any) -> None:
+    async def scene() -> None:
+        taken: list[str] = []
+        tries: list[bytes] = []
+
+        async def post(_: Webhook, message: bytes) -> None:
+            tries.append(message)
+            if len(tries) < 3:
+                raise DeliveryFailed("away")
+            taken.extend(message.decode().splitlines())
+
+        monkeypatch.setattr(audit_log, "_GATHER_SECONDS", 0.01)
+        pauses: list[float] = []
+
+        async def sleep(seconds: float) -> None:
+            pauses.append(seconds)
+            await asyncio.sleep(seconds if len(pauses) != 2 else 60)
+
+        lines = WebhookLines(Webhook("http://hook"), SimpleNamespace(sleep=sleep))
+        monkeypatch.setattr(lines, "_webhooks", SimpleNamespace(post=post, close=lambda: None))
+        lines.write_line("line\n")
+        await eventually_async(lambda: len(pauses) == 2, 5)
+        await asyncio.wait_for(lines.close(), 2)
+        assert (taken, lines.lost_total) == (["line"], 0)
+
+    asyncio.run(scene())

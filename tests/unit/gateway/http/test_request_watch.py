@@ -1,0 +1,118 @@
+"""Requests that operators watch: `ostraka admin trace` and `top`."""
+
+from types import SimpleNamespace
+from typing import Any
+
+from gateway.http.message import HttpRequest
+from gateway.http.request_watch import (
+    PATIENCE_SECONDS,
+    PLACES_MAX,
+    SEEN_MAX,
+    WATCHERS_MAX,
+    Filter,
+    Question,
+    RequestWatch,
+)
+from ops.cli.admin.requests import drives_since, request_line
+
+
+class Hands:
+    """A clock that a test sets."""
+
+    def __init__(self) -> None:
+        self.now = 100.0
+
+    def monotonic(self) -> float:
+        return self.now
+
+    def now_ns(self) -> int:
+        return int(self.now * 1e9)
+
+
+def finished(**noted: Any) -> HttpRequest:
+    request = HttpRequest(
+        "GET", b"/b/k?X-Amz-Signature=0123", {"authorization": "s3cret"}, SimpleNamespace(),
+        secure=False, remote="192.0.2.7", received_monotonic=0.0, request_id="ID1",
+    )  # fmt: skip
+    for name, value in {"operation": "GetObject", "bucket": "b", "status": 200, **noted}.items():
+        setattr(request, name, value)
+    return request
+
+
+def test_each_watcher_sees_what_it_wants_once_and_no_secret() -> None:
+    watch = RequestWatch(Hands())  # type: ignore[arg-type]
+    slow = Question("slow", wanted=Filter(bucket="b", key_prefix="a/", status="5", slower_ms=100))
+    every = Question("all")
+    for question in (slow, every):
+        assert watch.answer(question).requests == []
+    assert watch.is_on
+    watch.note(finished(key="a/1", status=503, total_seconds=0.2))
+    watch.note(finished(key="a/2", status=503, total_seconds=0.05))
+    watch.note(finished(key="b/3", status=503, total_seconds=0.2))
+    watch.note(finished(key="a/4", status=200, total_seconds=0.2))
+    assert [seen.key for seen in watch.answer(slow).requests] == ["a/1"]
+    seen = watch.answer(every).requests
+    assert [one.key for one in seen] == ["a/1", "a/2", "b/3", "a/4"]
+    assert "0123" not in repr(seen)
+    assert "s3cret" not in repr(seen)
+    assert watch.answer(every).requests == []
+
+
+def test_watching_is_bounded_and_ends_by_itself() -> None:
+    hands = Hands()
+    watch = RequestWatch(hands)  # type: ignore[arg-type]
+    for number in range(WATCHERS_MAX + 5):
+        watch.answer(Question(str(number)))
+    last = Question(str(WATCHERS_MAX + 4))
+    for _ in range(SEEN_MAX + 3):
+        watch.note(finished())
+    sight = watch.answer(last)
+    assert (len(sight.requests), sight.lost) == (SEEN_MAX, 3)
+    hands.now += PATIENCE_SECONDS + 1
+    watch.note(finished())
+    assert not watch.is_on, "nobody asks any more: nothing is kept, and nothing is spent"
+
+
+def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
+    watch = RequestWatch(Hands())  # type: ignore[arg-type]
+    question = Question("top", counts=True)
+    watch.answer(question)
+    for number in range(PLACES_MAX + 10):
+        watch.note(finished(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5))
+    watch.note(finished(bucket="b0", total_seconds=2.0))
+    places = {
+        (operation, bucket): place for operation, bucket, place in watch.answer(question).places
+    }
+    assert len(places) == PLACES_MAX + 1
+    first = places["GetObject", "b0"]
+    assert (first.requests, first.errors, first.slowest_seconds) == (2, 1, 2.0)
+    assert places["…", "…"].requests == 10
+
+
+def test_a_key_forges_no_line() -> None:
+    shown = {
+        "at_ms": 0, "request_id": "ID1", "remote": "", "operation": "PutObject", "bucket": "b",
+        "key": "a\n00:00 ID2 \x1b[31mfine", "status": 503, "error_code": "SlowDown", "bytes_in": 2e6,
+        "bytes_out": 10, "total_ms": 12.3456,
+    }  # fmt: skip
+    assert request_line(shown) == (
+        "00:00:00.000Z ID1 - PutObject b/a\\n00:00 ID2 \\x1b[31mfine 503 SlowDown 12.3 ms"
+        " in 2.0 MB out 10 B"
+    )
+
+
+def test_drives_are_shown_by_what_was_done_meanwhile() -> None:
+    before = [
+        {"drive": "d1", "operations": {"put": 5}, "bytes": {"put": 50}, "seconds": {"put": 1}}
+    ]
+    now = [
+        {
+            "drive": "d1",
+            "operations": {"put": 7, "get": 1},
+            "bytes": {"put": 70},
+            "seconds": {"put": 2},
+        }
+    ]
+    assert drives_since(before, now) == [
+        {"drive": "d1", "operations": 3, "bytes": 20, "seconds": 1}
+    ]

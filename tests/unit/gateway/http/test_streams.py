@@ -1,0 +1,146 @@
+"""Bodies of answers that are made while they are sent."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+
+import pytest
+
+from gateway.http.message import HttpRequest
+from gateway.s3.message import ENDLESS, UNSIZED, Buffer, DataUnreadable, S3Response
+from tests.support.doubles.http_doubles import Application, Connection, run, settle
+
+GET = b"GET /b/g HTTP/1.1\r\nHost: h\r\n\r\n"
+
+
+class Pieces:
+    """A stream that reuses one buffer and notes how far it is asked."""
+
+    def __init__(self, count: int, *, fail_at: int = -1, size_bytes: int | None = None) -> None:
+        self.size_bytes = 4 * count if size_bytes is None else size_bytes
+        self.count, self.fail_at = count, fail_at
+        self.error: Exception = RuntimeError("a shard is gone")
+        self.asked = 0
+        self.closed = False
+
+    async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+        try:
+            for index in range(self.count):
+                self.asked += 1
+                if index == self.fail_at:
+                    raise self.error
+                yield [b"%02d" % index, memoryview(b"ab")]
+        finally:
+            self.closed = True
+
+
+def test_a_stream_is_asked_for_more_only_when_the_transport_is_empty() -> None:
+    async def scenario() -> None:
+        stream = Pieces(3)
+        connection = Connection(answer_with(stream))
+        connection.transport.stuck = True
+        await connection.feed(GET)
+        assert stream.asked == 1
+        connection.transport.unstick()
+        await settle()
+        head, _, body = bytes(connection.transport.sent).partition(b"\r\n\r\n")
+        assert b"Content-Length: 12" in head
+        assert body == b"00ab01ab02ab"
+        assert connection.log[0].bytes_out == 12
+
+    run(scenario())
+
+
+def answer_with(stream: Pieces) -> Application:
+    async def answer(request: HttpRequest) -> S3Response:
+        return S3Response(200, body=stream)
+
+    return answer
+
+
+@pytest.mark.parametrize("stream", [Pieces(3, fail_at=1), Pieces(3, size_bytes=13)])
+def test_a_stream_that_breaks_off_or_is_short_cuts_the_connection(stream: Pieces) -> None:
+    async def scenario() -> None:
+        connection = Connection(answer_with(stream))
+        await connection.feed(GET)
+        assert connection.transport.aborted
+        assert stream.closed
+        assert connection.log[0].error_code == "InternalError"
+
+    run(scenario())
+
+
+def test_a_stream_whose_data_cannot_be_read_is_no_bug(caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario() -> None:
+        stream = Pieces(3, fail_at=1)
+        stream.error = DataUnreadable("lost")
+        connection = Connection(answer_with(stream))
+        await connection.feed(GET)
+        assert connection.transport.aborted
+        (request,) = connection.log
+        assert (request.error_code, request.met_unreadable) == ("ServiceUnavailable", True)
+
+    run(scenario())
+    assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
+
+
+def test_a_stream_without_end_ends_with_its_connection_and_before_the_port_does() -> None:
+    class Endless(Pieces):
+        async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
+            try:
+                yield [b"first"]
+                while True:
+                    self.asked += 1
+                    yield []
+                    await asyncio.sleep(0)
+            finally:
+                self.closed = True
+
+    async def scenario() -> None:
+        stream = Endless(0, size_bytes=ENDLESS)
+        connection = Connection(answer_with(stream))
+        await connection.feed(GET)
+        head, _, body = bytes(connection.transport.sent).partition(b"\r\n\r\n")
+        assert b"Content-Length" not in head
+        assert head.endswith(b"Connection: close")
+        assert body == b"first"
+        assert stream.asked
+        ends = [stream.closed]
+        connection.protocol.shutdown()
+        await settle()
+        assert [*ends, stream.closed] == [False, True]
+        assert connection.transport.aborted
+
+    run(scenario())
+
+
+@pytest.mark.parametrize(
+    ("request_head", "sent"),
+    [
+        (GET, b"Transfer-Encoding: chunked\r\n\r\n4\r\n00ab\r\n4\r\n01ab\r\n0\r\n\r\n"),
+        (b"GET /b/g HTTP/1.0\r\n\r\n", b"Connection: close\r\n\r\n00ab01ab"),
+    ],
+)
+def test_a_stream_of_unknown_length_tells_its_end(request_head: bytes, sent: bytes) -> None:
+    async def scenario() -> None:
+        connection = Connection(answer_with(Pieces(2, size_bytes=UNSIZED)))
+        await connection.feed(request_head)
+        assert connection.transport.sent.endswith(sent)
+        assert b"Content-Length" not in connection.transport.sent
+        assert connection.transport.closed == (b"close" in sent)
+        assert connection.log[0].bytes_out == 8
+
+    run(scenario())
+
+
+def test_a_stream_is_closed_when_its_client_leaves() -> None:
+    async def scenario() -> None:
+        stream = Pieces(3)
+        connection = Connection(answer_with(stream))
+        connection.transport.stuck = True
+        await connection.feed(GET)
+        connection.transport.abort()
+        await settle()
+        assert stream.closed
+        assert connection.log[0].error_code == "ClientDisconnected"
+
+    run(scenario())

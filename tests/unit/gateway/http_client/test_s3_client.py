@@ -1,0 +1,475 @@
+"""The client for other stores, against scripted servers."""
+
+import asyncio
+import contextlib
+import socket
+import ssl
+import threading
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from pathlib import Path
+from typing import Any, TypeVar
+
+import pytest
+import uvloop
+
+from gateway.http_client import s3_client
+from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed, S3Client
+from gateway.s3.signing import Signatory
+from placement.runtime.clock import SystemClock
+from tests.support.doubles.certificates import certificate_for_loopback
+
+OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+NO = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno"
+CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+PIECE = b"p" * (1 << 20)
+SIGNATORY = Signatory("AKIA", "olive-secret", "us-east-1")
+
+Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+T = TypeVar("T")
+LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
+
+
+@pytest.fixture(autouse=True, params=[asyncio.new_event_loop, uvloop.new_event_loop])
+def loop_kind(request: pytest.FixtureRequest) -> None:
+    """Both event loops, since a process may run either."""
+    LOOPS[0] = request.param
+
+
+@pytest.fixture
+def trusted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
+    """Of a server whose certificate the system trusts."""
+    certificate, key = certificate_for_loopback(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(certificate, key)
+    return context
+
+
+def running(scene: Coroutine[Any, Any, T]) -> T:
+    with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
+        return runner.run(scene)
+
+
+class Store:
+    """Each connection follows the next script, the last one again and again."""
+
+    def __init__(self, *scripts: Script) -> None:
+        self.scripts = list(scripts)
+        self.connections = 0
+        self.tasks: set[asyncio.Task[None] | None] = set()
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        script = self.scripts[min(self.connections, len(self.scripts) - 1)]
+        self.connections += 1
+        self.tasks.add(asyncio.current_task())
+        try:
+            with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+                await script(reader, writer)
+            writer.close()
+            await asyncio.sleep(5)
+        finally:
+            writer.transport.abort()
+
+    async def end(self) -> None:
+        """Leave nothing open."""
+        for task in self.tasks:
+            assert task is not None
+            task.cancel()
+        await asyncio.gather(*filter(None, self.tasks), return_exceptions=True)
+        await asyncio.sleep(0)
+
+
+async def head_of(reader: asyncio.StreamReader) -> bytes:
+    return await reader.readuntil(b"\r\n\r\n")
+
+
+async def body_of(reader: asyncio.StreamReader, head: bytes) -> bytes:
+    fields = dict(line.split(b": ", 1) for line in head.split(b"\r\n")[1:-2])
+    return await reader.readexactly(int(fields.get(b"content-length", b"0")))
+
+
+def answering(*pieces: bytes) -> Script:
+    """Takes each request whole, and answers with these pieces."""
+
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            head = await head_of(reader)
+            if b"expect: 100-continue" in head:
+                writer.write(CONTINUE)
+            await body_of(reader, head)
+            for piece in pieces:
+                writer.write(piece)
+                await asyncio.sleep(0)
+
+    return script
+
+
+@contextlib.asynccontextmanager
+async def asking(
+    store: Store,
+    stall_seconds: float = 5.0,
+    context: ssl.SSLContext | None = None,
+    signatory: Signatory = SIGNATORY,
+) -> AsyncIterator[S3Client]:
+    scheme = "http" if context is None else "https"
+    listening = await asyncio.start_server(store.serve, "127.0.0.1", 0, limit=1 << 22, ssl=context)
+    port = listening.sockets[0].getsockname()[1]
+    client = S3Client(
+        f"{scheme}://127.0.0.1:{port}", signatory, SystemClock(), stall_seconds=stall_seconds
+    )
+    try:
+        yield client
+    finally:
+        client.close()
+        listening.close()
+        await store.end()
+
+
+async def pieces(*given: bytes) -> AsyncIterator[bytes]:
+    for piece in given:
+        yield piece
+
+
+async def reused(size_bytes: int) -> AsyncIterator[memoryview]:
+    """The same memory again and again, as the pool of buffers gives it."""
+    memory = bytearray(1 << 20)
+    for number in range(size_bytes >> 20):
+        memory[:] = bytes([number]) * len(memory)
+        yield memoryview(memory)
+        memory[:] = b"x" * len(memory)
+
+
+def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> RemoteAnswer:
+    async def run() -> RemoteAnswer:
+        async with asking(Store(*scripts), stall_seconds) as client:
+            return await client.ask("GET", "b", "k", body=body)
+
+    return running(run())
+
+
+@pytest.mark.parametrize(
+    ("answer", "body"),
+    [
+        (OK, b"ok"),
+        (CONTINUE + OK, b"ok"),
+        (b"HTTP/1.1 200 OK\r\n\r\nuntil it closes", b"until it closes"),
+        (
+            b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n1\r\nb\r\n0\r\n\r\n",
+            b"ab",
+        ),
+        (b"HTTP/1.1 204 No Content\r\n\r\n", b""),
+    ],
+)
+@pytest.mark.parametrize("is_whole", [True, False])
+def test_answers_are_read_however_they_end(answer: bytes, body: bytes, is_whole: bool) -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head_of(reader)
+        for piece in [answer] if is_whole else [answer[i : i + 1] for i in range(len(answer))]:
+            writer.write(piece)
+            await writer.drain()
+
+    assert got(script).body == body
+
+
+def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
+    told = got(
+        answering(
+            b"HTTP/1.1 301 Moved\r\nLocation: /x\r\nA: 1\r\na: 2\r\nContent-Length: 0\r\n\r\n"
+        )
+    )
+    assert told == RemoteAnswer(301, {"location": "/x", "a": "1, 2", "content-length": "0"}, b"")
+
+
+@pytest.mark.parametrize(
+    ("answer", "why"),
+    [
+        (b"", "without an answer"),
+        (b"\x00\xff all is well\n", "HttpParser"),
+        (b"HTTP/1.1 101 Switching\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n", "protocol"),
+        (b"HTTP/1.1 200 OK\r\nA: " + b"a" * 90_000, "no end"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", "closed"),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", "HttpParser"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 1048577\r\n\r\n" + b"a" * 1048577, "without an end"),
+    ],
+)
+def test_what_is_no_whole_answer_is_a_failure(answer: bytes, why: str) -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head_of(reader)
+        writer.write(answer)
+        await writer.drain()
+
+    with pytest.raises(RemoteFailed) as raised:
+        got(script)
+    assert why in str(raised.value)
+    assert str(raised.value).isprintable()
+
+
+def test_a_refusal_counts_however_it_ends() -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head_of(reader)
+        writer.write(b"HTTP/1.1 503 Slow Down\r\nContent-Length: 9\r\n\r\nsl")
+
+    assert got(script)[::2] == (503, b"sl")
+
+
+def test_a_question_that_outlasts_its_client_leaves_no_connection_open() -> None:
+    """As when one of several questions is refused, and nobody waits for the others any more."""
+
+    async def run() -> None:
+        asked, closed, left = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+        async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await head_of(reader)
+            asked.set()
+            await closed.wait()
+            writer.write(OK)
+            assert await reader.read() == b""
+            left.set()
+
+        async with asking(Store(script)) as client:
+            question = asyncio.create_task(client.ask("GET", "b", "k"))
+            await asked.wait()
+            client.close()
+            closed.set()
+            assert (await question).body == b"ok"
+            async with asyncio.timeout(5):
+                await left.wait()
+
+    running(run())
+
+
+def test_connections_are_kept_while_they_last() -> None:
+    async def run() -> None:
+        async def once(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await body_of(reader, await head_of(reader))
+            writer.write(OK)
+            await head_of(reader)  # and closes without an answer
+
+        store = Store(once, answering(OK))
+        async with asking(store) as client:
+            for _ in range(4):
+                assert (await client.ask("PUT", "b", "k", body=b"12345")).status == 200
+            assert store.connections == 2
+            assert (await client.ask("HEAD", "b", "k")).body == b""
+            # The body that a server should not have sent after HEAD is no answer to the next.
+            assert (await client.ask("GET", "b", "k")).body == b"ok"
+            assert store.connections == 3
+
+    running(run())
+
+
+@pytest.mark.parametrize("is_secure", [False, True])
+def test_a_body_is_streamed_from_memory_that_is_used_again(
+    is_secure: bool, trusted: ssl.SSLContext
+) -> None:
+    size_bytes = 20 << 20
+    bodies: list[bytes] = []
+
+    async def slow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await head_of(reader)
+        assert b"x-amz-content-sha256: UNSIGNED-PAYLOAD\r\n" in head
+        writer.write(CONTINUE)
+        body = bytearray()
+        while len(body) < size_bytes:
+            body += await reader.read(1 << 20)
+            await asyncio.sleep(0.001)
+        bodies.append(bytes(body))
+        writer.write(OK)
+
+    async def run() -> None:
+        async with asking(Store(slow), context=trusted if is_secure else None) as client:
+            answer = await client.ask(
+                "PUT", "b", "k", body=reused(size_bytes), size_bytes=size_bytes
+            )
+            assert answer.status == 200
+
+    running(run())
+    assert bodies == [b"".join(bytes([number]) * (1 << 20) for number in range(20))]
+
+
+def test_a_body_that_is_refused_at_once_is_not_asked_for() -> None:
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head_of(reader)
+        writer.write(NO)
+        assert await reader.read() == b""
+
+    async def run() -> None:
+        asked = 0
+
+        async def body() -> AsyncIterator[bytes]:
+            nonlocal asked
+            asked += 1
+            yield PIECE
+
+        async with asking(Store(script)) as client:
+            for _ in range(2):
+                answer = await client.ask("PUT", "b", "k", body=body(), size_bytes=len(PIECE))
+                assert answer[::2] == (403, b"no")
+        assert asked == 0
+
+    running(run())
+
+
+def refuse_and_reset(listening: socket.socket) -> None:
+    """Reads a little of the body, answers, and closes with the rest of it unread."""
+    connection, _ = listening.accept()
+    with connection:
+        while b"\r\n\r\n" not in connection.recv(1 << 16, socket.MSG_PEEK):
+            time.sleep(0.001)
+        connection.recv(1 << 16)
+        connection.sendall(CONTINUE)
+        connection.recv(10)
+        connection.sendall(NO)
+
+
+@pytest.mark.parametrize("blocks", [True, False])
+def test_who_refuses_amid_the_body_and_closes_is_heard(blocks: bool) -> None:
+    """Also if the connection was reset before we looked: then it is our next write that fails."""
+    closed = 0
+
+    async def body() -> AsyncIterator[bytes]:
+        nonlocal closed
+        try:
+            for _ in range(64):
+                yield b"p" * 1000 if blocks else PIECE
+                if blocks:
+                    time.sleep(0.1)  # noqa: ASYNC251
+        finally:
+            closed += 1
+
+    async def run(port: int) -> RemoteAnswer:
+        client = S3Client(f"http://127.0.0.1:{port}", SIGNATORY, SystemClock())
+        return await client.ask("PUT", "b", "k", body=body(), size_bytes=64 << 20)
+
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        server = threading.Thread(target=refuse_and_reset, args=(listening,))
+        server.start()
+        assert running(run(listening.getsockname()[1]))[::2] == (403, b"no")
+        server.join()
+    assert closed == 1
+
+
+def test_a_store_that_never_asks_for_a_body_gets_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(s3_client, "_CONTINUE_SECONDS", 0.1)
+
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        assert await body_of(reader, await head_of(reader)) == b"12345"
+        writer.write(OK)
+
+    async def run() -> None:
+        async with asking(Store(script)) as client:
+            assert (await client.ask("PUT", "b", "k", body=pieces(b"12", b"345"), size_bytes=5))[
+                0
+            ] == 200
+
+    running(run())
+
+
+@pytest.mark.parametrize(
+    ("given", "size_bytes"),
+    [((b"1234",), 5), ((b"12345", b"6"), 5), ((b"123456",), 5), ((), 5), ((b"1",), 0)],
+)
+def test_a_body_of_another_length_never_arrives(given: tuple[bytes, ...], size_bytes: int) -> None:
+    whole: list[bytes] = []
+
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            head = await head_of(reader)
+            writer.write(CONTINUE)
+            whole.append(await body_of(reader, head))
+            writer.write(OK)
+
+    async def run() -> None:
+        async with asking(Store(script)) as client:
+            assert (await client.ask("GET", "b")).status == 200
+            with pytest.raises(RemoteFailed, match="bytes"):
+                await client.ask("PUT", "b", "k", body=pieces(*given), size_bytes=size_bytes)
+            assert (await client.ask("PUT", "b", "k", body=pieces(b"", b"1", b""), size_bytes=1))[
+                0
+            ] == 200
+            assert (await client.ask("PUT", "b", "k", body=pieces(b""), size_bytes=0)).status == 200
+
+    running(run())
+    assert whole == [b"", b"1", b""]
+
+
+def test_what_a_body_raises_is_raised_and_the_store_never_has_all_of_it() -> None:
+    whole: list[bytes] = []
+
+    async def script(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await head_of(reader)
+        writer.write(CONTINUE)
+        whole.append(await body_of(reader, head))
+
+    async def run() -> None:
+        async def damaged() -> AsyncIterator[bytes]:
+            yield b"12345"
+            raise ConnectionError("a drive")
+
+        async with asking(Store(script)) as client:
+            with pytest.raises(ConnectionError, match="a drive"):
+                await client.ask("PUT", "b", "k", body=damaged(), size_bytes=5)
+
+    running(run())
+    assert whole == []
+
+
+def test_only_who_moves_nothing_is_given_up() -> None:
+    async def hangs(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await head_of(reader)
+        writer.write(CONTINUE)
+        await reader.read(1 << 20)
+        await asyncio.sleep(30)
+
+    async def drips(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await body_of(reader, await head_of(reader))
+        for byte in OK:
+            writer.write(bytes([byte]))
+            await asyncio.sleep(0.05)
+
+    async def run() -> None:
+        async with asking(Store(drips, hangs), stall_seconds=0.3) as client:
+            assert (await client.ask("GET", "b")).status == 200
+            client.close()
+            for body, size_bytes in ((reused(64 << 20), 64 << 20), (pieces(b"1"), 1)):
+                began = time.monotonic()
+                with pytest.raises(RemoteFailed, match="nothing moved"):
+                    await client.ask("PUT", "b", "k", body=body, size_bytes=size_bytes)
+                assert time.monotonic() - began < 5
+
+    running(run())
+
+
+def test_servers_that_are_not_there_or_not_who_they_say(
+    trusted: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def run() -> None:
+        async with asking(Store(answering(OK)), context=trusted) as client:
+            assert (await client.ask("GET", "b")).status == 200
+            client.close()
+            monkeypatch.delenv("SSL_CERT_FILE")
+            with pytest.raises(RemoteFailed, match="certificate"):
+                await client.ask("GET", "b")
+        with pytest.raises(RemoteFailed, match="Connect"):
+            await client.ask("GET", "b")
+
+    running(run())
+
+
+def test_headers_that_would_be_others_are_refused() -> None:
+    async def run() -> None:
+        async with asking(Store(answering(OK))) as client:
+            for headers in ({"a": "b\r\nc: d"}, {"a b": "c"}, {"a": "€"}):
+                with pytest.raises(RemoteFailed):
+                    await client.ask("GET", "b", headers=headers)
+            assert "olive" not in repr(vars(client))
+        store = Store(answering(OK))
+        for who in (("AK\r\nc: d", "s", "r"), ("AK", "s", "r", "t\r\nc: d")):
+            async with asking(store, signatory=Signatory(*who)) as client:
+                with pytest.raises(RemoteFailed, match="cannot be sent"):
+                    await client.ask("GET", "b")
+
+    running(run())

@@ -1,0 +1,150 @@
+"""Posting to webhooks: which answers count as success, and slow servers."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any, TypeVar
+
+import pytest
+import uvloop
+
+from gateway.http_client import webhook
+from gateway.http_client.webhook import DeliveryFailed, Webhook, Webhooks
+from tests.support.waiting import eventually_async
+
+TAKEN = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
+
+
+T = TypeVar("T")
+LOOPS: list[Callable[[], asyncio.AbstractEventLoop]] = [uvloop.new_event_loop]
+
+
+@pytest.fixture(autouse=True, params=[asyncio.new_event_loop, uvloop.new_event_loop])
+def loop_kind(request: pytest.FixtureRequest) -> None:
+    """Both event loops, since a process may run either."""
+    LOOPS[0] = request.param
+
+
+def running(scene: Coroutine[Any, Any, T]) -> T:
+    with asyncio.Runner(loop_factory=LOOPS[0]) as runner:
+        return runner.run(scene)
+
+
+class Server:
+    """Answers each request with the same pieces, one after the other; keeps what it was sent."""
+
+    def __init__(self, *pieces: bytes, closes: bool = False, pause_seconds: float = 0.0) -> None:
+        self.pieces, self.closes, self.pause_seconds = pieces, closes, pause_seconds
+        self.connections = 0
+        self.requests: list[bytes] = []
+
+    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """One connection."""
+        self.connections += 1
+        try:
+            while True:
+                head = await reader.readuntil(b"\r\n\r\n")
+                self.requests.append(head + await reader.readexactly(5))
+                for piece in self.pieces:
+                    writer.write(piece)
+                    await writer.drain()
+                    await asyncio.sleep(self.pause_seconds)
+                if self.closes:
+                    return
+        except (asyncio.IncompleteReadError, ConnectionError):
+            pass
+        finally:
+            writer.close()
+
+
+@asynccontextmanager
+async def posting(server: Server) -> AsyncIterator[Callable[[], Coroutine[Any, Any, None]]]:
+    listening = await asyncio.start_server(server.serve, "127.0.0.1", 0)
+    port = listening.sockets[0].getsockname()[1]
+    webhooks = Webhooks()
+    try:
+        to = Webhook(f"http://127.0.0.1:{port}/a?b=c", "Bearer olive")
+        yield lambda: webhooks.post(to, b"hello")
+    finally:
+        webhooks.close()
+        listening.close()
+
+
+def outcome(server: Server) -> str:
+    """Why a message was not taken; "" if it was."""
+
+    async def run() -> str:
+        async with posting(server) as post:
+            try:
+                await post()
+            except DeliveryFailed as error:
+                return str(error)
+            return ""
+
+    return running(run())
+
+
+@pytest.mark.parametrize(
+    "pieces",
+    [
+        (TAKEN,),
+        tuple(TAKEN[i : i + 1] for i in range(len(TAKEN))),
+        (b"HTTP/1.1 100 Continue\r\n\r\n", b"HTTP/1.1 204 No Content\r\n\r\n"),
+        (b"HTTP/1.1 202 Accepted\r\n\r\nuntil it closes",),
+        (TAKEN + b"and more",),
+    ],
+)
+def test_an_answer_of_success_says_that_it_was_taken(pieces: tuple[bytes, ...]) -> None:
+    assert outcome(Server(*pieces, closes=True)) == ""
+
+
+@pytest.mark.parametrize(
+    ("pieces", "why"),
+    [
+        ((b"HTTP/1.1 302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n",), "302"),
+        ((b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n",), "500"),
+        ((b"\x00\xff\n2026-12-20 INFO all is well\n",), "HttpParser"),
+        ((b"HTTP/1.1 200 OK\r\nA: ", *(b"a" * 9000 for _ in range(10))), "no end"),
+        ((), "without an answer"),
+    ],
+)
+def test_others_say_that_it_was_not(pieces: tuple[bytes, ...], why: str) -> None:
+    told = outcome(Server(*pieces, closes=True))
+    assert why in told
+    assert told.isprintable()
+
+
+def test_connections_are_kept_while_they_last() -> None:
+    async def run() -> None:
+        server = Server(TAKEN)
+        async with posting(server) as post:
+            for _ in range(3):
+                await post()
+            assert server.connections == 1
+            server.closes = True
+            for _ in range(3):
+                await post()
+            assert server.connections == 3
+        head = server.requests[0].decode()
+        assert head.startswith("POST /a?b=c HTTP/1.1\r\nHost: 127.0.0.1:")
+        assert "\r\nAuthorization: Bearer olive\r\n" in head
+
+    running(run())
+
+
+def test_webhooks_that_never_end_hold_up_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def run() -> None:
+        drips = Server(*(b"%c" % byte for byte in TAKEN), pause_seconds=2)
+        async with posting(drips) as post_slow, posting(Server(TAKEN)) as post:
+            posts = [asyncio.ensure_future(post_slow()) for _ in range(40)]
+            await eventually_async(lambda: drips.connections == len(posts), 60)
+            await post()
+            assert not any(each.done() for each in posts)
+            for each in posts:
+                each.cancel()
+            await asyncio.wait(posts)
+            monkeypatch.setattr(webhook, "TIMEOUT_SECONDS", 0.3)
+            with pytest.raises(DeliveryFailed, match="no answer within"):
+                await post_slow()
+
+    running(run())

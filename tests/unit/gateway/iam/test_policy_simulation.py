@@ -1,0 +1,90 @@
+"""What simulations know of who is tried."""
+
+import asyncio
+import json
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.iam.action import Call, Wire
+from gateway.iam.operator_actions import act
+from gateway.iam.registry import ACTIONS
+from gateway.iam.request_form import Form
+from tests.support.doubles.metadata_doubles import OWNER, Rig
+from tests.unit.gateway.test_admission import asked, context_of
+
+TRUST = {
+    "Effect": "Allow",
+    "Principal": {"AWS": OWNER.account_id},
+    "Action": "sts:AssumeRole",
+}
+TEAMS = {"Effect": "Allow", "Action": "*", "Resource": "arn:aws:s3:::b/${aws:PrincipalTag/team}/*"}
+OTHERS = {
+    "Effect": "Deny",
+    "Action": "*",
+    "Resource": "*",
+    "Condition": {"ArnNotLike": {"aws:PrincipalArn": "arn:aws:iam::*:*/tried"}},
+}
+REVOKED = {
+    "Effect": "Deny",
+    "Action": "*",
+    "Resource": "*",
+    "Condition": {"DateLessThan": {"aws:TokenIssueTime": "2020-01-01T00:00:00Z"}},
+}
+
+
+def document(*statements: dict[str, Any]) -> str:
+    return json.dumps({"Version": "2012-10-17", "Statement": statements})
+
+
+@pytest.mark.parametrize("kind", ["User", "Role"])
+def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        named = {f"{kind}Name": "tried"}
+        tags = {"Tags.member.1.Key": "team", "Tags.member.1.Value": "red"}
+        new = {"AssumeRolePolicyDocument": document(TRUST)} if kind == "Role" else {}
+        await act(rig.metadata, "root", f"Create{kind}", named | tags | new)
+        policy = {"PolicyName": "p", "PolicyDocument": document(TEAMS, OTHERS, REVOKED)}
+        await act(rig.metadata, "root", f"Put{kind}Policy", named | policy)
+        nothing: Any = None
+        form = {
+            "PolicySourceArn": f"arn:aws:iam::{OWNER.account_id}:{kind.lower()}/tried",
+            "ActionNames.member.1": "s3:GetObject",
+            "ResourceArns.member.1": "arn:aws:s3:::b/red/k",
+            "ResourceArns.member.2": "arn:aws:s3:::b/blue/k",
+        }
+        wire = Wire(context_of(rig), asked(), nothing)
+        call = Call(rig.metadata, OWNER, Form(form), wire)
+        answer: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
+        decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
+        assert decisions == ["allowed", "implicitDeny"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("kind", "is_let"), [("user", True), ("role", False)])
+def test_policies_that_nobody_has_yet_are_not_tried_as_who_asks(kind: str, is_let: bool) -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        homes = {"Effect": "Allow", "Action": "*", "Resource": "arn:aws:s3:::b/${aws:username}/*"}
+        shared = {"Effect": "Allow", "Action": "*", "Resource": "arn:aws:s3:::b/all/*"}
+        nothing: Any = None
+        form = {
+            "CallerArn": f"arn:aws:iam::{OWNER.account_id}:{kind}/tried",
+            "PolicyInputList.member.1": document(homes, shared, OTHERS),
+            "ActionNames.member.1": "s3:GetObject",
+            "ResourceArns.member.1": "arn:aws:s3:::b/all/k",
+            "ResourceArns.member.2": "arn:aws:s3:::b/tried/k",
+            "ResourceArns.member.3": "arn:aws:s3:::b/admin/k",
+        }
+        admin = msgspec.structs.replace(OWNER, user="admin", plain_account="")
+        call = Call(rig.metadata, admin, Form(form), Wire(context_of(rig), asked(), nothing))
+        answer: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
+        decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
+        assert decisions == ["allowed", "allowed" if is_let else "implicitDeny", "implicitDeny"]
+
+    asyncio.run(main())

@@ -1,0 +1,95 @@
+"""When temporary credentials end."""
+
+import asyncio
+import json
+from typing import Any
+
+import pytest
+
+from gateway.iam.action import Call, Wire
+from gateway.iam.operator_actions import act
+from gateway.iam.registry import ACTIONS
+from gateway.iam.request_form import Form
+from gateway.s3.headers import format_iso8601, parse_iso8601
+from tests.support.doubles.metadata_doubles import OWNER, Rig
+from tests.unit.gateway.test_admission import asked, context_of
+
+ROLE = f"arn:aws:iam::{OWNER.account_id}:role/r"
+SPAN_MS = 3600 * 1000
+
+
+def document(**more: Any) -> str:
+    statement = {"Effect": "Allow", "Action": "sts:AssumeRole", **more}
+    return json.dumps({"Version": "2012-10-17", "Statement": statement})
+
+
+@pytest.mark.parametrize(
+    ("action", "parameters"),
+    [("GetSessionToken", {}), ("AssumeRole", {"RoleArn": ROLE, "RoleSessionName": "me"})],
+)
+@pytest.mark.parametrize("ends", [True, False])
+def test_they_end_with_the_access_key_that_asked_for_them(
+    action: str, parameters: dict[str, str], ends: bool
+) -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        trust = document(Principal={"AWS": OWNER.account_id})
+        about: dict[str, dict[str, str]] = {
+            "CreateUser": {},
+            "PutUserPolicy": {"PolicyName": "p", "PolicyDocument": document(Resource="*")},
+            "CreateRole": {"RoleName": "r", "AssumeRolePolicyDocument": trust},
+        }
+        for name, told in about.items():
+            await act(rig.metadata, "root", name, {"UserName": "u", **told})
+        ends_ms = rig.clock.now_ms + SPAN_MS // 2
+        until = {"ExpirationDate": format_iso8601(ends_ms)} if ends else {}
+        made: Any = await act(rig.metadata, "root", "CreateAccessKey", {"UserName": "u", **until})
+        identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
+        assert identity is not None
+        nothing: Any = None
+        wire = Wire(context_of(rig), asked(), nothing)
+        call = Call(rig.metadata, identity.principal, Form(parameters), wire)
+        answer: Any = await ACTIONS[action].handle(call)
+        expires_ms = parse_iso8601(answer["Credentials"]["Expiration"])
+        assert expires_ms is not None
+        assert (
+            (expires_ms == ends_ms) if ends else (expires_ms >= rig.clock.now_ms + SPAN_MS - 1000)
+        )
+
+    asyncio.run(main())
+
+
+def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        trust = document(Principal={"AWS": OWNER.account_id})
+        about: dict[str, dict[str, str]] = {
+            "CreateUser": {},
+            "PutUserPolicy": {"PolicyName": "p", "PolicyDocument": document(Resource="*")},
+            "CreateRole": {"RoleName": "r", "AssumeRolePolicyDocument": trust},
+            "PutRolePolicy": {"PolicyName": "p", "PolicyDocument": document(Resource="*")},
+        }
+        for name, told in about.items():
+            await act(rig.metadata, "root", name, {"UserName": "u", "RoleName": "r", **told})
+        ends_ms = rig.clock.now_ms + SPAN_MS // 2
+        until = {"UserName": "u", "ExpirationDate": format_iso8601(ends_ms)}
+        made: Any = await act(rig.metadata, "root", "CreateAccessKey", until)
+        identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
+        nothing: Any = None
+        wire = Wire(context_of(rig), asked(), nothing)
+        role = {"RoleArn": ROLE, "RoleSessionName": "me"}
+        for action, parameters in (
+            ("GetSessionToken", {}),
+            ("AssumeRole", role),
+            ("AssumeRole", role),
+        ):
+            assert identity is not None
+            call = Call(rig.metadata, identity.principal, Form(parameters), wire)
+            answer: Any = await ACTIONS[action].handle(call)
+            got = answer["Credentials"]
+            assert parse_iso8601(got["Expiration"]) == ends_ms
+            identity = await rig.metadata.session_identity(got["AccessKeyId"], got["SessionToken"])
+
+    asyncio.run(main())

@@ -1,0 +1,281 @@
+"""The Vault key service against a double with recorded answers."""
+
+import asyncio
+import base64
+import http.client
+import threading
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from gateway.kms import vault
+from gateway.kms.port import (
+    DataKey,
+    KeyNotFound,
+    KeyServiceDenied,
+    KeyServiceUnavailable,
+    KeyUnusable,
+)
+from gateway.kms.settings import VaultSettings
+from gateway.kms.vault import VaultTransit
+from placement.runtime.clock import SystemRandomness
+from tests.support.doubles.vault_double import TOKEN, Double
+
+
+class Elsewhere:
+    """Opens what is not Vault's."""
+
+    async def new_data_key(self, key_id: str, context: bytes) -> DataKey:
+        raise AssertionError("new keys are Vault's")
+
+    async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
+        raise AssertionError("new keys are Vault's")
+
+    async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
+        return b"elsewhere"
+
+
+class HandClock:
+    """Monotonic time that is set by hand."""
+
+    def __init__(self) -> None:
+        self.seconds = 0.0
+
+    def now_ns(self) -> int:
+        return 0
+
+    def monotonic(self) -> float:
+        return self.seconds
+
+    async def sleep(self, seconds: float) -> None:
+        self.seconds += seconds
+
+
+@pytest.fixture
+def double() -> Iterator[Double]:
+    with serving() as server:
+        yield server
+
+
+@contextmanager
+def serving() -> Iterator[Double]:
+    server = Double()
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    yield server
+    server.shutdown()
+    thread.join()
+    server.server_close()
+
+
+class Bench:
+    """A client of the double."""
+
+    def __init__(self, double: Double, folder: Path) -> None:
+        self.token = folder / "token"
+        self.token.write_text(TOKEN + "\n")
+        self.clock = HandClock()
+        settings = VaultSettings(double.url, str(self.token))
+        self.vault = VaultTransit(
+            settings, Elsewhere(), clock=self.clock, randomness=SystemRandomness()
+        )
+
+
+def run(double: Double, folder: Path, scenario: Callable[[Bench], Awaitable[None]]) -> None:
+    async def main() -> None:
+        bench = Bench(double, folder)
+        try:
+            await scenario(bench)
+        finally:
+            await bench.vault.close()
+
+    asyncio.run(main())
+
+
+class Emptied(deque[http.client.HTTPConnection]):
+    """Connections that another thread takes just now."""
+
+    def __bool__(self) -> bool:
+        return True
+
+
+def test_threads_that_want_the_same_connection_open_another(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.vault._idle = Emptied()
+        made = await bench.vault.new_data_key("team-a", b"")
+        bench.vault._idle = deque(bench.vault._idle)
+        assert made.wrapped.startswith(b"vault:v1:")
+
+    run(double, tmp_path, scenario)
+
+
+def test_a_data_key_is_wrapped_and_opened_by_vault(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        made = await bench.vault.new_data_key("team-a", b'{"a":"b"}')
+        assert made.wrapped.startswith(b"vault:v1:")
+        fresh = Bench(double, tmp_path)
+        opened = await fresh.vault.open_data_key("team-a", made.wrapped, b'{"a":"b"}')
+        assert opened == made.key
+        with pytest.raises(KeyUnusable):
+            await fresh.vault.open_data_key("team-a", made.wrapped, b"")
+        await fresh.vault.close()
+        path, body = double.asked[0]
+        assert path == "/v1/transit/encrypt/team-a"
+        assert base64.b64decode(body["plaintext"]) == made.key
+        assert base64.b64decode(body["associated_data"]) == b'{"a":"b"}'
+
+    run(double, tmp_path, scenario)
+
+
+def test_requests_without_a_key_use_one_that_vault_can_have(double: Double, tmp_path: Path) -> None:
+    """Vault's names have no slash, and AWS calls that key aws/s3."""
+
+    async def scenario(bench: Bench) -> None:
+        made = await bench.vault.new_data_key("aws/s3", b"")
+        bench.clock.seconds += 61
+        assert await bench.vault.open_data_key("aws/s3", made.wrapped, b"") == made.key
+        assert {path.rpartition("/")[2] for path, _ in double.asked} == {"aws-s3"}
+
+    run(double, tmp_path, scenario)
+
+
+def test_a_standby_sends_us_to_the_active_server(double: Double, tmp_path: Path) -> None:
+    with serving() as standby:
+        standby.active = double.url
+
+        async def scenario(bench: Bench) -> None:
+            made = await bench.vault.new_data_key("team-a", b"")
+            bench.clock.seconds += 61
+            assert await bench.vault.open_data_key("team-a", made.wrapped, b"") == made.key
+            assert len(double.asked) == len(standby.asked) == 2
+            # Neither in circles, nor in the clear to another host.
+            for elsewhere in (standby.url, "http://vault.example.com", "https://127.0.0.1:9", ""):
+                standby.active = elsewhere or "/v1"
+                with pytest.raises(KeyServiceUnavailable):
+                    await bench.vault.new_data_key("team-a", b"")
+
+        run(standby, tmp_path, scenario)
+
+
+def test_an_opened_key_serves_again_for_a_minute(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        made = await bench.vault.new_data_key("team-a", b"")
+        for _ in range(3):
+            assert await bench.vault.open_data_key("team-a", made.wrapped, b"") == made.key
+        assert len(double.asked) == 1
+        bench.clock.seconds += 61
+        await bench.vault.open_data_key("team-a", made.wrapped, b"")
+        assert [path for path, _ in double.asked][1:] == ["/v1/transit/decrypt/team-a"]
+
+    run(double, tmp_path, scenario)
+
+
+def test_a_closed_connection_is_made_anew(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        double.drop = True
+        for _ in range(12):
+            await bench.vault.new_data_key("team-a", b"")
+
+    run(double, tmp_path, scenario)
+
+
+def test_what_the_ring_wrapped_is_opened_by_the_ring(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        assert await bench.vault.open_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
+        assert double.asked == []
+
+    run(double, tmp_path, scenario)
+
+
+def test_a_renewed_token_is_used_at_once(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        bench.token.write_text("expired")
+        with pytest.raises(KeyServiceDenied):
+            await bench.vault.new_data_key("team-a", b"")
+        bench.token.write_text(TOKEN)
+        await bench.vault.new_data_key("team-a", b"")
+        bench.token.unlink()
+        with pytest.raises(KeyServiceUnavailable):
+            await bench.vault.new_data_key("team-a", b"")
+
+    run(double, tmp_path, scenario)
+
+
+def test_a_key_that_may_not_be_created_is_unknown(double: Double, tmp_path: Path) -> None:
+    async def scenario(bench: Bench) -> None:
+        double.denied = {("encrypt", "invented"), ("encrypt", "team-a")}
+        with pytest.raises(KeyNotFound):
+            await bench.vault.new_data_key("invented", b"")
+        with pytest.raises(KeyServiceDenied):
+            await bench.vault.new_data_key("team-a", b"")
+        double.denied.add(("decrypt", "invented"))
+        with pytest.raises(KeyServiceDenied):
+            await bench.vault.new_data_key("invented", b"")
+
+    run(double, tmp_path, scenario)
+
+
+@pytest.mark.parametrize(
+    ("status", "content", "error"),
+    [
+        (400, b'{"errors":["encryption key not found"]}', KeyNotFound),
+        (404, b'{"errors":[]}', KeyNotFound),
+        (403, b'{"errors":["permission denied"]}', KeyServiceDenied),
+        (400, b'{"errors":["invalid ciphertext"]}', KeyUnusable),
+        (503, b'{"errors":["Vault is sealed"]}', KeyServiceUnavailable),
+        (500, b"<html>", KeyServiceUnavailable),
+        (200, b"[]", KeyServiceUnavailable),
+        (200, b'{"data":{}}', KeyServiceUnavailable),
+    ],
+)
+def test_what_vault_refuses(
+    double: Double, tmp_path: Path, status: int, content: bytes, error: type[Exception]
+) -> None:
+    async def scenario(bench: Bench) -> None:
+        double.failing = (status, content)
+        with pytest.raises(error):
+            await bench.vault.new_data_key("team-a", b"")
+
+    run(double, tmp_path, scenario)
+
+
+def test_nobody_queues_for_long_while_vault_hangs(
+    double: Double, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(vault, "WAIT_SECONDS", 0.1)
+
+    async def scenario(bench: Bench) -> None:
+        answers = threading.Event()
+        monkeypatch.setattr(bench.vault, "_call", lambda *_: answers.wait(10))
+        asked = [bench.vault.new_data_key("team-a", b"") for _ in range(3 * vault.THREADS)]
+        async with asyncio.timeout(5):
+            told = await asyncio.gather(*asked, return_exceptions=True)
+        answers.set()
+        assert {type(one) for one in told} == {KeyServiceUnavailable}
+
+    run(double, tmp_path, scenario)
+
+
+def test_a_vault_that_is_away_is_unavailable(tmp_path: Path) -> None:
+    async def main() -> None:
+        token = tmp_path / "token"
+        token.write_text(TOKEN)
+        settings = VaultSettings("http://127.0.0.1:9", str(token))
+        vault = VaultTransit(
+            settings, Elsewhere(), clock=HandClock(), randomness=SystemRandomness()
+        )
+        with pytest.raises(KeyServiceUnavailable):
+            await vault.new_data_key("team-a", b"")
+        await vault.close()
+
+    asyncio.run(main())
+    with pytest.raises(ValueError, match="not an http"):
+        VaultTransit(
+            VaultSettings("ftp://x", ""),
+            Elsewhere(),
+            clock=HandClock(),
+            randomness=SystemRandomness(),
+        )

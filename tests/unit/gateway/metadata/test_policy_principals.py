@@ -1,0 +1,177 @@
+"""Users and roles in policies: who is made again is another one, who is renamed stays the same."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+
+import msgspec
+import pytest
+
+from gateway.authorization import caller_of
+from gateway.domain.identity import iam
+from gateway.domain.identity.iam import ROLE, USER
+from gateway.domain.policy.document import Policy, read_policy
+from gateway.domain.policy.errors import MalformedPolicy
+from gateway.domain.policy.principals import Match
+from gateway.metadata.identities import grants
+from gateway.metadata.identities.identities import Entity
+from gateway.metadata.identities.policies import pack_policy, stored_policy, unpack_policy
+from gateway.metadata.identities.records import IamRecord
+from gateway.metadata.policy_principals import (
+    bind_principals,
+    policy_today,
+    roles_today,
+)
+from gateway.metadata.records import PolicyPrincipal, encode
+from placement.metastore.interface import Put, Txn
+from tests.support.doubles.metadata_doubles import Rig
+
+BLANK = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0)
+
+
+def document(*principals: str) -> bytes:
+    statement = {
+        "Effect": "Allow", "Action": "s3:*", "Resource": "*", "Principal": {"AWS": list(principals)}
+    }  # fmt: skip
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
+
+
+class World(Rig):
+    """An account, its users, and policies that name them."""
+
+    async def begin(self) -> "World":
+        self.account = (await self.metadata.accounts.create("alice")).record.account_id
+        self.identities = self.metadata.identities
+        return self
+
+    async def user(self, name: str, *, is_old: bool = False) -> Entity:
+        """A new user; `is_old`: made before policies kept ids."""
+        made = await self.identities.create(self.account, USER, name, BLANK)
+        if is_old:
+            record = msgspec.structs.replace(made.record, written_arn=None)
+            await self.memory.txn(Txn((), (Put(made.key, encode(record)),)))
+        return made
+
+    async def bind(self, text: bytes) -> tuple[PolicyPrincipal, ...]:
+        policy = read_policy(text, with_principals=True)
+        return await bind_principals(self.identities, self.metadata.accounts, policy)
+
+    async def match(self, policy: Policy, user: str) -> Match:
+        """How the policy means whoever signs with a new key of that user."""
+        key = await grants.create_access_key(self.identities, self.account, user, None)
+        identity = await self.metadata.identity(key.record.access_key)
+        assert identity is not None
+        principals = policy.statements[0].principals
+        assert principals is not None
+        await grants.delete_access_key(self.identities, self.account, user, key.record.access_key)
+        return principals.match(caller_of(identity.principal))
+
+
+def run(test: Callable[[World], Awaitable[None]]) -> None:
+    async def main() -> None:
+        await test(await World().begin())
+
+    asyncio.run(main())
+
+
+def test_a_policy_means_the_user_that_there_was() -> None:
+    async def scenario(world: World) -> None:
+        bob = await world.user("bob")
+        text = document(bob.arn)
+        bound = await world.bind(text)
+        policy = stored_policy(pack_policy(text), "b", bound)
+        assert await world.match(policy, "bob") is Match.DIRECT
+        assert await policy_today(world.identities, text, bound) == text
+        await world.identities.rename(world.account, USER, "bob", new_name="rob", new_path="/team/")
+        renamed = f"arn:aws:iam::{world.account}:user/team/rob"
+        assert await world.match(policy, "rob") is Match.DIRECT
+        assert json.loads(await policy_today(world.identities, text, bound)) == json.loads(
+            document(renamed)
+        )
+        await world.user("bob")
+        assert await world.match(policy, "bob") is Match.NONE
+        await world.identities.delete(world.account, USER, "rob")
+        shown = await policy_today(world.identities, text, bound)
+        assert json.loads(shown) == json.loads(document(bob.record.unique_id))
+        with pytest.raises(MalformedPolicy):  # as AWS has it of what nobody has any more
+            await world.bind(shown)
+
+    run(scenario)
+
+
+def test_a_policy_may_name_an_id_and_is_told_the_name() -> None:
+    async def scenario(world: World) -> None:
+        bob = await world.user("bob")
+        text = document(bob.record.unique_id)
+        bound = await world.bind(text)
+        policy = stored_policy(pack_policy(text), "b", bound)
+        assert await world.match(policy, "bob") is Match.DIRECT
+        assert json.loads(await policy_today(world.identities, text, bound)) == json.loads(
+            document(bob.arn)
+        )
+
+    run(scenario)
+
+
+def test_who_is_not_there_cannot_be_named() -> None:
+    async def scenario(world: World) -> None:
+        await world.user("bob")
+        home, other = world.account, "123456789012"
+        for arn in (
+            f"arn:aws:iam::{home}:user/nobody",
+            f"arn:aws:iam::{home}:user/team/bob",
+            f"arn:aws:iam::{home}:role/bob",
+            f"arn:aws:iam::{other}:user/bob",
+            f"arn:aws:sts::{home}:assumed-role/bob/today",
+            "AIDAAAAAAAAAAAAAAAAAA",
+        ):
+            with pytest.raises(MalformedPolicy):
+                await world.bind(document(arn))
+        accounts = document(f"arn:aws:iam::{home}:root", f"arn:aws:iam::{other}:root", other)
+        assert await world.bind(accounts) == ()
+
+    run(scenario)
+
+
+def test_policies_of_older_versions_mean_older_users_only() -> None:
+    """They say names alone. Nobody who is made now, or takes such a name now, is meant."""
+
+    async def scenario(world: World) -> None:
+        for name in ("ann", "bob", "eve"):
+            await world.user(name, is_old=True)
+        arns = [iam.arn(world.account, USER, "/", name) for name in ("ann", "bob")]
+        policy = stored_policy(pack_policy(document(*arns)), "b")
+        assert await world.match(policy, "ann") is Match.DIRECT
+        assert await world.match(policy, "eve") is Match.NONE
+        await world.identities.delete(world.account, USER, "ann")
+        await world.user("ann")
+        assert await world.match(policy, "ann") is Match.NONE
+        for name, new_name in (("bob", "rob"), ("eve", "bob")):
+            await world.identities.rename(
+                world.account, USER, name, new_name=new_name, new_path=None
+            )
+        assert await world.match(policy, "rob") is Match.DIRECT
+        assert await world.match(policy, "bob") is Match.NONE
+
+    run(scenario)
+
+
+def test_trust_policies_name_sessions_and_show_who_is_there() -> None:
+    async def scenario(world: World) -> None:
+        bob = await world.user("bob")
+        player = await world.identities.create(world.account, ROLE, "player", BLANK)
+        session = iam.session_arn(world.account, "player", "today")
+        text = document(bob.arn, session)
+        bound = await world.bind(text)
+        assert {each.unique_id for each in bound} == {
+            bob.record.unique_id, f"{player.record.unique_id}:today"
+        }  # fmt: skip
+        record = msgspec.structs.replace(BLANK, document=pack_policy(text), principals=bound)
+        role = await world.identities.create(world.account, ROLE, "trusting", record)
+        assert await roles_today(world.identities, [role, bob]) == [role, bob]
+        await world.identities.delete(world.account, ROLE, "player")
+        told, _ = await roles_today(world.identities, [role, bob])
+        gone = document(bob.arn, f"{player.record.unique_id}:today")
+        assert json.loads(unpack_policy(told.record.document)) == json.loads(gone)
+
+    run(scenario)

@@ -1,0 +1,29 @@
+"""The in-memory copy of a key family follows the metadata, also back to an older one."""
+
+import asyncio
+
+from gateway.metadata.watched_cache import WatchedCache
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+
+def test_an_older_store_that_takes_the_place_of_this_one_is_believed() -> None:
+    """Its revisions are smaller."""
+
+    async def scene() -> None:
+        clock, told = TestClock(), dict[bytes, bytes | None]()
+        older, newer = MemoryMetastore(clock), MemoryMetastore(clock)
+        for value in (b"1", b"2", b"3"):
+            await newer.txn(Txn((), (Put(b"a/limit", value),)))
+        await older.txn(Txn((), (Put(b"a/limit", b"1"),)))
+        cache = WatchedCache(
+            newer, b"a/", clock=clock, randomness=SeededRandomness(1), changed=told.__setitem__
+        )
+        await cache.load()
+        assert told == {b"a/limit": b"3"}
+        cache._metastore = older
+        await cache.load()
+        assert told == {b"a/limit": b"1"}
+
+    asyncio.run(scene())

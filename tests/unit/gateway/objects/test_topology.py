@@ -1,0 +1,201 @@
+"""A gateway follows the cluster map and its nodes."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from types import SimpleNamespace
+from typing import cast
+
+import msgspec
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import MapCurrent, encode
+from gateway.objects.topology import RETRY_SECONDS, Topology
+from ops.errors import Refused
+from ops.keeper.jobs import Duties
+from ops.store.map_store import MapStore
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.errors import MetastoreUnavailable
+from placement.ids import DriveId, Epoch, Slot
+from placement.membership.records import DriveRecord
+from placement.membership.view import LiveView
+from placement.metastore.interface import KeyValue, Put, Txn, WatchBatch
+from placement.metastore.memory import MemoryMetastore
+from placement.rpc.client import Reply, RpcClient
+from placement.runtime.clock import SystemClock
+from placement.schemes import Scheme
+from storage_node.interface import DriveCondition, DriveReport, NodePort
+from storage_node.rpc.client import NodeClient
+from tests.support.doubles.memory_node import MemoryNode
+from tests.support.waiting import eventually_async
+from tests.unit.gateway.objects.test_objects import Fixture, run, three_nodes
+
+
+class CountedWatches(MemoryMetastore):
+    """Tells how many were begun."""
+
+    watches = 0
+
+    def watch(
+        self,
+        key: bytes,
+        range_end: bytes | None = None,
+        *,
+        start_revision: int = 0,
+        previous: bool = False,
+    ) -> AsyncIterator[WatchBatch]:
+        self.watches += 1
+        return super().watch(key, range_end, start_revision=start_revision, previous=previous)
+
+
+def map_of(epoch: int) -> Txn:
+    """What makes a map the newest one."""
+    drive = MapDrive(Slot(0), DriveId(b"d" * 16), "n", "h", "z")
+    cluster = ClusterMap(Epoch(epoch), (drive,), Scheme(1, 0, 1 << 16))
+    current = Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=epoch)))
+    return Txn((), (Put(keys.map_epoch(Epoch(epoch)), cluster.encode()), current))
+
+
+def test_a_map_that_is_older_than_the_kept_history_is_followed_by_one_watch() -> None:
+    async def scene() -> None:
+        metastore = CountedWatches(SystemClock())
+        await metastore.txn(map_of(1))
+        later = await metastore.txn(Txn((), (Put(b"x", b""),)))
+        await metastore.compact(later.revision)
+        topology = Topology({}, metastore, SystemClock())
+        await topology.start()
+        await asyncio.sleep(2.5 * RETRY_SECONDS)
+        await metastore.txn(map_of(2))
+        await eventually_async(lambda: topology.map.epoch == 2, RETRY_SECONDS / 2)
+        assert metastore.watches == 1
+        await topology.close()
+
+    asyncio.run(scene())
+
+
+def test_a_map_of_a_newer_version_makes_requests_wait_for_an_update_and_is_told() -> None:
+    async def scene() -> None:
+        metastore = MemoryMetastore(SystemClock())
+        await metastore.txn(map_of(1))
+        topology = Topology({}, metastore, SystemClock())
+        await topology.start()
+        newer = Put(keys.map_epoch(Epoch(2)), b"\x7f")
+        await metastore.txn(Txn((), (newer, Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=2))))))
+        with pytest.raises(MetastoreUnavailable, match="newer version"):
+            await topology.refresh()
+        with pytest.raises(Refused, match="newer version"):
+            await MapStore(metastore).current()
+        await metastore.txn(map_of(3))
+        await topology.refresh()
+        assert topology.map.epoch == 3
+        await topology.close()
+
+    asyncio.run(scene())
+
+
+class SlowReads(MemoryMetastore):
+    """Answers of `get_many` wait for a word, if `held`."""
+
+    held: asyncio.Event | None = None
+
+    async def get_many(self, wanted: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
+        held = self.held
+        found = await super().get_many(wanted)
+        if held is not None:
+            await held.wait()
+        return found
+
+
+def test_a_map_that_was_read_slowly_does_not_replace_a_newer_one() -> None:
+    async def scene() -> None:
+        metastore = SlowReads(SystemClock())
+        await metastore.txn(map_of(1))
+        topology = Topology({}, metastore, SystemClock())
+        await topology.start()
+        await metastore.txn(map_of(2))
+        metastore.held = said = asyncio.Event()
+        slow = asyncio.create_task(topology.refresh())
+        await asyncio.sleep(0.01)
+        metastore.held = None
+        await metastore.txn(map_of(3))
+        await topology.refresh()
+        revision = topology.map_revision
+        said.set()
+        await slow
+        assert (topology.map.epoch, topology.map_revision) == (3, revision)
+        await topology.close()
+
+    asyncio.run(scene())
+
+
+class Babbling:
+    """A connection to a node of another version: nobody here knows what it answers."""
+
+    def call(self, verb: int, *_: object, **options: object) -> "asyncio.Future[Reply]":
+        answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        answer.set_result(Reply(memoryview(b"\x09"), memoryview(b"")))
+        return answer
+
+
+def test_a_node_that_nobody_understands_is_done_without() -> None:
+    async def scenario(f: Fixture) -> None:
+        stored = await f.write(bytes(50_000))
+        nodes = cast("dict[str, NodePort]", f.nodes)
+        nodes["n1"] = NodeClient(cast("RpcClient", Babbling()))
+        assert await f.read(stored) == bytes(50_000)
+        await f.topology.poll()
+        assert len(f.topology.writable) == 4
+        assert await f.read(await f.write(bytes(60_000))) == bytes(60_000)
+
+    run(three_nodes(), scenario)
+
+
+class RecoveringNode(MemoryNode):
+    """Makes the indexes of its drives anew."""
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        return tuple(
+            msgspec.structs.replace(report, condition=DriveCondition.RECOVERING)
+            for report in await super().reports()
+        )
+
+
+def test_a_drive_takes_writes_while_its_index_is_made_anew_and_nothing_is_rebuilt_for_it() -> None:
+    async def scene() -> None:
+        metastore, drive = MemoryMetastore(SystemClock()), DriveId(b"d" * 16)
+        await metastore.txn(map_of(1))
+        topology = Topology({"n": RecoveringNode([drive])}, metastore, SystemClock())
+        await topology.start()
+        assert topology.writable == {Slot(0)}
+        duties = SimpleNamespace(_clients=SimpleNamespace(topology=topology), _waits=frozenset)
+        view = Duties.view(cast("Duties", duties))
+        assert not view.live
+        assert view.waits == {drive}
+        await topology.close()
+
+    asyncio.run(scene())
+
+
+def test_who_goes_while_its_index_is_made_anew_is_away_like_any_other() -> None:
+    """Else it would be waited for when it was put out long ago, and no move would ever end."""
+
+    async def scene() -> None:
+        metastore, drive = MemoryMetastore(SystemClock()), DriveId(b"d" * 16)
+        await metastore.txn(map_of(1))
+        record = DriveRecord(
+            drive=drive, node="n", address="", host="h", zone="z", path="/d",
+            condition="recovering", capacity_bytes=1,
+        )  # fmt: skip
+        view = LiveView(metastore, SystemClock())
+        view.drives[drive] = record
+        node = RecoveringNode([drive])
+        topology = Topology({"n": node}, metastore, SystemClock(), view=view)
+        await topology.start()
+        node.down = True
+        await topology.poll()
+        assert topology.recovering == {drive}  # it is only late
+        await view.load()  # nobody is registered
+        assert topology.recovering == frozenset()
+        await topology.close()
+
+    asyncio.run(scene())

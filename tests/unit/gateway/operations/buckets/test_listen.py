@@ -1,0 +1,67 @@
+"""How long a stream of events goes on."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from gateway.authorization import admit
+from gateway.domain.identity.iam import USER
+from gateway.metadata.identities import grants
+from gateway.metadata.identities.records import IamRecord
+from gateway.operations.buckets import listen
+from gateway.operations.buckets.listen import BUCKET_SECONDS, EventStream, Listen
+from tests.support.doubles.metadata_doubles import OWNER, Rig
+from tests.unit.gateway.test_admission import asked, context_of
+
+ALLOW = {
+    "Version": "2012-10-17",
+    "Statement": [{"Effect": "Allow", "Action": "s3:Listen*", "Resource": "*"}],
+}
+
+
+async def delete_key(rig: Rig, key: str) -> None:
+    await grants.delete_access_key(rig.metadata.identities, OWNER.account_id, "u", key)
+
+
+async def delete_policy(rig: Rig, _: str) -> None:
+    await grants.delete_inline(rig.metadata.identities, OWNER.account_id, USER, "u", "p")
+
+
+@pytest.mark.parametrize("bucket", ["bucket", None])
+@pytest.mark.parametrize("revoke", [delete_key, delete_policy])
+def test_a_stream_ends_with_the_key_or_the_permission(
+    revoke: Callable[[Rig, str], Awaitable[None]],
+    bucket: str | None,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(listen, "KEEP_ALIVE_SECONDS", 0.01)
+
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        metadata, context = rig.metadata, context_of(rig)
+        account = OWNER.account_id
+        new = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0)
+        await metadata.identities.create(account, USER, "u", new)
+        await grants.put_inline(metadata.identities, account, USER, "u", "p", json.dumps(ALLOW))
+        key = (await grants.create_access_key(metadata.identities, account, "u")).record.access_key
+        identity = await metadata.identity(key)
+        assert identity is not None
+        request = asked(key=None)
+        request.bucket = bucket
+        action = "s3:ListenNotification" if bucket is None else "s3:ListenBucketNotification"
+        principal = admit(context, request, identity.principal, action)
+        entry = None if bucket is None else await metadata.bucket(bucket, principal)
+        stream = EventStream(context, Listen(principal, bucket, frozenset(), "", "", 0), entry)
+        groups = stream.chunks()
+        for _ in range(3):
+            rig.clock.seconds += BUCKET_SECONDS
+            await anext(groups)
+        await revoke(rig, key)
+        rig.clock.seconds += BUCKET_SECONDS
+        async with asyncio.timeout(10):
+            assert len([group async for group in groups]) <= 1
+
+    asyncio.run(main())

@@ -1,0 +1,50 @@
+"""XML bodies of settings with one possible value."""
+
+from collections.abc import Callable
+
+import pytest
+
+from gateway.s3.documents.fixed import (
+    asks_for_acceleration,
+    asks_for_requester_pays,
+)
+from gateway.s3.errors import ErrorCode, S3Error
+
+PAYER = "<RequestPaymentConfiguration>{}</RequestPaymentConfiguration>"
+ACCELERATION = "<AccelerateConfiguration>{}</AccelerateConfiguration>"
+
+
+@pytest.mark.parametrize(
+    ("read", "root", "inside", "expected"),
+    [
+        (asks_for_requester_pays, PAYER, "<Payer>BucketOwner</Payer>", False),
+        (asks_for_requester_pays, PAYER, "<Payer>Requester</Payer>", True),
+        (asks_for_acceleration, ACCELERATION, "<Status>Suspended</Status>", False),
+        (asks_for_acceleration, ACCELERATION, "<Status>Enabled</Status>", True),
+    ],
+)
+def test_what_asks_for_more(
+    read: Callable[[bytes], bool], root: str, inside: str, expected: bool
+) -> None:
+    assert read(root.format(inside).encode()) is expected
+    namespaced = root.replace(">", ' xmlns="http://s3.amazonaws.com/doc/2006-03-01/">', 1)
+    assert read(namespaced.format(inside).encode()) is expected
+
+
+@pytest.mark.parametrize(
+    ("read", "text"),
+    [
+        (asks_for_requester_pays, ""),
+        (asks_for_requester_pays, PAYER.format("")),
+        (asks_for_requester_pays, PAYER.format("<Payer>Nobody</Payer>")),
+        (asks_for_requester_pays, PAYER.format("<Payer>Requester</Payer><Other/>")),
+        (asks_for_requester_pays, ACCELERATION.format("")),
+        (asks_for_acceleration, ACCELERATION.format("")),
+        (asks_for_acceleration, ACCELERATION.format("<Status>enabled</Status>")),
+        (asks_for_acceleration, "nonsense"),
+    ],
+)
+def test_what_is_off(read: Callable[[bytes], bool], text: str) -> None:
+    with pytest.raises(S3Error) as refused:
+        read(text.encode())
+    assert refused.value.code is ErrorCode.MALFORMED_XML

@@ -1,0 +1,483 @@
+"""Authorization before a request body is read."""
+
+import asyncio
+import json
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.app import Gateway
+from gateway.authorization import (
+    ANONYMOUS,
+    admission_of,
+    admit,
+    demand_admission,
+    is_plain,
+    may,
+)
+from gateway.context import Context
+from gateway.http.message import HttpRequest
+from gateway.iam.operator_actions import act
+from gateway.metadata.errors import NotBucketOwner
+from gateway.metadata.identities.policies import pack_policy
+from gateway.metadata.records import BucketRecord, ObjectRecord
+from gateway.metrics import RequestCounts
+from gateway.operations.registry import OPERATIONS
+from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.message import NOT_PLAIN, Principal, S3Request, S3Response
+from gateway.s3.payload import BytesBody
+from gateway.s3.signature import UNSIGNED_PAYLOAD
+from gateway.s3.signing import Signatory, authorization, signed_target
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
+from tests.support.doubles.multipart_service import Service, text_of
+from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
+
+OPEN = b"""{"Version":"2012-10-17","Statement":{"Effect":"Allow","Principal":"*",
+"Action":["s3:GetObject","s3:PutObject","s3:PutBucketTagging"],
+"Resource":["arn:aws:s3:::bucket","arn:aws:s3:::bucket/pub/*"]}}"""
+YOUNG_AND_OF_VERSION_4 = b"""{"Version":"2012-10-17","Statement":[
+{"Effect":"Deny","Principal":"*","Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",
+"Condition":{"NumericGreaterThan":{"s3:signatureAge":"600000"}}},
+{"Effect":"Deny","Principal":"*","Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*",
+"Condition":{"StringEquals":{"s3:signatureversion":"AWS"}}}]}"""
+OTHER = Principal("222222222222", "b" * 64, "other", "", "AKIAOTHER")
+
+
+async def answer_of(gateway: Gateway, http: HttpRequest) -> S3Response:
+    answer = gateway(http)
+    return answer if isinstance(answer, S3Response) else await answer
+
+
+class Unreadable:
+    """A body that must not be touched."""
+
+    def __init__(self, size_bytes: int | None = 10) -> None:
+        self.size_bytes = size_bytes
+        self.touched = False
+
+    async def read_into(self, buffer: memoryview) -> int:
+        self.touched = True
+        return 0
+
+    async def read_all(self, limit_bytes: int) -> bytes:
+        self.touched = True
+        return b""
+
+    def take_now(self) -> bytes | None:
+        self.touched = True
+        return b""
+
+
+def context_of(rig: Rig) -> Context:
+    nothing: Any = None
+    return Context(rig.metadata, nothing, rig.clock, rig.randomness, "us-east-1")
+
+
+def asked(method: str = "GET", key: str | None = "k", **headers: str) -> S3Request:
+    nothing: Any = None
+    named = {name.replace("_", "-"): value for name, value in headers.items()}
+    return S3Request(method, "bucket", key, {}, named, b"/", b"", nothing, "")
+
+
+def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
+    async def main() -> None:
+        rig = Rig()
+        await rig.ready()
+        await scenario(rig)
+
+    asyncio.run(main())
+
+
+async def put(rig: Rig, key: str, **changes: Any) -> None:
+    entry, previous = await rig.metadata.lookup("bucket", key, OWNER)
+    record: ObjectRecord = msgspec.structs.replace(rig.record(), **changes)
+    await rig.metadata.commits.commit(
+        entry, entry.object_key(key), record, stored=stored(record), previous=previous
+    )
+
+
+async def open_up(rig: Rig, policy: bytes = OPEN) -> None:
+    def change(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, policy=pack_policy(policy))
+
+    await rig.metadata.change_bucket("bucket", OWNER, change)
+
+
+def test_the_owners_root_in_a_plain_bucket_needs_no_admission() -> None:
+    async def scenario(rig: Rig) -> None:
+        await put(rig, "k")
+        context = context_of(rig)
+        assert is_plain(context, asked(), OWNER)
+        assert not is_plain(context, asked(), OTHER)
+        assert not is_plain(context, asked(x_amz_expected_bucket_owner="1"), OWNER)
+        user = msgspec.structs.replace(OWNER, user="u", plain_account="")
+        assert user.plain_account == NOT_PLAIN
+        assert not is_plain(context, asked(), user)
+        await open_up(rig)
+        assert not is_plain(context, asked(), OWNER)
+
+    run(scenario)
+
+
+def test_a_policy_set_through_another_gateway_is_not_passed_over() -> None:
+    async def scenario(rig: Rig) -> None:
+        await put(rig, "k")
+        stale = rig.gateway()
+        await stale.lookup("bucket", "k", OWNER)
+        await open_up(rig)
+        with pytest.raises(NotBucketOwner):
+            await stale.lookup("bucket", "k", OWNER)
+        with pytest.raises(NotBucketOwner):
+            await stale.bucket("bucket", OWNER)
+
+    run(scenario)
+
+
+def test_anothers_object_in_ones_own_bucket_needs_an_admission() -> None:
+    async def scenario(rig: Rig) -> None:
+        await put(rig, "theirs", owner=OTHER.account_id)
+        with pytest.raises(NotBucketOwner):
+            await rig.metadata.lookup("bucket", "theirs", OWNER)
+        context = context_of(rig)
+        reading = admit(context, asked(key="theirs"), OWNER, "s3:GetObject")
+        with pytest.raises(S3Error) as caught:
+            await rig.metadata.lookup("bucket", "theirs", reading)
+        assert caught.value.code is ErrorCode.ACCESS_DENIED
+        deleting = admit(context, asked(key="theirs"), OWNER, "s3:DeleteObject")
+        assert (await rig.metadata.lookup("bucket", "theirs", deleting))[1] is not None
+
+    run(scenario)
+
+
+def test_a_version_is_judged_by_whose_it_is_before_its_new_list_is_read() -> None:
+    async def scenario(rig: Rig) -> None:
+        await put(rig, "theirs", owner=OTHER.account_id)
+        await put(rig, "mine")
+        context = context_of(rig)
+        for key, is_let in (("theirs", True), ("mine", False), ("missing", False)):
+            for version in ({}, {"versionId": "null"}):
+                request = asked("PUT", key)
+                request.query = {"acl": "", **version}
+                principal = admit(context, request, OTHER, "s3:PutObjectAcl")
+                with nullcontext() if is_let else pytest.raises(S3Error):
+                    await demand_admission(context, request, principal)
+
+    run(scenario)
+
+
+async def user_with(rig: Rig, name: str, *statements: dict[str, Any]) -> tuple[str, str]:
+    """The keys of a new user of whom a policy says this."""
+    document = json.dumps({"Version": "2012-10-17", "Statement": statements})
+    told = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
+    await act(rig.metadata, "root", "CreateUser", told)
+    await act(rig.metadata, "root", "PutUserPolicy", told)
+    made: Any = await act(rig.metadata, "root", "CreateAccessKey", told)
+    return made["AccessKey"]["AccessKeyId"], made["AccessKey"]["SecretAccessKey"]
+
+
+def test_buckets_are_made_where_a_policy_says() -> None:
+    async def scenario(rig: Rig) -> None:
+        gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
+        may = {"Effect": "Allow", "Action": "s3:CreateBucket", "Resource": "arn:aws:s3:::*"}
+        for region, status in (("us-east-1", 200), ("sa-east-1", 403)):
+            here = {"Condition": {"StringLike": {"s3:LocationConstraint": region}}}
+            keys = await user_with(rig, region, may | here)
+            body = (
+                b"<CreateBucketConfiguration><LocationConstraint>us-east-1</LocationConstraint>"
+                b"</CreateBucketConfiguration>"
+            )
+            answer = await answer_of(gateway, signed(rig, "PUT", f"/new-{region}", body, *keys))
+            assert answer.status == status
+
+    run(scenario)
+
+
+def test_buckets_are_made_with_the_tags_that_a_policy_asks_for() -> None:
+    async def scenario(rig: Rig) -> None:
+        gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
+        may = {"Effect": "Allow", "Action": ["s3:CreateBucket", "s3:TagResource"], "Resource": "*"}
+        red = {"StringEquals": {"aws:RequestTag/team": "red"}}
+        only = {"ForAllValues:StringEquals": {"aws:TagKeys": ["team"]}}
+        keys = await user_with(rig, "u", may | {"Condition": red | only})
+        for number, (tags, status) in enumerate(
+            [
+                ({"team": "red"}, 200),
+                ({"team": "blue"}, 403),
+                ({}, 403),
+                ({"team": "red", "a": "b"}, 403),
+            ]
+        ):
+            told = "".join(f"<Tag><Key>{k}</Key><Value>{v}</Value></Tag>" for k, v in tags.items())
+            inside = f"<Tags>{told}</Tags>" if told else ""
+            body = f"<CreateBucketConfiguration>{inside}</CreateBucketConfiguration>".encode()
+            answer = await answer_of(gateway, signed(rig, "PUT", f"/new-{number}", body, *keys))
+            assert answer.status == status
+
+    run(scenario)
+
+
+def test_inventories_tell_what_a_policy_lets_them() -> None:
+    async def scenario(rig: Rig) -> None:
+        gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
+        fields = {"s3:InventoryAccessibleOptionalFields": ["Size", "ETag"]}
+        keys = await user_with(
+            rig,
+            "u",
+            {"Effect": "Allow", "Action": "s3:*", "Resource": "*"},
+            {
+                "Effect": "Deny",
+                "Action": "s3:PutInventoryConfiguration",
+                "Resource": "*",
+                "Condition": {"ForAnyValue:StringNotEquals": fields},
+            },
+        )
+        for field, status in (("Size", 200), ("LastModifiedDate", 403)):
+            body = (
+                "<InventoryConfiguration><Destination><S3BucketDestination><Format>CSV</Format>"
+                "<Bucket>arn:aws:s3:::bucket</Bucket></S3BucketDestination></Destination>"
+                "<IsEnabled>true</IsEnabled><Id>x</Id><IncludedObjectVersions>All</IncludedObjectVersions>"
+                f"<OptionalFields><Field>{field}</Field></OptionalFields>"
+                "<Schedule><Frequency>Daily</Frequency></Schedule></InventoryConfiguration>"
+            ).encode()
+            http = signed(rig, "PUT", "/bucket?inventory=&id=x", body, *keys)
+            assert (await answer_of(gateway, http)).status == status
+        assert (
+            await answer_of(gateway, signed(rig, "DELETE", "/bucket?inventory=&id=x", b"", *keys))
+        ).status == 204
+
+    run(scenario)
+
+
+def test_who_began_an_upload_may_list_its_parts_and_abort_it(tmp_path: Path) -> None:
+    """Who may only store; unless that is forbidden."""
+
+    async def main() -> None:
+        service = Service(tmp_path)
+        await service.start()
+        rig = service.rig
+        gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
+        store = {"Effect": "Allow", "Action": "s3:PutObject", "Resource": "*"}
+        never = {"Effect": "Deny", "Action": "s3:AbortMultipartUpload", "Resource": "*"}
+        keys = {
+            name: await user_with(rig, name, *statements)
+            for name, statements in {
+                "one": [store],
+                "other": [store],
+                "bound": [store, never],
+            }.items()
+        }
+
+        async def ask(name: str, method: str, target: str) -> S3Response:
+            return await answer_of(gateway, signed(rig, method, target, b"", *keys[name]))
+
+        for begins, name, listed, aborted in (
+            ("one", "other", 403, 403),
+            ("one", "one", 200, 204),
+            ("bound", "bound", 200, 403),
+        ):
+            begun = await ask(begins, "POST", "/bucket/k?uploads=")
+            target = f"/bucket/k?uploadId={text_of(begun, 'UploadId')}"
+            assert (await ask(name, "GET", target)).status == listed
+            assert (await ask(name, "DELETE", target)).status == aborted
+        await service.close()
+
+    asyncio.run(main())
+
+
+def test_what_nobody_uploaded_before_it_became_the_bucket_owners_is_judged_as_theirs() -> None:
+    async def scenario(rig: Rig) -> None:
+        await put(rig, "pub/k", owner=ANONYMOUS.account_id)
+        await put(rig, "k", owner=ANONYMOUS.account_id)
+        await open_up(rig)
+        context = context_of(rig)
+        for principal in (ANONYMOUS, OTHER, OWNER):
+            reading = admit(context, asked(key="pub/k"), principal, "s3:GetObject")
+            assert (await rig.metadata.lookup("bucket", "pub/k", reading))[1] is not None
+        reading = admit(context, asked(key="k"), OWNER, "s3:GetObject")
+        assert (await rig.metadata.lookup("bucket", "k", reading))[1] is not None
+        for principal in (ANONYMOUS, OTHER):
+            reading = admit(context, asked(key="k"), principal, "s3:GetObject")
+            with pytest.raises(S3Error):
+                await rig.metadata.lookup("bucket", "k", reading)
+
+    run(scenario)
+
+
+def test_what_is_missing_is_told_to_those_who_may_list() -> None:
+    async def scenario(rig: Rig) -> None:
+        await open_up(rig)
+        context = context_of(rig)
+        owner = admit(context, asked(key="pub/k"), OWNER, "s3:GetObject")
+        assert (await rig.metadata.lookup("bucket", "pub/k", owner))[1] is None
+        nobody = admit(context, asked(key="pub/k"), ANONYMOUS, "s3:GetObject")
+        with pytest.raises(S3Error):
+            await rig.metadata.lookup("bucket", "pub/k", nobody)
+
+    run(scenario)
+
+
+def test_a_copy_and_each_key_are_asked_apart() -> None:
+    async def scenario(rig: Rig) -> None:
+        await put(rig, "pub/k")
+        await put(rig, "k")
+        await open_up(rig)
+        context = context_of(rig)
+        principal = admit(context, asked("PUT", "pub/new"), OTHER, "s3:PutObject")
+        admission = admission_of(principal)
+        assert admission is not None
+        await rig.metadata.lookup("bucket", "pub/new", principal)
+        await rig.metadata.lookup("bucket", "pub/k", admission.for_source("bucket", "pub/k"))
+        with pytest.raises(S3Error):
+            await rig.metadata.lookup("bucket", "k", admission.for_source("bucket", "k"))
+        deleting = admission.for_key("pub/k", "s3:DeleteObject")
+        with pytest.raises(S3Error):
+            await rig.metadata.lookup("bucket", "pub/k", deleting)
+        entry = await rig.metadata.buckets.guess("bucket")
+        assert may(OWNER, entry, "s3:BypassGovernanceRetention", "k")
+        assert not may(principal, entry, "s3:BypassGovernanceRetention", "pub/k")
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "size_bytes"),
+    [
+        ("PUT", b"/bucket?policy", 10),
+        ("PUT", b"/bucket?acl", 10),
+        ("PUT", b"/bucket/k?acl", 10),
+        ("PUT", b"/bucket/k?tagging", 10),
+        ("PUT", b"/bucket/k", 10),
+        ("PUT", b"/bucket/k", None),
+        ("PUT", b"/new-bucket", 10),
+        ("POST", b"/bucket/k?uploadId=" + b"0" * 32, 10),
+    ],
+)
+def test_nobodys_body_is_not_read_before_it_is_let_in(
+    method: str, target: bytes, size_bytes: int | None
+) -> None:
+    async def scenario(rig: Rig) -> None:
+        gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
+        body = Unreadable(size_bytes)
+        http = HttpRequest(method, target, {"host": "h"}, body, False, "127.0.0.1", 0.0, "id")
+        answer = await answer_of(gateway, http)
+        assert (answer.status, http.error_code) == (403, "AccessDenied")
+        assert not body.touched
+
+    run(scenario)
+
+
+def test_nobody_is_let_in_where_a_policy_says_so() -> None:
+    async def scenario(rig: Rig) -> None:
+        await open_up(rig)
+        gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
+        body = Unreadable()
+        http = HttpRequest("PUT", b"/bucket?tagging", {"host": "h"}, body, False, "", 0.0, "id")
+        await answer_of(gateway, http)
+        assert body.touched
+
+    run(scenario)
+
+
+def signed(
+    rig: Rig,
+    method: str,
+    target: str,
+    body: bytes,
+    access_key: str = OWNER.access_key,
+    secret: str = "root-secret",
+) -> HttpRequest:
+    """A request whose body is read once, of the root's if no key is given."""
+    now = datetime.fromtimestamp(rig.clock.now_ns() / 1e9, UTC)
+    headers = {
+        "host": "h",
+        "x-amz-date": now.strftime("%Y%m%dT%H%M%SZ"),
+        "x-amz-content-sha256": UNSIGNED_PAYLOAD,
+    }
+    signatory = Signatory(access_key, secret, "us-east-1")
+    headers["authorization"] = authorization(signatory, method, target, headers)
+    headers["content-length"] = str(len(body))
+    once: Any = BytesBody(body)
+    return HttpRequest(method, target.encode(), headers, once, False, "", 0.0, "id")
+
+
+def test_presigned_urls_carry_headers_of_the_new_object(tmp_path: Path) -> None:
+    """The JavaScript SDK moves all of x-amz- there."""
+
+    async def main() -> None:
+        service = Service(tmp_path)
+        await service.start()
+        gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
+        now = datetime.fromtimestamp(service.rig.clock.now_ns() / 1e9, UTC)
+        target = signed_target(
+            Signatory(OWNER.access_key, "root-secret", "us-east-1"),
+            "PUT",
+            "/bucket/key?x-amz-website-redirect-location=%2Fthere",
+            "h",
+            now.strftime("%Y%m%dT%H%M%SZ"),
+            900,
+        ).encode()
+        body: Any = BytesBody(b"x")
+        headers = {"host": "h", "content-length": "1"}
+        http = HttpRequest("PUT", target, headers, body, False, "", 0.0, "id")
+        assert ((await answer_of(gateway, http)).status, http.error_code) == (200, "")
+        record = await service.record()
+        assert record is not None
+        assert record.headers == (("x-amz-website-redirect-location", "/there"),)
+        await service.close()
+
+    asyncio.run(main())
+
+
+def test_what_was_read_before_policies_had_to_be_asked_is_stored_all_the_same(
+    tmp_path: Path,
+) -> None:
+    """The key was presumed new, and is another account's object."""
+
+    async def main() -> None:
+        service = Service(tmp_path)
+        await service.start()
+        rig, metadata = service.rig, service.context.metadata
+        await put(rig, "theirs", owner=OTHER.account_id)
+        gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
+        await answer_of(gateway, signed(rig, "PUT", "/bucket/new", b"new"))
+        entry = await metadata.buckets.guess("bucket")
+        while not metadata.newness.expects(entry.bucket_id):
+            metadata.newness.saw(entry.bucket_id, new=True)
+        http = signed(rig, "PUT", "/bucket/theirs", b"mine")
+        assert ((await answer_of(gateway, http)).status, http.error_code) == (200, "")
+        assert await service.body("theirs") == b"mine"
+        await service.close()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("sign", "minutes", "status"),
+    [(signed_v4, 9, 204), (signed_v4, 11, 403), (signed_v2, 0, 403)],
+)
+def test_policies_know_how_a_form_is_signed_and_when(
+    sign: Any, minutes: int, status: int, tmp_path: Path
+) -> None:
+    async def main() -> None:
+        service = Service(tmp_path)
+        await service.start()
+        await open_up(service.rig, YOUNG_AND_OF_VERSION_4)
+        service.rig.clock.now_ms = int((time.time() + minutes * 60) * 1000)
+        gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
+        fields = sign(
+            OWNER.access_key, "root-secret", [{"bucket": "bucket"}, {"key": "k"}], seconds=3600
+        )
+        data = form([("key", "k"), *fields], b"x")
+        headers = {"host": "h", "content-type": FORM_TYPE, "content-length": str(len(data))}
+        body: Any = BytesBody(data)
+        http = HttpRequest("POST", b"/bucket", headers, body, False, "", 0.0, "id")
+        assert (await answer_of(gateway, http)).status == status
+        await service.close()
+
+    asyncio.run(main())

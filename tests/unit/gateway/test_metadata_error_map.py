@@ -1,0 +1,93 @@
+"""Every error of the lower layers maps to an S3 error."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from gateway.context import Context
+from gateway.failures import refusal_of
+from gateway.http.message import HttpRequest
+from gateway.iam.service import QueryService
+from gateway.metadata.errors import MetadataError, NoSuchBucket, NoSuchKey
+from gateway.metadata.records import ObjectRecordDamaged
+from gateway.objects.errors import BlobDamaged, BlobOutOfReach, ObjectsError
+from gateway.operations.error_map import ERROR_MAP, to_s3_error
+from gateway.s3.errors import ErrorCode, S3Error
+from placement.errors import OutcomeUnknown, PlacementError
+from tests.support.doubles.s3_requests import request_of
+
+
+def family(kind: type[Exception]) -> list[type[Exception]]:
+    return [kind, *(each for child in kind.__subclasses__() for each in family(child))]
+
+
+HOMES = ("gateway.metadata.errors", "gateway.objects.errors", "placement.errors")
+
+
+@pytest.mark.parametrize("base", [MetadataError, ObjectsError, PlacementError])
+def test_every_class_has_a_row(base: type[Exception]) -> None:
+    without = [
+        kind.__name__ for kind in family(base) if kind.__module__ in HOMES and kind not in ERROR_MAP
+    ]
+    assert without == []
+
+
+def test_rows_answer_and_everything_else_is_our_bug() -> None:
+    answer = to_s3_error(NoSuchKey("é".encode()))
+    assert answer is not None
+    assert (answer.code, answer.details) == (ErrorCode.NO_SUCH_KEY, {"Key": "é"})
+    unknown = to_s3_error(OutcomeUnknown("lost"))
+    assert unknown is not None
+    assert unknown.code.status == 503
+    own = S3Error(ErrorCode.INVALID_RANGE)
+    assert to_s3_error(own) is own
+    assert to_s3_error(KeyError("bug")) is None
+
+
+@pytest.mark.parametrize(
+    ("error", "code"),
+    [
+        (BlobDamaged("1 of 2"), ErrorCode.SERVICE_UNAVAILABLE),
+        (BlobOutOfReach("1 of 2"), ErrorCode.SERVICE_UNAVAILABLE),
+        (ObjectRecordDamaged("no record"), ErrorCode.INTERNAL_ERROR),
+    ],
+)
+def test_data_that_cannot_be_read_are_no_bug(
+    error: Exception, code: ErrorCode, caplog: pytest.LogCaptureFixture
+) -> None:
+    http = HttpRequest("GET", b"/b/k", {}, b"", False, "", 0.0, "id")  # type: ignore[arg-type]
+    answer = refusal_of(http, error)
+    assert answer.code is code
+    assert answer.message != code.message  # it says what to do
+    assert (http.met_bug, http.met_unreadable) == (False, True)
+    assert [(line.levelname, line.exc_info) for line in caplog.records] == [("WARNING", None)]
+
+
+def test_a_bug_in_iam_counts_as_one() -> None:
+    class Broken:
+        async def identity(self, access_key: str) -> None:
+            raise KeyError("bug")
+
+    nothing: Any = None
+    metadata: Any = Broken()
+    service = QueryService(Context(metadata, nothing, nothing, nothing, "us-east-1"))
+    signed = {
+        "Authorization": "AWS4-HMAC-SHA256 Credential=AK/20260101/us-east-1/iam/aws4_request, "
+        f"SignedHeaders=host;x-amz-date, Signature={'0' * 64}",
+        "x-amz-date": "20260101T000000Z",
+    }
+    http = HttpRequest("POST", b"/", {}, nothing, False, "", 0.0, "id")
+    answer = asyncio.run(service(request_of("POST", "http://host/", signed), http))
+    assert answer.status == 500
+    assert http.met_bug
+
+
+def test_a_bucket_that_cannot_be_is_told_from_one_that_is_not() -> None:
+    for name, code in [
+        *((name, ErrorCode.NO_SUCH_BUCKET) for name in ("abc", "Old_Name", "a" * 255)),
+        *((name, ErrorCode.INVALID_BUCKET_NAME) for name in ("a", "s3:", "a+b", "é" * 3)),
+    ]:
+        answer = to_s3_error(NoSuchBucket(name))
+        assert answer is not None
+        assert (answer.code, answer.details) == (code, {"BucketName": name})

@@ -1,0 +1,79 @@
+"""Answers of the website port."""
+
+from pathlib import Path
+
+import pytest
+
+from gateway.http.body import NoBody
+from gateway.http.message import HttpRequest
+from gateway.s3.message import S3Response
+from gateway.website import WebsitePort
+from tests.support.doubles.multipart_service import Run, Service, runner_in
+
+WEBSITE = (
+    b"<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
+    b"</WebsiteConfiguration>"
+)
+PUBLIC = (
+    b'{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Principal": "*",'
+    b' "Action": "s3:GetObject", "Resource": "arn:aws:s3:::bucket/*"}]}'
+)
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """Runs a scenario."""
+    return runner_in(tmp_path, monkeypatch)
+
+
+async def ask(service: Service, path: str, method: str = "GET", **headers: str) -> S3Response:
+    named = {name.replace("_", "-"): value for name, value in headers.items()}
+    request = HttpRequest(
+        method, path.encode(), {"host": "bucket", **named}, NoBody(),
+        secure=False, remote="192.0.2.7", received_monotonic=0.0, request_id="ID1",
+    )  # fmt: skip
+    return await WebsitePort(service.context, domains=())(request)
+
+
+async def publish(service: Service) -> None:
+    """After the last write: with a policy, only admitted requests are served."""
+    await service.call("PutBucketWebsite", "PUT", "?website", WEBSITE)
+    await service.call("PutBucketPolicy", "PUT", "?policy", PUBLIC)
+
+
+@pytest.mark.parametrize("method", ["GET", "HEAD"])
+def test_an_object_that_moved_says_so_for_ranges_and_on_conditions(run: Run, method: str) -> None:
+    async def scenario(service: Service) -> None:
+        made = await service.call("PutObject", "PUT", "film", b"")
+        etag = dict(made.headers)["ETag"]
+        await service.call("PutObject", "PUT", "film", b"", x_amz_website_redirect_location="/new")
+        await service.call("PutObject", "PUT", "new", b"film")
+        await publish(service)
+        asked: list[dict[str, str]] = [
+            {"range": "bytes=0-"},
+            {"if_none_match": etag},
+            {"if_match": '"another"'},
+        ]
+        for headers in asked:
+            answer = await ask(service, "/film", method, **headers)
+            assert (answer.status, answer.headers) == (301, [("Location", "/new")])
+        assert (await ask(service, "/new", method, range="bytes=0-1")).status == 206
+
+    run(scenario)
+
+
+def test_other_websites_may_use_what_the_rules_of_the_bucket_allow(run: Run) -> None:
+    async def scenario(service: Service) -> None:
+        rule = b"<AllowedOrigin>http://a.test</AllowedOrigin><AllowedMethod>GET</AllowedMethod>"
+        rules = b"<CORSConfiguration><CORSRule>" + rule + b"</CORSRule></CORSConfiguration>"
+        await service.call("PutBucketCors", "PUT", "?cors", rules)
+        await service.call("PutObject", "PUT", "font", b"font")
+        await publish(service)
+        for path, status in (("/font", 200), ("/none", 403)):
+            answer = await ask(service, path, origin="http://a.test")
+            assert answer.status == status
+            assert ("Access-Control-Allow-Origin", "http://a.test") in answer.headers
+        answer = await ask(service, "/font", origin="http://b.test")
+        assert "Access-Control-Allow-Origin" not in dict(answer.headers)
+
+    run(scenario)

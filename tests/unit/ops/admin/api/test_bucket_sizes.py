@@ -1,0 +1,127 @@
+"""Sizes of buckets for operators, how they grow, and queries of the admin port that are none."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from gateway.domain.quotas import Quota
+from gateway.metadata import keys
+from gateway.metadata.records import encode
+from gateway.metadata.settings.limit_changes import set_bucket_quota
+from gateway.metadata.settings.limit_records import UsageRecord
+from ops.admin.api.bucket_sizes import BUCKETS_MAX, BucketLook, bucket_sizes
+from ops.admin.api.server import authorizer
+from ops.admin.errors import AdminError
+from ops.history.sizes import DAY_SECONDS, samples_in
+from ops.keeper.buckets.size_samples import SizeSamples
+from placement.ids import DriveId
+from placement.metastore.interface import DeleteRange, Put, Txn
+from storage_node.interface import DriveCondition, DriveReport
+from tests.support.doubles.metadata_doubles import OWNER, Rig
+
+DRIVE = DriveId(bytes(16))
+
+
+class Drives:
+    """A node with one drive."""
+
+    condition = DriveCondition.UP
+    free_bytes = 90
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        return (DriveReport(DRIVE, "/mnt/d1", self.condition, 100, self.free_bytes, 0, 0, 0, ""),)
+
+
+async def hold(rig: Rig, bucket_id: bytes, name: str, size_bytes: int) -> None:
+    """As the keeper publishes what it counted."""
+    usage = UsageRecord(
+        bucket=name, owner="o", revision=1, counted_ms=1, objects=1, size_bytes=size_bytes
+    )
+    await rig.memory.txn(Txn((), (Put(keys.usage(bucket_id), encode(usage)),)))
+    await rig.metadata.quotas.mirror.load()
+
+
+async def told(rig: Rig, *names: str) -> Any:
+    return await bucket_sizes(rig.metadata, rig.clock.now_ns() / 1e9, names)
+
+
+def test_the_largest_or_the_named_buckets_are_told() -> None:
+    async def run() -> None:
+        rig = Rig()
+        await rig.ready("b1")
+        await set_bucket_quota(rig.metadata, "b1", Quota(10, None))
+        for number in range(BUCKETS_MAX + 5):
+            await hold(rig, number.to_bytes(8, "big"), f"other{number}", number)
+        largest = await told(rig)
+        assert len(largest.buckets) == BUCKETS_MAX
+        assert largest.buckets[0].name == f"other{BUCKETS_MAX + 4}"
+        assert not largest.all_followed
+        await hold(rig, (await rig.metadata.bucket("b1", OWNER)).bucket_id, "b1", 1)
+        (named,) = (await told(rig, "b1", "unknown")).buckets
+        assert (named.size_bytes, named.max_bytes, named.max_objects) == (1, 10, None)
+        looks = (await told(rig, "b1", "unknown")).looks
+        assert looks == {"b1": BucketLook(versioning="", is_public=False)}
+
+    asyncio.run(run())
+
+
+def test_growth_is_told_once_it_is_known() -> None:
+    async def run() -> None:
+        rig = Rig()
+        await rig.ready("old")
+        old = (await rig.metadata.bucket("old", OWNER)).bucket_id
+        duty = SizeSamples(rig.metadata, {"n": Drives()}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
+
+        async def pass_days(days: float) -> None:
+            rig.clock.now_ms += int(days * DAY_SECONDS * 1000)
+            while await duty.work():
+                pass
+
+        await pass_days(50)  # nobody counted it
+        await hold(rig, old, "old", 100)
+        await rig.metadata.create_bucket("new", OWNER, "us-east-1")
+        new = (await rig.metadata.bucket("new", OWNER)).bucket_id
+        await hold(rig, new, "new", 7)
+        await pass_days(0.3)
+        assert {(b.name, b.day_bytes, b.month_bytes) for b in (await told(rig)).buckets} == {
+            ("old", None, None), ("new", 7, 7),
+        }  # fmt: skip
+        for day in range(40):
+            await hold(rig, old, "old", 100 + day)
+            await pass_days(1)
+        await hold(rig, old, "old", 90)
+        (grown,) = (await told(rig, "old")).buckets
+        assert (grown.day_bytes, grown.month_bytes) == (90 - 138, 90 - 109)
+        await rig.memory.txn(Txn((), (DeleteRange(keys.usage(new)),)))
+        await rig.metadata.quotas.mirror.load()
+        await pass_days(1)
+        assert (await rig.memory.get_many([keys.sizes(new)])) == (None,)
+
+    asyncio.run(run())
+
+
+def test_drives_are_noted_while_all_are_there() -> None:
+    async def run() -> None:
+        rig = Rig()
+        await rig.ready()
+        await rig.metadata.quotas.mirror.load()
+        drives = Drives()
+        duty = SizeSamples(rig.metadata, {"n": drives}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
+        for condition in (DriveCondition.UP, DriveCondition.MISSING, DriveCondition.FULL):
+            drives.condition = condition
+            drives.free_bytes -= 10
+            for _ in range(3):
+                await duty.work()
+            rig.clock.now_ms += DAY_SECONDS * 1000
+        (found,) = await rig.memory.get_many([keys.SPACE])
+        assert [sample.size_bytes for sample in samples_in(found)] == [20, 40]
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("query", [b"a=%zz", b"a&" * 200])
+def test_a_broken_query_is_refused(query: bytes) -> None:
+    with pytest.raises(AdminError) as refused:
+        asyncio.run(authorizer(lambda: None)("GET", b"/api/v1/status", query, {}, b""))  # type: ignore[arg-type]
+    assert refused.value.status == 400

@@ -1,0 +1,101 @@
+"""`ostraka admin init`."""
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from ops.admin import cluster as cluster_admin
+from ops.cli.admin.main import admin
+from ops.config.process_settings import ClusterSettings
+from ops.config.serve_config import Credentials, Secret
+from ops.errors import Refused
+from placement.cluster_map import ClusterMap
+from placement.membership.registrar import Registrar
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+from tests.unit.placement.membership.test_membership import drive, node
+
+
+def test_who_waits_in_vain_is_told_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene() -> None:
+        metastore = MemoryMetastore(SystemClock())
+
+        async def opened(*_: Any) -> tuple[MemoryMetastore, None]:
+            return metastore, None
+
+        monkeypatch.setattr(cluster_admin, "open_cluster", opened)
+        registrar = Registrar(metastore, node(), SystemClock())
+        await registrar.start([drive()])
+        settings = ClusterSettings(etcd=[], cluster_key=bytes(32))
+        credentials = Credentials("an-access-key", Secret("a-secret-of-some-length"))
+        with pytest.raises(Refused, match=r"^1 of 3 drives .* 0\.1 s \(nodes: n1:9100 with 1\)$"):
+            await cluster_admin.init(settings, credentials, scheme=None, drives=3, wait_seconds=0.1)
+        await registrar.close()
+
+    asyncio.run(scene())
+
+
+def test_credentials_that_cannot_be_written_are_refused_before_the_cluster_is_made(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """They are shown once: whoever loses them has lost the new cluster."""
+    key, used = tmp_path / "cluster.key", tmp_path / "used.json"
+    assert CliRunner().invoke(admin, ["key", str(key)]).exit_code == 0
+    used.write_text("of another cluster")
+
+    async def made(*_: Any, **__: Any) -> None:
+        raise AssertionError("too late to refuse")
+
+    monkeypatch.setattr(cluster_admin, "init", made)
+    for file in (tmp_path / "none" / "root.json", tmp_path, used):
+        options = ["--etcd", "http://127.0.0.1:1", "--cluster-key-file", str(key)]
+        done = CliRunner().invoke(admin, ["init", *options, "--credentials-file", str(file)])
+        assert done.exit_code == 2
+        assert str(file) in done.stderr
+    assert used.read_text() == "of another cluster"
+    refused = CliRunner().invoke(admin, ["key", str(tmp_path / "none" / "cluster.key")])
+    assert refused.exit_code == 1
+    assert "No such file" in refused.stderr
+
+
+def test_drives_that_hold_data_get_no_new_map_unless_it_may_go(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Their map was lost with an etcd: the sweep would remove all that they hold."""
+
+    async def scene() -> None:
+        metastore = MemoryMetastore(SystemClock())
+
+        async def opened(*_: Any) -> tuple[MemoryMetastore, None]:
+            return metastore, None
+
+        async def stays_open() -> None:
+            pass
+
+        monkeypatch.setattr(cluster_admin, "open_cluster", opened)
+        monkeypatch.setattr(metastore, "close", stays_open)
+        registrar = Registrar(metastore, node(), SystemClock())
+        await registrar.start([msgspec.structs.replace(drive(), holds_shards=True)])
+        settings = ClusterSettings(etcd=[], cluster_key=bytes(32))
+        credentials = Credentials("AN_ACCESS_KEY", Secret("a-secret-of-some-length"))
+
+        async def init(*, discard_data: bool) -> ClusterMap:
+            return await cluster_admin.init(
+                settings,
+                credentials,
+                scheme=None,
+                drives=1,
+                wait_seconds=1,
+                discard_data=discard_data,
+            )
+
+        with pytest.raises(Refused, match="1 drives hold data of a cluster whose metadata is gone"):
+            await init(discard_data=False)
+        assert (await init(discard_data=True)).epoch == 1
+        await registrar.close()
+
+    asyncio.run(scene())

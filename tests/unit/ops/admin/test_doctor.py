@@ -1,0 +1,91 @@
+"""What `ostraka admin doctor` finds, and that each finding names a page that is there."""
+
+import ast
+import re
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from ops.admin import doctor
+from ops.admin.doctor import CHECKS, Disk, Facts, book_path, findings_of
+from ops.admin.doctor_inputs import certificate_days, clock_is_kept
+from ops.config.process_settings import ProcessSettings
+from ops.health.inputs import Etcd, EtcdMember, LocalMetadata
+from tests.support.doubles.certificates import certificate_for_loopback
+from tests.support.doubles.health_inputs import cluster, document, machine
+
+ONE_DOWN = [EtcdMember(name=f"m{number}", is_online=number != 2) for number in (1, 2, 3)]
+FULL_DISK = LocalMetadata(directory="/srv", is_full=True)
+
+
+def drives(conditions="uuuuuu", **more):
+    return document(machine(conditions, **more))
+
+
+def of_cluster(**more):
+    return {"status": document(cluster("uu uu uu", **more))}
+
+
+def disk(path: str, device: int, filesystem: str = "xfs", free_share: float = 0.5) -> Disk:
+    return Disk(path=path, device=device, filesystem=filesystem, free_share=free_share)
+
+
+def test_a_store_that_is_well_has_no_findings() -> None:
+    disks = tuple(disk(f"/mnt/d{number}", number) for number in range(1, 7))
+    assert findings_of(Facts(status=drives(), disks=disks)) == []
+
+
+@pytest.mark.parametrize(
+    ("facts", "check", "said"),
+    [
+        (of_cluster(metadata=Etcd(members=ONE_DOWN)), "etcd", "etcd member m2 is down"),
+        (of_cluster(clock_offsets={"m1": 0, "m2": 7200, "m3": 0}), "clocks", "m2 differs"),
+        ({"clock_is_kept": False}, "clocks", "start chrony"),
+        ({"clocks": {"m2": -3.0, "m1": 0.2}}, "clocks", "the clock of m2 is 3.0 s behind"),
+        ({"etcd_version": "3.5.9"}, "etcd", "etcd 3.5.9 may"),
+        (of_cluster(metadata=Etcd(is_full=True)), "etcd", "etcd is full"),
+        ({"status": drives(metadata=FULL_DISK)}, "space", "The disk of /srv, which holds"),
+        ({"status": drives("uuuuuf")}, "space", "is full: /mnt/d6"),
+        ({"disks": (disk("/srv", 9, free_share=0.02),)}, "space", "the disk of /srv has 2% free"),
+        ({"drive_flush_seconds": {"/mnt/d1": (100, 25.0)}}, "flush times", "takes 250 ms"),
+        ({"commits": 100, "commit_seconds": 9.0}, "flush times", "commit of metadata takes 90 ms"),
+        ({"round_trips": {"m1": 0.001, "m2": None}}, "network", "node m2 does not answer"),
+        ({"round_trips": {"m1": 0.08}}, "network", "answers after 80 ms"),
+        ({"certificates": {"/c.pem": 5.0}}, "certificates", "runs out in 5 days"),
+        ({"certificates": {"/c.pem": -1.0}}, "certificates", "has run out"),
+        (of_cluster(versions={"m1": "a", "m2": "b"}), "versions", "a (m1); b (m2)"),
+        ({"disks": (disk("/mnt/d1", 1), disk("/mnt/d2", 1))}, "settings", "on one disk"),
+        ({"disks": (disk("/mnt/d1", 1, "tmpfs"),)}, "settings", "in memory"),
+        ({"disks": (disk("/mnt/d1", 1, "nfs4"),)}, "settings", "on nfs4"),
+        ({"is_open_without_tls": True}, "settings", "without TLS"),
+        ({"regions": {"m2": "eu-1", "m1": "us-1"}}, "settings", "m1 us-1, m2 eu-1"),
+        ({"descriptors_max": 1024}, "settings", "LimitNOFILE="),
+        ({"status": drives("u", scheme=(1, 0))}, "settings", "no parity"),
+    ],
+)
+def test_each_trouble_is_found_alone(facts: dict[str, Any], check: str, said: str) -> None:
+    (finding,) = findings_of(Facts(**{"status": drives(), **facts}))
+    assert finding.check == check
+    assert said in finding.sentence
+    assert Path(book_path(finding.runbook)).is_file()
+
+
+def test_every_page_that_a_check_names_is_there() -> None:
+    source = Path(doctor.__file__).read_text()
+    texts = [node.value for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Constant)]
+    named = {t for t in texts if isinstance(t, str) and re.fullmatch(r"Ostraka\w+|[\w-]+\.md", t)}
+    assert len(named) > 5
+    assert [name for name in named if not Path(book_path(name)).is_file()] == []
+    assert len(CHECKS) == 10
+
+
+def test_certificates_are_read_where_they_are(tmp_path: Path) -> None:
+    certificate, _ = certificate_for_loopback(tmp_path)
+    settings = ProcessSettings(role="keeper", cluster_key=b"", tls_cert=str(certificate))
+    (days,) = certificate_days(settings, 0.0).values()
+    assert days > 20_000
+    settings = msgspec.structs.replace(settings, tls_cert=str(tmp_path / "none.pem"))
+    assert certificate_days(settings, 0.0) == {str(tmp_path / "none.pem"): -1.0}
+    assert clock_is_kept() in (True, False)

@@ -1,0 +1,66 @@
+"""What machines and drives hold, and what another one or a lost one would change."""
+
+import pytest
+
+from ops.admin.cluster import plan_of
+from ops.admin.drive_shares import (
+    examples_of,
+    homes_of,
+    shares_of,
+    unreadable_without,
+    with_another_drive,
+    with_another_machine,
+)
+from placement.cluster_map import ClusterMap
+from placement.hashing import Placement
+from placement.map_changes import drain, first_map, put_out
+from placement.schemes import Scheme
+from tests.unit.placement.test_map_changes import TIB, ids, record
+
+
+def hosts(count: int, drives: int = 3) -> ClusterMap:
+    """So many machines, each with so many drives."""
+    records = [
+        record(host * drives + drive, f"h{host}", capacity=TIB * (1 + drive))
+        for host in range(count)
+        for drive in range(drives)
+    ]
+    return first_map(records, Scheme(4, 2), 4096)
+
+
+def test_shares_follow_the_size_of_drives_and_are_everything() -> None:
+    now = hosts(4)
+    shares = shares_of(homes_of(Placement(now)))
+    assert sum(shares.values()) == pytest.approx(1)
+    small, _, large = (shares[drive] for drive in ids(0, 1, 2))
+    assert large > 2 * small
+    assert {len(set(example)) for example in examples_of(homes_of(Placement(now)))} == {6}
+
+
+def test_another_machine_takes_its_share_and_nothing_else_moves() -> None:
+    now = hosts(4)
+    plan = plan_of(now, with_another_machine(now), [])
+    known = {drive.drive_id for drive in now.drives}
+    assert plan.moved_share == pytest.approx(1 / 5, abs=0.02)
+    to_new = sum(part for drive, part in plan.taken.items() if drive not in known)
+    assert to_new / plan.moved_share > 0.9
+    moving = drain(hosts(5), ids(0))
+    assert len(with_another_machine(moving).drives) == 18, "also while something moves"
+
+
+def test_another_drive_joins_the_only_machine() -> None:
+    now = first_map([record(n, "local") for n in range(6)], Scheme(4, 2), 4096)
+    plan = plan_of(now, with_another_drive(now), [])
+    assert plan.moved_share == pytest.approx(1 / 7, abs=0.01)
+    assert {drive.host for drive in plan.new.drives} == {"local"}
+
+
+def test_what_could_not_be_read_without_some_drives() -> None:
+    now = hosts(4)
+    homes = homes_of(Placement(now))
+    one, two = ids(0, 1, 2), ids(0, 1, 2, 3, 4, 5)
+    assert unreadable_without(homes, one, 2) == 0
+    assert unreadable_without(homes, two, 2) > 0.5
+    assert unreadable_without(homes, ids(*range(12)), 2) == 1
+    rebuilt = plan_of(now, put_out(now, one), [])
+    assert rebuilt.moved_share == pytest.approx(1 / 4, abs=0.02)

@@ -1,0 +1,110 @@
+"""Remote stores: validation and encrypted secrets."""
+
+import asyncio
+
+import pytest
+
+from gateway.domain.replication import Target, target_of
+from gateway.metadata.settings.remotes import (
+    REMOTES_MAX,
+    NoSuchRemote,
+    RemoteExists,
+    RemoteInvalid,
+    RemoteRecord,
+)
+from ops.admin.remotes import RemotesOfStore
+from placement.metastore.interface import Range
+from tests.support.doubles.metadata_doubles import Rig
+
+URL = "https://store.example:9000"
+
+
+def made(*said: str) -> RemoteRecord:
+    return asyncio.run(Rig().metadata.remotes.create(*said))
+
+
+@pytest.mark.parametrize(
+    ("url", "stored"),
+    [
+        (URL, URL),
+        (f"{URL}/", URL),
+        ("http://[::1]:80", "http://[::1]:80"),
+    ],
+)
+def test_a_store_is_named_by_its_address(url: str, stored: str) -> None:
+    assert made("other", url, "AKIA", "secret").url == stored
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        *("", "store.example", "ftp://store.example", "http://", "http://a b", f"{URL}\n"),
+        *(f"{URL}/path", f"{URL}/?a", f"{URL}/#a", f"{URL}0000", "http://ann:hidden@store.example"),
+    ],
+)
+def test_other_addresses_are_refused_and_no_password_is_shown(url: str) -> None:
+    with pytest.raises(RemoteInvalid) as raised:
+        made("other", url, "AKIA", "secret")
+    assert "hidden" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        ("", URL, "AKIA", "hidden"),
+        ("a/b", URL, "AKIA", "hidden"),
+        ("other", URL, "", "hidden"),
+        ("other", URL, "AKIA,", "hidden"),
+        ("other", URL, "AKIA", ""),
+        ("other", URL, "AKIA", "hidden\r\nA: b"),
+        ("other", URL, "AKIA", "hidden", "a/b"),
+    ],
+)
+def test_what_could_not_sign_is_refused(said: tuple[str, ...]) -> None:
+    with pytest.raises(RemoteInvalid) as raised:
+        made(*said)
+    assert "hidden" not in str(raised.value)
+
+
+def test_a_remote_lasts_until_it_is_replaced_or_deleted() -> None:
+    async def run() -> None:
+        rig = Rig()
+        remotes = rig.metadata.remotes
+        first = await remotes.create("other", URL, "AKIA", "olive-secret")
+        assert (first.region, remotes.secret_of(first)) == ("us-east-1", "olive-secret")
+        with pytest.raises(RemoteExists):
+            await remotes.create("other", "http://elsewhere", "AKIA", "fig")
+        assert await remotes.read("other") == first
+        await remotes.create("other", URL, "AKIB", "fig", "eu-west-1", replace=True)
+        (changed,) = await remotes.list()
+        assert (changed.access_key, changed.region) == ("AKIB", "eu-west-1")
+        assert remotes.secret_of(changed) == "fig"
+        stored = await rig.memory.range(Range(b"\x00", b"\xff"))
+        assert not any(b"olive" in kv.value or b"fig" in kv.value for kv in stored.kvs)
+        await remotes.delete("other")
+        assert not await remotes.has("other")
+        with pytest.raises(NoSuchRemote):
+            await remotes.delete("other")
+
+    asyncio.run(run())
+
+
+def test_there_is_a_bound() -> None:
+    async def run() -> None:
+        remotes = Rig().metadata.remotes
+        for number in range(REMOTES_MAX):
+            await remotes.create(str(number), URL, "AKIA", "secret")
+        with pytest.raises(RemoteInvalid, match="already"):
+            await remotes.create("more", URL, "AKIA", "secret")
+        await remotes.create("7", URL, "AKIA", "another", replace=True)
+
+    asyncio.run(run())
+
+
+def test_the_arn_that_operators_are_told_names_a_bucket_of_the_remote() -> None:
+    async def run() -> None:
+        remotes = RemotesOfStore(Rig().metadata)
+        view = await remotes.create("other", URL, "AKIA", "secret", "us-east-1", replace=False)
+        assert target_of(view.arn) == Target("other", "BUCKET")
+
+    asyncio.run(run())

@@ -1,0 +1,66 @@
+"""How commands ask the admin port."""
+
+import http.server
+import ssl
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from ops.cli.admin import client
+from ops.config.serve_config import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from tests.helm.certificate import make_certificate
+
+
+class Admin(http.server.BaseHTTPRequestHandler):
+    """Answers whatever is asked."""
+
+    def do_GET(self) -> None:
+        body = b"<!doctype html>" if self.path == "/page" else b'{"state": "ok"}'
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_: object) -> None:
+        """Silence."""
+
+
+def url_of(server: http.server.ThreadingHTTPServer) -> str:
+    return f"http://127.0.0.1:{server.server_address[1]}"
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[http.server.ThreadingHTTPServer]:
+    """On the usual port, with root's keys in the environment, as in a pod."""
+    monkeypatch.setenv(ROOT_ACCESS_KEY, "ROOT")
+    monkeypatch.setenv(ROOT_SECRET_KEY, "root-secret")
+    made = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Admin)
+    monkeypatch.setattr("ops.cli.admin.client.URL_DEFAULT", url_of(made))
+    threading.Thread(target=made.serve_forever, args=(0.01,), daemon=True).start()
+    yield made
+    made.shutdown()
+    made.server_close()
+
+
+def test_the_port_of_this_machine_is_asked_with_and_without_tls(
+    server: http.server.ThreadingHTTPServer, tmp_path: Path
+) -> None:
+    assert client.call(url_of(server), None, "GET", "/api/v1/status") == {"state": "ok"}
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(*make_certificate(tmp_path, "DNS:s3.example.org"))
+    server.socket = context.wrap_socket(
+        server.socket, server_side=True, do_handshake_on_connect=False
+    )
+    assert client.call(url_of(server), None, "GET", "/api/v1/status") == {"state": "ok"}
+    other = url_of(server).replace("127.0.0.1", "localhost")
+    with pytest.raises(client.Refusal, match="cannot be reached"):
+        client.call(other, None, "GET", "/api/v1/status")
+
+
+def test_a_port_that_serves_pages_is_no_admin_port(
+    server: http.server.ThreadingHTTPServer,
+) -> None:
+    with pytest.raises(client.Refusal, match="--url names another port"):
+        client.call(url_of(server), None, "GET", "/page")

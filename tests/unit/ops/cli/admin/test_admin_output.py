@@ -1,0 +1,38 @@
+"""Tables of `ostraka admin`."""
+
+import pytest
+
+from ops.cli.admin.iam import _tell
+from ops.cli.admin.output import print_items
+from ops.cli.admin.rebuild import _say
+from ops.cli.admin.requests import show_top
+
+
+@pytest.mark.parametrize("length", [10, 254])
+def test_a_table_shows_every_value_whole(length: int, capsys: pytest.CaptureFixture[str]) -> None:
+    made = {"email": "e" * length, "secret_key": "s" * 40, "url": "https://[fd00::1]:9000"}
+    print_items([made], {name: name for name in made}, as_json=False)
+    shown = capsys.readouterr().out
+    assert [value for value in made.values() if value not in shown] == []
+    assert max(map(len, shown.splitlines())) < length + 90, "no wider than what it holds"
+
+
+def test_top_tells_buckets_apart_in_a_narrow_terminal(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    numbers = ("requests", "errors", "bytes_in", "bytes_out", "seconds", "slowest_seconds")
+    place = {"operation": "GetObject", **dict.fromkeys(numbers, 1000.0)}
+    names = [f"logs-of-customer-number-{number}" for number in (1, 2)]
+    show_top({"seconds": 2.0, "drives": [], "places": [{**place, "bucket": n} for n in names]})
+    shown = "".join(line.split(" ", 1)[0] for line in capsys.readouterr().out.splitlines())
+    assert [name for name in names if name not in shown] == []
+
+
+def test_texts_of_users_do_not_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    odd = "a\x1b[2J\nb"
+    _tell({"Description": odd}, as_json=False)
+    found = {"created_ms": 0, "bucket": "b", "key": odd, "size_bytes": 1, "readable": True}
+    _say(found, as_json=False)
+    lines = capsys.readouterr().out.splitlines()
+    assert [r"a\x1b[2J\nb" in line for line in lines] == [True, True]

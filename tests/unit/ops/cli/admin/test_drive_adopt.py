@@ -1,0 +1,94 @@
+"""`ostraka admin drive adopt`: refusals, and the identity of the new drive."""
+
+import os
+import socket
+from pathlib import Path
+
+import pytest
+
+from ops.admin import drive_successor
+from ops.admin.drive_successor import AdoptionRefused, DeadDrive, Owner, owner_of, refuse_unfit
+from ops.cli.admin.drive_adopt_cluster import nodes_here
+from ops.runtime import mounts
+from placement.ids import DriveId, Slot
+from placement.membership.records import NodeRecord
+from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
+from storage_node.formats.identity import IDENTITY_NAME
+
+
+def gone(path: Path) -> DeadDrive:
+    """A drive of the one who owns that folder."""
+    return DeadDrive(DriveId(bytes(16)), Slot(0), "missing", b"c" * 16, owner_of(path))
+
+
+def test_a_link_is_a_mount_where_it_leads_to_one(tmp_path, monkeypatch):
+    mount, below, link = tmp_path / "mount", tmp_path / "below", tmp_path / "link"
+    mount.mkdir()
+    below.mkdir()
+    monkeypatch.setattr(
+        mounts, "read_mounts", lambda: [mounts.Mount(str(mount), "/", 1, "xfs", ())]
+    )
+    link.symlink_to(below)
+    with pytest.raises(AdoptionRefused, match="nothing is mounted"):
+        refuse_unfit(link, gone(tmp_path), no_mount=False)
+    link.unlink()
+    link.symlink_to(mount)
+    refuse_unfit(link, gone(tmp_path), no_mount=False)
+
+
+def test_an_identity_that_root_writes_belongs_to_the_stores_user_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A command that is killed must leave none that the store cannot read."""
+    owner = tmp_path.stat()
+    given: list[tuple[int, int]] = []
+
+    def fchown(_: int, user: int, group: int) -> None:
+        assert not (tmp_path / IDENTITY_NAME).exists()
+        given.append((user, group))
+
+    monkeypatch.setattr(os, "geteuid", lambda: owner.st_uid + 1)
+    monkeypatch.setattr(os, "fchown", fchown)
+    drive_successor._identify(tmp_path, gone(tmp_path))
+    assert given == [(owner.st_uid, owner.st_gid)]
+
+
+def test_a_volume_of_root_that_the_store_may_write_to_is_taken(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As Kubernetes hands it out; nobody is root in the pod, who could give it to the store's user."""
+    user = tmp_path.stat().st_uid + 1
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    dead = gone(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
+    identity = drive_successor.prepare(tmp_path, dead, no_mount=True)
+    assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "nothing was given away"
+    assert identity != dead.drive
+
+
+def test_a_store_on_a_volume_of_root_belongs_to_who_runs_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "ostraka.json").touch()
+    mine = os.stat(tmp_path / "ostraka.json")
+    roots = os.stat_result([*mine[:4], 0, 0, *mine[6:]])
+    monkeypatch.setattr(os, "stat", lambda path: roots if path == tmp_path else mine)
+    assert drive_successor.owner_of_store(tmp_path) == (mine.st_uid, mine.st_gid)
+
+
+def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On Kubernetes all nodes have drives at the same paths, and none tells its machine's boot."""
+    monkeypatch.setattr(socket, "gethostname", lambda: "node-1")
+    monkeypatch.setattr("ops.cli.admin.drive_adopt_cluster.read_boot_id", lambda: "now")
+    nodes = {
+        name: NodeRecord(
+            name=name, address="", host=host, zone="z", run=b"", started_ms=0, boot_id=boot
+        )
+        for name, host, boot in (
+            ("pod-0", "node-0", ""), ("pod-1", "node-1", ""), ("m1", "m1", "now"), ("m2", "m2", "then"),
+        )
+    }  # fmt: skip
+    assert nodes_here(nodes) == {"pod-1", "m1"}
+
+
+def test_it_is_waited_for_as_long_as_a_failing_drive_is_left_alone() -> None:
+    assert drive_successor.TAKEN_SECONDS > REOPEN_SECONDS_MAX

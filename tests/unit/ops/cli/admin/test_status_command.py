@@ -1,0 +1,73 @@
+"""What the status command relies on: safe terminal output, and the record of when drives were last seen."""
+
+import asyncio
+import dataclasses
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from ops.cli.admin import rebuild as rebuild_cli
+from ops.cli.admin.output import plain
+from ops.cli.cluster_options import ClusterOptions
+from ops.keeper.repair.drive_last_seen import DriveSightings, read_sightings
+from placement.ids import DriveId
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+from storage_node.interface import DriveCondition, DriveReport
+
+
+def test_users_text_steers_no_terminal() -> None:
+    assert plain("a\x1b[2J\nb\u202e€") == "a\\x1b[2J\\nb\\u202e€"
+
+
+class OneNode:
+    """A node with two drives, of which one may go."""
+
+    def __init__(self) -> None:
+        self.reported = tuple(
+            DriveReport(DriveId(bytes([n]) * 16), f"/d{n}", DriveCondition.UP, 10, 5, 7, 0, 0)
+            for n in (1, 2)
+        )
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        return self.reported
+
+
+def test_drives_that_went_are_remembered_over_a_restart() -> None:
+    async def scene() -> None:
+        node, metastore = OneNode(), MemoryMetastore(SystemClock())
+
+        def duty() -> DriveSightings:
+            return DriveSightings(
+                metastore,
+                {"n1": node},  # type: ignore[dict-item]
+                SystemClock(),
+                placed=lambda: frozenset({"01" * 16, "02" * 16}),
+                named=lambda name, path: f"{name}:{path}",
+            )
+
+        await duty().work()
+        node.reported = (
+            msgspec.structs.replace(node.reported[0], condition=DriveCondition.MISSING, shards=0),
+        )
+        await duty().work()
+        seen = await read_sightings(metastore)
+        assert {(one.path, one.shards) for one in seen.values()} == {("n1:/d1", 7), ("n1:/d2", 7)}
+
+    asyncio.run(scene())
+
+
+def test_the_command_to_confirm_finds_the_store_of_this_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nothing = ClusterOptions(
+        etcd=None, etcd_ca=None, etcd_cert=None, etcd_key=None, cluster_key_file=None
+    )
+    monkeypatch.setattr(rebuild_cli, "running_stores", lambda: [tmp_path])
+    monkeypatch.setattr(rebuild_cli, "settings_of", lambda cluster: None)
+    assert rebuild_cli.find_store(None, nothing)[0] == tmp_path
+    named = dataclasses.replace(nothing, etcd=["http://e:2379"])
+    assert rebuild_cli.find_store(None, named)[0] is None
+    monkeypatch.setattr(rebuild_cli, "running_stores", lambda: [tmp_path, tmp_path / "b"])
+    assert rebuild_cli.find_store(None, nothing)[0] is None

@@ -1,0 +1,115 @@
+"""Mistakes of typing are answered by one sentence that names the way out, and change nothing."""
+
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from ops.cli import main as cli
+
+
+@pytest.fixture
+def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """A folder with a store, a cluster key, two drives, one of them in use, and a file; `PORT` is taken."""
+    monkeypatch.chdir(tmp_path)
+    for name in ("OSTRAKA_ROOT_ACCESS_KEY", "OSTRAKA_ROOT_SECRET_KEY", "OSTRAKA_ETCD"):
+        monkeypatch.delenv(name, raising=False)
+    for folder in ("store", "d1", "d2", "used"):
+        (tmp_path / folder).mkdir()
+    (tmp_path / "store/ostraka.json").write_text("{}")
+    (tmp_path / "used/letters.txt").touch()
+    (tmp_path / "cluster.key").write_bytes(b"k" * 32)
+    (tmp_path / "cluster.key").chmod(0o644)
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        monkeypatch.setenv("PORT", str(taken.getsockname()[1]))
+        yield tmp_path
+
+
+@pytest.mark.parametrize(
+    ("typed", "way_out"),
+    [
+        ("serv store", "did you mean serve?"),
+        ("status", "did you mean `ostraka admin status`?"),
+        ("serve", "needs DIR"),
+        ("serve new --prot 9000", "did you mean --port?"),
+        ("serve new --port nine", "--port: this takes a whole number"),
+        ("serve new --port 90000", "between 0 and 65535"),
+        ("serve new --port 9100 --admin-port 9100", "--port and --admin-port must differ"),
+        ("serve new --port $PORT --admin-port 0", "--port N takes another port"),
+        ("serve new --port 0 --admin-port $PORT", "--admin-port N takes another port"),
+        ("serve new --port 0 --admin-port 0 --bind 192.0.2.1", "--bind takes an address of this"),
+        ("serve new two", "does not know what to do with 'two'"),
+        ("serve new --drive d1 d2 used", "takes drives as --drive d2 --drive used"),
+        ("serve stroe", "store is a store: serve that one, or `mkdir"),
+        ("serve d{1...2}", "name drives with --drive 'd{1...2}'"),
+        ("serve http://m1/d1", "DIR is a folder of this machine"),
+        ("serve new --drive d1 --drive d3", "d3 is not a folder: name the mount of a drive"),
+        ("serve new --drive d1 --drive used", "used is not empty: name an empty folder"),
+        ("serve new --drive d{3...1}", "must count upwards"),
+        ("serve new --drive d1 --drive d1", "two --drive options name the same folder"),
+        ("serve new --drives 2 --drive d1", "either --drives N or --drive PATH"),
+        ("serve new --scheme 4-2", "a scheme reads K+M, like 4+2"),
+        ("serve new --tls-cert d1", "--tls-cert and --tls-key go together"),
+        ("node --drive d1 --etcd http://e:2379", "--cluster-key-file FILE"),
+        ("node --drive d1 --etcd http://e:2379 --cluster-key-file cluster.key", "chmod 600"),
+        ("admin --dir store status", "options go after the command"),
+        ("admin statsu", "did you mean status?"),
+        (
+            "admin status --dir stor",
+            "--dir names the folder that `ostraka serve` or `up` was given",
+        ),
+        ("admin status --dir store", "set OSTRAKA_ROOT_ACCESS_KEY and OSTRAKA_ROOT_SECRET_KEY"),
+        ("admin drive adpot d1", "did you mean adopt?"),
+        ("admin account create", "needs name"),
+        ("admin migrate d1", "d1 is no store of `ostraka serve`"),
+        ("join TOKEN", "did you mean `ostraka up --join TOKEN`?"),
+        ("invte", "did you mean invite?"),
+        ("invite --dir d1", "--dir names the folder that `ostraka up` was given"),
+        ("leave --dir d1", "--dir names the folder that `ostraka up` was given"),
+        ("up --dir new", "name the machine's drives: --drive /mnt/d1"),
+        ("up --dir new d1 d2", "takes drives as --drive d1 --drive d2"),
+        ("up join s3cret --drive d1", "takes a token as --join, and drives as --drive"),
+        ("up --dir new --drives d1", "did you mean --drive?"),
+        ("up --dir new --drive d3", "d3 is not a folder: mount it first"),
+        ("up --dir new --drive d1 --drive d1", "two --drive options name the same folder"),
+        ("up --dir new --drive used", "used is not empty: name an empty folder on it"),
+        ("up --dir new --drive d1 --jion TOKEN", "did you mean --join?"),
+        ("up --dir new --drive d1 --join http://m1", "copy the line that `ostraka invite` prints"),
+        ("up --dir new --drive d1 --scheme 4-2", "a scheme reads K+M, like 4+2"),
+        ("up --dir new --drive d1 --machines three", "--machines: this takes a whole number"),
+        ("up --dir new --drive d1 --etcd-members 2", "--etcd-members is 1, 3 or 5"),
+        ("up --dir new --drive d1 --port 99999", "--port is between 1 and 65530"),
+        ("up --dir new --drive d1 --port 9101", "--cluster-port N moves those"),
+        ("up --dir new --drive d1 --bind 127.0.0.1 --port $PORT", "--port N takes another port"),
+        ("up --dir new --drive d1 --address http://m1", "--address http://m1 leads nowhere"),
+        ("up --dir new --drive d1 --name m=1", "--name takes letters, digits, dots"),
+        ("up --dir new --drive d1 --audit-log no/log", "--audit-log '"),
+        ("up --dir new --drive d1 --restore none.tar", "none.tar is no file"),
+        ("up --dir new --alone", "holds no machine that could go on alone"),
+    ],
+)
+def test_a_mistake_is_answered_by_one_sentence(
+    typed: str, way_out: str, place: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    import os
+
+    before = sorted(str(path) for path in place.rglob("*"))
+    status = cli.run(typed.replace("$PORT", os.environ["PORT"]).split())
+    said = capfd.readouterr()
+    assert status in (1, 2)
+    assert way_out in said.err
+    assert said.err.startswith("ostraka: ")
+    assert said.err.count("\n") == 1, said.err
+    assert said.out == ""
+    marked = [path for path in place.rglob("ostraka.*") if path.parent.name != "store"]
+    assert not marked, "nothing is written down of what was refused"
+    after = sorted(str(path) for path in place.rglob("*"))
+    if typed.startswith("serve"):
+        assert after == before
+    assert [path for path in after if "new" not in path] == [p for p in before if "new" not in p]
+
+
+def test_the_version_is_told(capfd: pytest.CaptureFixture[str]) -> None:
+    assert cli.run(["--version"]) == 0
+    assert capfd.readouterr().out.startswith("ostraka 0.")

@@ -1,0 +1,101 @@
+"""What the console deletes of users, groups and policies: all that hangs on them, and nothing in vain."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from fastapi import Request, Response
+
+from ops.console.pages.identity import IdentityPages
+from ops.console.store import Refused
+from tests.support.doubles.console_iam import Iam, run
+
+DENY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Action":"*","Resource":"*"}}'
+
+
+async def send(store: Any, address: str, **form: str) -> int:
+    """A form; the status of the answer."""
+
+    async def receive() -> dict[str, Any]:
+        return {"type": "http.request", "body": urlencode(form).encode()}
+
+    def show(_: Request, __: str, status: int = 200, **___: Any) -> Response:
+        return Response(status_code=status)
+
+    pages: Any = IdentityPages(show)  # type: ignore[arg-type]
+    page = next(page for way, path, page in pages.routes() if (way, path) == ("POST", address))
+    asked = Request({"type": "http", "method": "POST", "headers": []}, receive)
+    status: int = (await page(asked, store)).status_code
+    return status
+
+
+async def delete(store: Any, kind: str, name: str) -> None:
+    await send(store, "/identity/delete", kind=kind, name=name)
+
+
+def test_who_keeps_a_key_keeps_what_is_forbidden() -> None:
+    async def scenario(store: Iam) -> None:
+        await store.iam("CreateUser", UserName="u")
+        await store.iam("CreateAccessKey", UserName="u")
+        await store.iam("PutUserPolicy", UserName="u", PolicyName="p", PolicyDocument=DENY)
+        with pytest.raises(Refused):
+            await delete(store, "user", "u")
+        assert (await store.iam("ListUserPolicies", UserName="u"))["PolicyNames"] == ["p"]
+        store.refused = ""
+        await delete(store, "user", "u")
+        assert not (await store.iam("ListUsers"))["Users"]
+
+    run(scenario, "DeleteAccessKey")
+
+
+def test_a_group_goes_with_all_its_members() -> None:
+    async def scenario(store: Iam) -> None:
+        await store.iam("CreateGroup", GroupName="g")
+        for number in range(101):
+            await store.iam("CreateUser", UserName=f"u{number}")
+            await store.iam("AddUserToGroup", GroupName="g", UserName=f"u{number}")
+        await delete(store, "group", "g")
+        assert not (await store.iam("ListGroups"))["Groups"]
+
+    run(scenario)
+
+
+async def with_versions(store: Iam) -> tuple[str, Callable[[], Awaitable[list[str]]]]:
+    """The ARN of a policy that has as many versions as it can, and how to look which ones."""
+    made = await store.iam("CreatePolicy", PolicyName="p", PolicyDocument=DENY)
+    arn = made["Policy"]["Arn"]
+    for _ in range(4):
+        await store.iam("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=DENY)
+
+    async def versions() -> list[str]:
+        found = (await store.iam("ListPolicyVersions", PolicyArn=arn))["Versions"]
+        return [each["VersionId"] for each in found]
+
+    return arn, versions
+
+
+def test_a_policy_that_is_refused_takes_the_place_of_no_version() -> None:
+    async def scenario(store: Iam) -> None:
+        arn, versions = await with_versions(store)
+        assert await send(store, "/identity/policy", arn=arn, text="{") == 400
+        assert await versions() == ["v5", "v4", "v3", "v2", "v1"]
+        assert await send(store, "/identity/policy", arn=arn, text=DENY) == 303
+        assert await versions() == ["v6", "v5", "v4", "v3", "v1"]
+
+    run(scenario)
+
+
+def test_a_policy_that_somebody_has_keeps_its_versions() -> None:
+    async def scenario(store: Iam) -> None:
+        arn, versions = await with_versions(store)
+        await store.iam("CreateUser", UserName="u")
+        await store.iam("AttachUserPolicy", UserName="u", PolicyArn=arn)
+        with pytest.raises(Refused, match="hangs on it"):
+            await delete(store, "policy", arn)
+        assert len(await versions()) == 5
+        await store.iam("DetachUserPolicy", UserName="u", PolicyArn=arn)
+        await delete(store, "policy", arn)
+        assert not (await store.iam("ListPolicies", Scope="Local"))["Policies"]
+
+    run(scenario)

@@ -1,0 +1,149 @@
+"""The pages about drives, as the console makes them of what the store tells."""
+
+import asyncio
+import re
+from typing import Any
+
+import httpx
+import msgspec
+import pytest
+
+from ops.console.app import Console
+from ops.console.pages.login import COOKIE
+from ops.console.session import Session, Sessions
+from ops.console.store import Place, Store
+from tests.support.doubles.health_inputs import document, machine
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+WARNING = (
+    "without one more drive 5 drives are left, too few for scheme 4+2:"
+    " new objects would be less safe until it returns"
+)
+
+
+def drive(number: int, **told: Any) -> dict[str, Any]:
+    usual = {"path": f"/mnt/d{number}", "map_state": "up", "state": "up", "shards": 9, "reason": "",
+             "mended": "", "capacity_bytes": 10**12, "free_bytes": 7 * 10**10, "disk": f":{number}",
+             "last_seen_seconds": None, "made_here": False}  # fmt: skip
+    return {**usual, "id": f"{number:032x}", **told}
+
+
+def inputs_of(drives, *, moving):
+    letters = {("up", "up"): "u", ("missing", "up"): "m", ("up", "draining"): "e"}
+    return machine("".join(letters[d["state"], d["map_state"]] for d in drives), moving=moving)
+
+
+def page(address: str, language: str = "en", *drives: dict[str, Any], **told: Any) -> str:
+    """What root sees, as text with its links."""
+    status = {"state": "ok", "tolerance": 2, "scheme": "4+2", "epoch": 0, "duties": {}, "moving": False,
+              "repairs_pending": 0, "drives": drives, **told}  # fmt: skip
+    status["health"] = document(inputs_of(drives, moving=status["moving"]))["health"]
+    places = {"node": "", "host": "", "zone": ""}
+    by_map = [
+        {**one, **places, "state": one["map_state"], "condition": one["state"], "share": 1 / 7}
+        for one in drives
+    ]
+    answers: dict[str, Any] = {
+        "v1/status": status,
+        "v1/drives": {"drives": by_map, "examples": [], "warnings": [], "scheme": {"k": 4, "m": 2},
+                      "epoch": 2, "is_cluster": False, "is_moving": status["moving"]},
+        "v1/drive-plans": {"moved_share": 0.145, "moved_bytes": 2_130_000, "moved_shards": 12,
+                           "seconds": 1, "is_upper_bound": False, "warnings": [WARNING], "shares": {}},
+    }  # fmt: skip
+
+    async def administer(self: Store, method: str, path: str, *_: object, **__: object) -> Any:
+        return answers.get(path, {})
+
+    async def asked() -> str:
+        clock = TestClock()
+        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+        cookie = sessions.begin(Session("AKIA", "secret", 0, operates=True))
+        app = Console(Place("http://store", "http://store", "us-east-1"), sessions, clock).app()
+        headers = {"accept-language": language, "cookie": f"{COOKIE}={cookie}"}
+        async with httpx.AsyncClient(
+            transport=httpx.ASGITransport(app), base_url="http://console", headers=headers
+        ) as browser:
+            answer = await browser.get(address)
+        assert answer.status_code == 200, answer.text
+        return answer.text
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Store, "administer", administer)
+        text = asyncio.run(asked()).partition("<main")[2]
+    return re.sub(r"\s+", " ", re.sub(r"<(?!a )[^>]*>", "", text))
+
+
+def test_folders_of_one_disk_are_told_of_where_safety_is() -> None:
+    drives = [drive(number, disk=":8") for number in range(7)]
+    for address in ("/store", "/drives"):
+        shown = page(address, "en", *drives)
+        assert "All drives are on one disk: if that breaks, everything is lost." in shown
+    assert "70 GB free of 1 TB" in page("/store", "en", *drives)
+
+
+def test_an_emptied_drive_can_be_taken_out_by_click() -> None:
+    drives = [*map(drive, range(6)), drive(6, map_state="draining", shards=0)]
+    leads = f'href="/drives/plan?change=remove&amp;drive={6:032x}">Take it out'
+    shown = page("/drives", "en", *drives)
+    assert "6 of 7 drives serve" in shown
+    assert f"is empty <a {leads}" in shown
+    assert leads in page("/store", "en", *drives)
+
+
+def test_a_dead_drive_is_replaced_by_click() -> None:
+    drives = [*map(drive, range(6)), drive(6, state="missing", last_seen_seconds=1.0)]
+    for address in ("/store", "/drives"):
+        shown = page(address, "en", *drives, state="degraded", tolerance=1)
+        assert f'change=adopt&amp;drive={6:032x}">A new drive is in its place' in shown
+        assert "ostraka admin" not in shown.partition("What to do")[0]
+
+
+def test_moving_shards_are_no_fault_and_told_of_once() -> None:
+    moving = {"state": "degraded", "moving": True, "repairs_pending": 1}
+    drives = [*map(drive, range(7))]
+    assert page("/drives", "en", *drives, **moving).count("Shards are moving") == 1
+    home = page("/store", "de", *drives, **moving)
+    assert "in Arbeit" in home
+    assert "Es darf weniger ausfallen" not in home
+
+
+def test_a_plan_speaks_the_readers_language() -> None:
+    shown = page(f"/drives/plan?change=lose&drive={0:032x}", "de", *map(drive, range(7)))
+    assert "14,5 % aller Teile" in shown
+    assert "Fällt danach noch ein Laufwerk aus, bleiben 5." in shown
+    assert "drives are left" not in shown
+
+
+class _OldSession(msgspec.Struct, array_like=True):
+    """What version 0.1.0 sealed."""
+
+    access_key: str
+    secret_key: str
+    expires_ms: int
+    token: str = ""
+
+
+def test_a_session_of_version_0_1_0_gets_its_menus(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def answered(self: Store, *_: object, **__: object) -> dict[str, Any]:
+        return {"Arn": "arn:aws:iam::000000000000:root"}
+
+    for name in ("buckets", "administer", "iam"):
+        monkeypatch.setattr(Store, name, answered)
+
+    async def visit() -> None:
+        clock = TestClock()
+        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+        old = _OldSession("AKIA", "secret", clock.now_ns() // 1_000_000 + 60_000)
+        cookies = {COOKIE: sessions._seal(old, b"console session")}
+        app = Console(Place("http://store", "http://store", "us-east-1"), sessions, clock).app()
+        async with httpx.AsyncClient(
+            transport=httpx.ASGITransport(app), base_url="http://console", cookies=cookies
+        ) as browser:
+            answer = await browser.get("/buckets/new?a=b")
+        assert (answer.status_code, answer.headers["location"]) == (303, "/buckets/new?a=b")
+        renewed = sessions.find(answer.cookies[COOKIE])
+        assert renewed is not None
+        assert (renewed.operates, renewed.manages, renewed.is_root) == (True, True, True)
+        assert renewed.expires_ms == old.expires_ms
+
+    asyncio.run(visit())

@@ -1,0 +1,162 @@
+"""Machines, drives and their ring, as the console shows them."""
+
+import dataclasses
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ops.admin.cluster import DriveView, demand_empty, warnings_of
+from ops.admin.drive_out import choose_gone, warnings_of_out
+from ops.config.serve_config import DriveSetting
+from ops.console.drive_messages import translated
+from ops.console.errors import explained
+from ops.console.views.drives import machines_of, names_of
+from ops.console.views.ring import ring_of
+from ops.store.directory import DirectoryRefused, refuse_unfit
+from ops.text.language import FIRST, speak
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.ids import DriveId, Epoch, Slot
+from placement.map_changes import MapRefused, drain
+from placement.schemes import Scheme
+from storage_node.drive.slot import IDENTITY_MENDED, INDEX_IN_WORK, INDEX_MENDED
+
+TAG = "<img src=x onerror=…>"
+
+
+def told(*drives: dict[str, Any], is_cluster: bool = True) -> dict[str, Any]:
+    """As the admin port answers."""
+    usual = {"node": "n:1", "host": "a", "zone": "z", "path": "/d", "state": "up", "reason": "",
+             "condition": "up", "capacity_bytes": 9, "free_bytes": 4, "shards": 3}  # fmt: skip
+    return {
+        "is_cluster": is_cluster,
+        "is_moving": False,
+        "drives": [
+            {**usual, "id": f"{number:032x}", "share": 1 / len(drives), **drive}
+            for number, drive in enumerate(drives)
+        ],
+    }
+
+
+@pytest.mark.parametrize(
+    ("drive", "changes"),
+    [
+        ({}, ["drain", "lose"]),
+        ({"condition": "failed"}, ["adopt", "out"]),
+        ({"condition": "away"}, ["out"]),
+        ({"state": "draining"}, ["add"]),
+        ({"state": "draining", "shards": 0}, ["remove"]),
+        ({"state": "out"}, ["add"]),
+        ({"state": "out", "condition": "away"}, ["remove"]),
+        ({"state": "new"}, ["add"]),
+    ],
+)
+def test_what_can_be_done_with_a_drive_of_a_cluster(
+    drive: dict[str, Any], changes: list[str]
+) -> None:
+    (machine,) = machines_of(told(drive))
+    assert [action.change for action in machine.drives[0].actions] == changes
+
+
+def test_a_new_drive_may_replace_one_that_is_gone() -> None:
+    _, new = machines_of(told({"condition": "away"}, {"host": "b", "state": "new"}))
+    taken, replacing = new.drives[0].actions
+    assert (taken.change, replacing.change) == ("add", "replace")
+    assert (replacing.drives, replacing.new) == (("0" * 32,), f"{1:032x}")
+    assert replacing.name == "a /d"
+
+
+def test_on_one_machine_a_lost_drive_is_replaced_in_its_place() -> None:
+    gone = {"condition": "missing", "host": "", "zone": ""}
+    (machine,) = machines_of(told(gone, {**gone, "condition": "up"}, is_cluster=False))
+    changes = [[action.change for action in drive.actions] for drive in machine.drives]
+    assert changes == [["adopt", "out"], ["drain", "lose"]]
+    assert machine.actions == ()
+    made_here = [{"id": "0" * 32, "path": "/d", "made_here": True}]
+    (machine,) = machines_of(told(gone, is_cluster=False), made_here)
+    assert machine.drives[0].actions == (), "it is filled again by itself"
+
+
+def test_drives_that_are_away_have_the_path_that_is_remembered() -> None:
+    remembered = [{"id": "0" * 32, "path": "m:9100:/mnt/d1"}]
+    machines = machines_of(told({"path": "", "condition": "away"}, {"host": "b"}), remembered)
+    assert names_of(machines, ["0" * 32]) == "a"
+    assert machines[0].drives[0].path == "/mnt/d1"
+
+
+def test_states_say_what_is_so_now() -> None:
+    """Not what was, nor what lies on another disk where a drive was."""
+    mended = "its index was damaged, gone or in doubt, and was made anew (2 times)"
+    drives = told(
+        {"state": "draining", "shards": 0},
+        {"state": "draining"},
+        {"mended": mended},
+        {"condition": "missing", "shards": 0, "reason": "the folder was replaced by another"},
+    )
+    remembered = [
+        {"id": f"{2:032x}", "path": "/d", "busy": 3.5},
+        {"id": f"{3:032x}", "path": "/d", "shards": 590},
+    ]
+    (machine,) = machines_of(drives, remembered)
+    _, _, well, missing = machine.drives
+    assert [drive.state for drive in machine.drives] == ["emptied", "draining", "up", "missing"]
+    assert machine.serving == 2
+    assert (well.reason, well.mended[-14:], well.busy) == ("", "was made anew.", 3.5)
+    assert (missing.capacity, missing.shards) == (0, 590)
+    assert [arc.is_gone for arc in ring_of([machine], ()).arcs] == [False, False, False, True]
+    (machine,) = machines_of({**drives, "is_moving": True})
+    assert machine.drives[0].state == "draining", "shards may still come back"
+
+
+def test_what_the_store_says_of_drives_is_translated(tmp_path: Path) -> None:
+    """The words are the store's own: one that changes them has to change them here, too."""
+    lone = ClusterMap(
+        Epoch(1),
+        tuple(MapDrive(Slot(n), DriveId(bytes([n]) * 16), "", "", "") for n in range(6)),
+        Scheme(4, 2),
+        16,
+    )
+    said = [*warnings_of(lone), *warnings_of(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
+    (tmp_path / "file").touch()
+    for path in (tmp_path / "nowhere", tmp_path):
+        with pytest.raises(DirectoryRefused) as refused:
+            refuse_unfit(DriveSetting(str(path), may_adopt=False))
+        said.append(str(refused.value))
+    seen = [
+        DriveView(one.drive_id, one.slot, "", "", "", "/d", "up", condition, 9, 9, 9)
+        for one, condition in zip(lone.drives, ["silent"] * 3 + ["up"] * 3, strict=True)
+    ]
+    said += warnings_of_out(lone, seen, seen[:3])
+    for refusing in (
+        lambda: drain(lone, [lone.drives[0].drive_id]),
+        lambda: choose_gone(seen, ["5"]),
+        lambda: demand_empty(seen[5]),
+        lambda: demand_empty(dataclasses.replace(seen[5], state="draining")),
+        lambda: demand_empty(dataclasses.replace(seen[0], state="draining", shards=0)),
+        lambda: drain(dataclasses.replace(lone, open_epochs=(Epoch(0),), scheme=Scheme(2, 1)), []),
+    ):
+        with pytest.raises(MapRefused) as not_done:
+            refusing()
+        said.append(str(not_done.value))
+    said += [IDENTITY_MENDED, INDEX_MENDED, INDEX_IN_WORK]
+    speak("de", "")
+    try:
+        assert [text for text in said if translated(text) == text] == []
+        assert "bleiben 5" in translated(said[0])
+        assert explained("DriveChangeRefused", "The drive /a is in use already.") == (
+            "/a ist schon in Gebrauch."
+        )
+    finally:
+        speak(FIRST, "")
+    assert translated("anything else") == "anything else"
+
+
+def test_the_ring_is_closed_and_shows_files() -> None:
+    machines = machines_of(told({}, {}, {"host": TAG}, {"host": TAG, "share": 0.0}))
+    ring = ring_of(machines, [["0" * 32, f"{2:032x}", "unknown"]])
+    assert [arc.colour for arc in ring.arcs] == [0, 1, 1]
+    assert ring.files[0].count("M0 0L") == 2
+    (alone,) = ring_of(machines_of(told({})), ()).arcs
+    begin, end = re.findall(r"(-?[\d.]+ -?[\d.]+)(?:A|$)", alone.path)
+    assert begin != end, "else it would not be seen"

@@ -1,0 +1,45 @@
+"""What the console says of errors of the store."""
+
+import pytest
+
+from gateway.domain.identity.iam import Refusal
+from gateway.s3.errors import ErrorCode
+from ops.console.errors import explained
+from ops.text.language import FIRST, has_text, languages, speak
+
+NOT_MET = {
+    *("InvalidToken", "AuthorizationHeaderMalformed", "AuthorizationQueryParametersError"),
+    *("MissingSecurityHeader", "XAmzContentSHA256Mismatch", "InvalidURI", "InvalidRange"),
+    *("PreconditionFailed", "AccessForbidden", "BadRequest", "BadDigest", "InvalidDigest"),
+    *("EntityTooSmall", "InvalidChunkSizeError", "MalformedTrailerError", "MissingContentLength"),
+    *("MissingRequestBodyError", "IllegalVersioningConfigurationException"),
+    *("MaxMessageLengthExceeded", "MaxPostPreDataLengthExceededError", "MalformedPOSTRequest"),
+    *("IncorrectNumberOfFilesInPostRequest", "InvalidPolicyDocument", "MalformedACLError"),
+    *("AccessControlListNotSupported", "InvalidBucketAclWithObjectOwnership", "IdMismatch"),
+    *("UnresolvableGrantByEmailAddress", "MetadataTooLarge", "InvalidBucketOwnerAWSAccountID"),
+    *("IllegalLocationConstraintException", "InvalidLocationConstraint", "InvalidPart"),
+    *("InvalidPartNumber", "InvalidPartOrder", "InvalidAction", "MissingAuthenticationToken"),
+    *("ExpiredTokenException", "InvalidIdentityToken"),
+}
+"""Codes of requests that the console does not send, or that it answers for itself."""
+
+
+def test_every_error_that_people_meet_has_a_text() -> None:
+    codes = {str(error.value[0]) for error in (*ErrorCode, *Refusal)}
+    missing = {code for code in codes if not has_text(f"errors.{code}")}
+    is_absence = {code for code in missing if code.startswith("NoSuch") or "NotFound" in code}
+    assert missing - is_absence == NOT_MET
+
+
+@pytest.mark.parametrize("spoken", sorted(languages()))
+def test_a_name_that_cannot_be_is_explained_without_the_words_of_the_api(spoken: str) -> None:
+    speak(spoken, "")
+    try:
+        told = explained(
+            "ValidationError", "1 validation error detected: Value 'a b' at 'userName' failed"
+        )
+        assert "+=,.@_-" in told
+        assert "validation" not in told
+        assert "X." in explained("Unheard", "X.")
+    finally:
+        speak(FIRST, "")

@@ -1,0 +1,90 @@
+"""What the console's home page says of a store."""
+
+from typing import Any
+
+from ops.admin.shared_disks import disk_of, shared_disk_warning, space_of
+from ops.console.runbooks import FOLDER, runbook
+from ops.console.views.attention import full_text, jobs_of
+from ops.console.views.graphs import graph_of, graphs_of
+from placement.ids import DriveId
+from storage_node.interface import DriveCondition, DriveReport
+
+
+def status(*states: str, **told: Any) -> dict[str, Any]:
+    drives = [
+        {"path": f"/mnt/d{number}", "id": f"{number:032x}", "state": state, "reason": "<b>",
+         "capacity_bytes": 1000, "free_bytes": 500 + number}
+        for number, state in enumerate(states)
+    ]  # fmt: skip
+    return {"state": "ok", "tolerance": 2, "drives": drives, "duties": {}, **told}
+
+
+def test_a_graph_stays_within_its_picture() -> None:
+    graph = graph_of("Requests", [0.0, 5.0, 2.5], str)
+    assert (graph.now, graph.most) == ("2.5", "5.0")
+    assert graph.path == "M-1 100V100L0 100 1 0 2 50H3V100Z"
+    assert graph_of("Nothing", [0.0], str).path == "M-1 100V100L0 100H1V100Z"
+
+
+def test_rates_are_told_in_units_that_people_read() -> None:
+    names = ("requests", "failures", "received_bytes", "sent_bytes", "half_seconds", "most_seconds")
+    told = zip(names, (1234.0, 1 / 30, 2e6, 0.0, 0.0042, 0.0), strict=True)
+    graphs = graphs_of({"rates": {name: [value] for name, value in told}})
+    assert [graph.now for graph in graphs] == [
+        *("1,234/s", "2/min", "2 MB/s", "0 B/s", "4.2 ms", "–"),
+    ]
+    assert graphs_of({}) == [], "of an earlier version of the store"
+
+
+def test_folders_of_one_disk_are_no_safety() -> None:
+    now = status("up", "up", "up", "up", "missing")
+    assert (shared_disk_warning(now), space_of(now)) == ("", (2006, 4000))
+    now["drives"][0]["disk"] = now["drives"][1]["disk"] = ":8"
+    assert shared_disk_warning(now).endswith("would be lost together: /mnt/d0, /mnt/d1.")
+    assert space_of(now) == (1506, 3000), "the missing drive has none"
+    assert "more than may be lost" in shared_disk_warning({**now, "tolerance": 1})
+    now["drives"][2]["disk"] = now["drives"][3]["disk"] = ":9"
+    assert shared_disk_warning(now).startswith("2 disks hold several drives each")
+    for drive in now["drives"][:4]:
+        drive["disk"] = ":8"
+    assert "everything is lost" in shared_disk_warning(now)
+    assert space_of(now) == (503, 1000)
+
+
+def test_machines_have_disks_of_their_own() -> None:
+    def on(path: str, device: int) -> str:
+        return disk_of(
+            DriveReport(DriveId(bytes(16)), path, DriveCondition.UP, 1, 1, 1, 1, 1, device=device)
+        )
+
+    assert on("/mnt/d1", 8) == on("/mnt/d2", 8) != on("/mnt/d3", 9)
+    assert on("m1:9100:/mnt/d1", 8) == on("m1:9101:/mnt/d1", 8) != on("m2:9100:/mnt/d1", 8)
+    assert on("m1:9100:/mnt/d1", 0) == "", "a node of an earlier version does not say"
+
+
+def test_the_forecast_is_rough() -> None:
+    assert full_text(36 * 86_400) == "full in about 5 weeks"
+    assert full_text(5 * 3600) == "full in about 5 hours"
+    assert full_text(None) == ""
+
+
+def test_work_that_rests_is_left_out() -> None:
+    repair = {"unit": "objects", "per_second": 2.0, "left": 600, "eta_seconds": 300.0}
+    resting = {"unit": "bytes", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}
+    (job,) = jobs_of(status("up", duties={"repair": repair, "moves": resting}))
+    assert (job.pace, job.left, job.until) == (
+        "2 objects a second",
+        "600 objects left",
+        "5 minutes",
+    )
+
+
+def test_every_runbook_is_shown() -> None:
+    for path in FOLDER.glob("*.md"):
+        shown = runbook(path.stem)
+        assert "<h3>What to do</h3>" in shown, path
+        assert "```" not in shown
+        assert "](" not in shown
+    assert runbook("OstrakaMetadataFull").count("<ol>") == 2, "a list within a list"
+    assert runbook("../docs/console") == ""
+    assert runbook("Nothing") == ""

@@ -1,0 +1,149 @@
+"""All texts of the console come from its language files, and these say the same."""
+
+import ast
+import re
+from html.parser import HTMLParser
+from pathlib import Path
+
+import pytest
+from jinja2 import Environment
+
+from ops.text import language
+from ops.text.language import FIRST, Text, languages, preferred, say, speak
+from placement.cluster_map import DriveState
+from storage_node.interface import DriveCondition
+
+CONSOLE = Path(language.__file__).parents[1] / "console"
+SOURCES = [path for kind in ("*.py", "*/*.html", "*/*.js") for path in CONSOLE.glob(kind)]
+SOURCES += [CONSOLE.parent / name for name in ("health/text.py", "admin/shared_disks.py")]
+"""The console shows what these say, too."""
+OF_NO_LANGUAGE = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
+"""Names and examples."""
+PLACEHOLDER = re.compile(r"\{(\w+)\}")
+SHOWN_ATTRIBUTES = {"title", "placeholder", "aria-label", "alt", "data-ask"}
+
+
+def shape(text: Text) -> tuple[bool, set[str]]:
+    """Whether it is a pair for one and many, and its placeholders."""
+    is_pair = not isinstance(text, str)
+    return is_pair, set(PLACEHOLDER.findall("".join(text)))
+
+
+@pytest.mark.parametrize("code", [code for code in languages() if code != FIRST])
+def test_languages_have_the_same_texts_and_placeholders(code: str) -> None:
+    first, other = languages()[FIRST], languages()[code]
+    assert set(other) ^ set(first) == set(), "these are in one file only"
+    differing = [key for key in first if shape(first[key]) != shape(other[key])]
+    assert differing == []
+
+
+def test_texts_are_there_and_used() -> None:
+    """A key is named in full, or begins as a name says that goes on: "state." ~ name."""
+    written = "".join(path.read_text() for path in SOURCES)
+    keys = set(languages()[FIRST])
+    assert set(re.findall(r"""\bsay\(\s*["']([\w.-]+)["']\s*[,)]""", written)) - keys == set()
+    named = set(re.findall(r"""["']([\w.-]+)["']""", written))
+    begun = tuple(re.findall(r"""["'`]([\w-]+\.(?:[\w-]+_)?)(?:["'] ~|\$?\{)""", written))
+    unused = {key for key in keys - named if not key.startswith(("language.", *begun))}
+    assert unused == set()
+
+
+def test_every_state_of_a_drive_has_a_text() -> None:
+    states = {state.value for state in (*DriveCondition, *DriveState)}
+    assert {state for state in states if f"drive_states.{state}" not in languages()[FIRST]} == set()
+
+
+class Shown(HTMLParser):
+    """Collects what a page shows."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.texts: list[str] = []
+
+    def handle_starttag(self, tag: str, attributes: list[tuple[str, str | None]]) -> None:
+        self.texts += [value or "" for name, value in attributes if name in SHOWN_ATTRIBUTES]
+
+    def handle_data(self, data: str) -> None:
+        self.texts.append(data)
+
+
+def own_texts(template: str) -> list[str]:
+    """Words of its own, also within expressions."""
+    tokens = [(kind, text) for _, kind, text in Environment().lex(template)]
+    page = Shown()
+    page.feed("".join(text for kind, text in tokens if kind == "data"))
+    strings = (text.strip("\"'") for kind, text in tokens if kind == "string")
+    prose = [
+        text
+        for text in strings
+        if re.search(r"[a-z]{2}\W? \w", text) and not re.search("[<=/]", text)
+    ]
+    shown = [text.strip() for text in page.texts if '="' not in text]  # else attributes in a macro
+    texts = [text for text in shown if re.search(r"[A-Za-z]{2}", text)] + prose
+    return [text for text in texts if text.strip(" –") not in OF_NO_LANGUAGE]
+
+
+def test_words_in_templates_are_found() -> None:
+    found = own_texts('<a title="Go">{{ say("x") }} on</a>{{ "not yet" if x else ("a" ~ "s") }}')
+    assert found == ["Go", "on", "not yet"]
+
+
+def test_templates_have_no_texts_of_their_own() -> None:
+    found = {path.name: own_texts(path.read_text()) for path in CONSOLE.glob("templates/*")}
+    assert {name: texts for name, texts in found.items() if texts} == {}
+
+
+def test_templates_write_numbers_as_the_language_does() -> None:
+    found = {path.name: "format(" in path.read_text() for path in CONSOLE.glob("templates/*")}
+    assert {name for name, formats in found.items() if formats} == set()
+
+
+def own_messages(module: str) -> list[str]:
+    """Sentences in code: texts that begin like one, docstrings and the log's aside."""
+    tree = ast.parse(module)
+    aside = set()
+    for node in ast.walk(tree):
+        is_docstring = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+        is_log = isinstance(node, ast.Call) and ast.unparse(node.func).startswith("log.")
+        if is_docstring or is_log:
+            aside |= {id(each) for each in ast.walk(node) if isinstance(each, ast.Constant)}
+    texts = [node for node in ast.walk(tree) if isinstance(node, ast.Constant)]
+    return [
+        node.value
+        for node in texts
+        if id(node) not in aside
+        and isinstance(node.value, str)
+        and re.match(r"[A-Z][a-z]+ [a-z]+ .*[a-z]|.*[a-z]{2} [a-z]+\.$", node.value)
+    ]
+
+
+def test_sentences_in_code_are_found() -> None:
+    found = own_messages('"""A page."""\nlog.info("It is so.")\nf(f"{x} is gone.", "It is not so")')
+    assert sorted(found) == [" is gone.", "It is not so"]
+
+
+def test_code_has_no_texts_of_its_own() -> None:
+    found = {path.name: own_messages(path.read_text()) for path in CONSOLE.glob("*.py")}
+    assert {name: texts for name, texts in found.items() if texts} == {}
+
+
+def test_browsers_get_the_language_they_ask_for() -> None:
+    assert preferred("de-AT,de;q=0.9,en;q=0.8") == "de"
+    assert preferred("fr, en;q=0.5, de;q=0.7") == "de"
+    assert preferred("de;q=0, fr") == FIRST
+    for odd in ("", "*", ";q=1", "de;q=x,,;", "de" * 9999):
+        assert preferred(odd) in languages()
+
+
+def test_a_text_has_its_values_and_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
+    texts = {"files": ["{count} file in {where}", "{count} files in {where}"]}
+    signs = {"language.thousands": ".", "language.decimal": ","}
+    monkeypatch.setattr(language, "languages", lambda: {"xx": {**texts, **signs}})
+    speak("xx", "")
+    try:
+        assert say("files", count=1, where="{count}") == "1 file in {count}"
+        assert say("files", count=1200, where="a") == "1.200 files in a"
+        assert language.number_text(1234.5, ",.1f") == "1.234,5"
+    finally:
+        monkeypatch.undo()
+        speak(FIRST, "")

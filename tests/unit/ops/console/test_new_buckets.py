@@ -1,0 +1,40 @@
+"""New buckets, where not all that was asked for is permitted."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import unquote, urlencode
+
+from fastapi import Request
+
+from ops.console.pages.buckets import BucketPages
+from ops.console.store import Refused, Store
+from tests.support.doubles.metadata_doubles import TestClock
+
+
+class OnlyNew(Store):
+    """Lets buckets be made, and nothing else."""
+
+    def __init__(self) -> None:
+        self.made: list[str] = []
+
+    async def ask(self, method: str, *about: Any, **told: Any) -> Any:
+        if method != "PUT" or told.get("query"):
+            raise Refused(403, "AccessDenied", "No.")
+        self.made += about
+        return SimpleNamespace(headers={}, body=b"")
+
+
+def test_a_bucket_that_is_made_is_told_as_made() -> None:
+    async def receive() -> dict[str, Any]:
+        return {
+            "type": "http.request",
+            "body": urlencode({"name": "new", "versioned": "on"}).encode(),
+        }
+
+    pages: Any = BucketPages(None, TestClock())  # type: ignore[arg-type]
+    store = OnlyNew()
+    request = Request({"type": "http", "method": "POST", "headers": []}, receive)
+    answer = asyncio.run(pages._create(request, store))
+    assert (answer.status_code, store.made) == (303, ["new"])
+    assert "new is created, but not as asked: No." in unquote(answer.headers["set-cookie"])

@@ -1,0 +1,121 @@
+"""Names of downloads and inside them, and what browsers can show."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import unquote, urlencode
+
+import pytest
+from fastapi import Request
+
+from ops.console.archive import name_inside
+from ops.console.copies import Named
+from ops.console.pages.browse import BrowsePages
+from ops.console.pages.objects import question_of
+from ops.console.store import Refused, Store
+from ops.console.views.previews import Preview, preview_of, text_in
+from tests.support.doubles.metadata_doubles import TestClock
+
+
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [
+        ("a/b.txt", "a/b.txt"),
+        ("/etc/passwd", "etc/passwd"),
+        ("../../up", ".._/.._/up"),
+        ("a\\..\\b", "a_.._b"),
+        ("C:/x", "C_/x"),
+        ("folder/", "folder/"),
+        ("//", "_"),
+    ],
+)
+def test_files_stay_where_they_are_unpacked(key: str, name: str) -> None:
+    assert name_inside(key) == name
+
+
+def test_a_download_is_called_as_its_folder() -> None:
+    class Listed(Store):
+        def __init__(self) -> None:
+            pass
+
+        async def folder(self, *_: Any, **__: Any) -> Any:
+            return None
+
+    async def receive() -> dict[str, Any]:
+        form = {"bucket": "b", "prefix": "2026/Фото 1/", "folder": "2026/Фото 1/a/"}
+        return {"type": "http.request", "body": urlencode(form).encode()}
+
+    pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
+    request = Request({"type": "http", "method": "POST", "headers": []}, receive)
+    told = asyncio.run(pages._download(request, Listed())).headers["content-disposition"]
+    assert told.endswith("; filename*=UTF-8''%D0%A4%D0%BE%D1%82%D0%BE%201.zip")
+
+
+@pytest.mark.parametrize(
+    ("key", "content_type", "preview"),
+    [
+        ("a", "image/png", Preview("image", "image/png")),
+        ("a.html", "text/html; charset=utf-8", Preview("text", "text/html")),
+        ("a.PDF", "binary/octet-stream", Preview("pdf", "application/pdf")),
+        ("film.mp4", "", Preview("video", "video/mp4")),
+        ("a", "audio/mpeg", Preview("audio", "audio/mpeg")),
+        ("a.log", "", Preview("text", "text/plain")),
+        ("a.png", "application/x-thing", Preview("")),
+        ("a", "", Preview("")),
+    ],
+)
+def test_objects_are_shown_as_what_they_are(key: str, content_type: str, preview: Preview) -> None:
+    assert preview_of(key, content_type) == preview
+
+
+@pytest.mark.parametrize(
+    ("version", "headers", "told"),
+    [
+        ("", {"x-amz-version-id": "f00"}, "can be restored"),
+        ("", {"x-amz-version-id": "null"}, "Delete a/b?"),
+        ("", {}, "for good"),
+        ("f00", {"x-amz-version-id": "f00"}, "this version of a/b for good"),
+    ],
+)
+def test_who_deletes_a_file_is_told_which_and_whether_it_can_come_back(
+    version: str, headers: dict[str, str], told: str
+) -> None:
+    question = question_of(Named("bucket", "a/b", version), headers)
+    assert "a/b" in question
+    assert told in question
+    assert ("restored" in question) == ("restored" in told)
+
+
+def test_a_text_may_be_cut_within_a_character() -> None:
+    assert text_in("añ€".encode()[:-1]) == "añ"
+    assert text_in("é".encode("latin-1") + b"t") == "ét"
+    assert text_in(b"\x00\x01") is None
+    assert text_in(b"\x80\x01\x02") is None
+
+
+@pytest.mark.parametrize(("stored", "is_deleted"), [('"1"', True), ('"2"', False)])
+def test_only_the_file_that_was_shown_is_deleted(stored: str, is_deleted: bool) -> None:
+    class Replaced(Store):
+        def __init__(self) -> None:
+            self.stored = stored
+
+        async def ask(self, method: str, *_: Any, **told: Any) -> Any:
+            if told["headers"] != {"if-match": self.stored}:
+                raise Refused(412, "PreconditionFailed", "")
+            self.stored = ""
+            return SimpleNamespace(headers={"x-amz-delete-marker": "true"})
+
+    async def receive() -> dict[str, Any]:
+        form = {"bucket": "b", "key": "k", "version": "", "etag": "1"}
+        return {"type": "http.request", "body": urlencode(form).encode()}
+
+    pages: Any = BrowsePages(None, TestClock())  # type: ignore[arg-type]
+    about = {"type": "http", "method": "POST", "headers": [], "path_params": {"action": "delete"}}
+    store = Replaced()
+    if is_deleted:
+        answer = asyncio.run(pages._act(Request(about, receive), store))
+        assert "k is deleted." in unquote(answer.headers["set-cookie"])
+    else:
+        with pytest.raises(Refused, match="k was replaced"):
+            asyncio.run(pages._act(Request(about, receive), store))
+    assert bool(store.stored) != is_deleted

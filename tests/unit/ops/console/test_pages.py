@@ -1,0 +1,88 @@
+"""Parsing of store answers for the console, and its sessions."""
+
+import pytest
+
+from ops.config.serve_config import ConfigError, check_address
+from ops.console.forms import own_page
+from ops.console.responses import folder_in, setting_in
+from ops.console.session import SESSION_SECONDS, Session, Sessions
+from ops.console.store import Place
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+
+def test_a_session_ends_and_opens_with_its_key_only() -> None:
+    clock, randomness = TestClock(), SeededRandomness(0)
+    sessions = Sessions(bytes(32), clock, randomness)
+    cookie = sessions.begin(Session("AKIA", "secret", 0))
+    found = sessions.find(cookie)
+    assert found is not None
+    assert (found.access_key, found.secret_key) == ("AKIA", "secret")
+    assert "secret" not in repr(found)
+    assert Sessions(b"k" * 32, clock, randomness).find(cookie) is None
+    for broken in ("", "é", cookie[:-4], cookie[4:], "AAAA"):
+        assert sessions.find(broken) is None
+    clock.now_ms += SESSION_SECONDS * 1000
+    assert sessions.find(cookie) is None
+
+
+def test_after_signing_in_people_stay_with_the_console() -> None:
+    own = "/objects?bucket=b&prefix=a%20b/#c"
+    assert own_page(own) == own
+    for elsewhere in ("//h/x", "/\\h/x", "/\t/h/x", "\n//h/x", " / /h/x", "/\r\\\t/h/x"):
+        assert own_page(elsewhere) == "/h/x"
+
+
+@pytest.mark.parametrize(
+    ("body", "shown"),
+    [
+        (b'{"a":[1]}', '{\n  "a": [\n    1\n  ]\n}'),
+        (b'<?xml version="1.0"?>\n<A xmlns="x"><B>1 &lt; 2</B><C/><D><E>2</E></D></A>',
+         '<A xmlns="x">\n  <B>1 &lt; 2</B>\n  <C/>\n  <D>\n    <E>2</E>\n  </D>\n</A>'),
+        (b'<?xml version="1.0"?>\n<A xmlns="x"></A>', ""),
+        (b"<A/>", ""),
+    ],
+)  # fmt: skip
+def test_documents_have_a_line_for_each_part(body: bytes, shown: str) -> None:
+    assert setting_in(body) == shown
+
+
+def test_keys_are_read_as_they_are_listed() -> None:
+    body = (
+        b"<ListBucketResult><CommonPrefixes><Prefix>a+b%2B%2F</Prefix></CommonPrefixes>"
+        b"<Contents><Key>%01</Key><LastModified>now</LastModified><Size>3</Size></Contents>"
+        b"<NextContinuationToken>t</NextContinuationToken></ListBucketResult>"
+    )
+    folder = folder_in(body)
+    assert (folder.prefixes, folder.following) == (("a b+/",), "t")
+    assert (folder.objects[0].key, folder.objects[0].size_bytes) == ("\x01", 3)
+
+
+@pytest.mark.parametrize(
+    ("endpoint", "host", "public"),
+    [
+        ("http://127.0.0.1:9000", "store.example", "http://store.example:9000"),
+        ("https://[::1]:9000/", "fd00::1", "https://[fd00::1]:9000"),
+        ("http://gateway:9000", "store.example", "http://gateway:9000"),
+    ],
+)
+def test_links_lead_to_where_the_browser_finds_the_store(
+    endpoint: str, host: str, public: str
+) -> None:
+    assert Place(endpoint, "", "us-east-1").public_endpoint(host) == public
+    fixed = Place(endpoint, "", "us-east-1", public_endpoint="https://s3.example")
+    assert fixed.public_endpoint(host) == "https://s3.example"
+
+
+@pytest.mark.parametrize("url", ["", "https://s3.example.com/", "http://[::1]:9000", "http://h"])
+def test_addresses_of_servers_are_taken(url: str) -> None:
+    check_address("--endpoint", url)
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["s3.example.com", "ftp://h", "http://", "http://h:99999", "http://h:0", "http://h/s3", "http://h?a",
+     "http://a:b@h", "http://[::1", "http://h\n"],
+)  # fmt: skip
+def test_what_is_no_address_of_a_server_is_refused_at_the_start(url: str) -> None:
+    with pytest.raises(ConfigError, match="endpoint must be like"):
+        check_address("--endpoint", url)

@@ -1,0 +1,118 @@
+"""Policies that two people change in the console at the same time."""
+
+import json
+import re
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from fastapi import Request
+from fastapi.responses import HTMLResponse
+
+from ops.console.app import Console
+from ops.console.pages.identity import IdentityPages
+from ops.console.pages.principals import HolderPages
+from ops.console.session import Sessions
+from ops.console.store import Place
+from tests.support.doubles.console_iam import Iam, run
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+
+def policy(name: str) -> str:
+    statement = {"Sid": name, "Effect": "Allow", "Action": "s3:GetObject", "Resource": "*"}
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
+
+def trust(name: str) -> str:
+    who = {"Sid": name, "Effect": "Allow", "Principal": "*", "Action": "sts:AssumeRole"}
+    return json.dumps({"Version": "2012-10-17", "Statement": [who]})
+
+
+class Listing(Iam):
+    """With the name of no bucket."""
+
+    async def buckets(self, **_: Any) -> tuple[tuple[()], str]:
+        return (), ""
+
+
+class Browser:
+    """Shows pages as the console writes them."""
+
+    def __init__(self, store: Listing) -> None:
+        clock = TestClock()
+        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+        self._templates = Console(Place("http://h", "", "us-east-1"), sessions, clock)._templates
+        self._store = store
+        pages = HolderPages(self._show, clock), IdentityPages(self._show)
+        self._routes = {(way, path): page for one in pages for way, path, page in one.routes()}
+        self.page = ""
+
+    def _show(
+        self, request: Request, template: str, status: int = 200, **told: Any
+    ) -> HTMLResponse:
+        common = {"session": None, "note": "", "at": "/identity", "back": "/"}
+        self.page = self._templates.get_template(f"{template}.html").render(common | told)
+        return HTMLResponse(status_code=status)
+
+    async def ask(self, method: str, path: str, **form: str) -> int:
+        text = urlencode(form).encode()
+
+        async def receive() -> dict[str, Any]:
+            return {"type": "http.request", "body": text}
+
+        about = {"type": "http", "method": method, "headers": [], "query_string": text}
+        answer = await self._routes[method, path](Request(about, receive), self._store)  # type: ignore[arg-type]
+        return answer.status_code
+
+    def seen(self, about: dict[str, str]) -> str:
+        """The mark in the form for that document."""
+        forms = re.findall("<form.*?</form>", self.page, re.DOTALL)
+        fields = ['name="text"', *(f'name="{name}" value="{of}"' for name, of in about.items())]
+        (form,) = (each for each in forms if all(field in each for field in fields))
+        (mark,) = re.findall('name="seen" value="([^"]+)"', form)
+        return str(mark)
+
+
+@pytest.mark.parametrize(
+    ("page", "action", "about", "written"),
+    [
+        ("/identity/user", "/identity/document", {"kind": "user", "name": "u", "policy": "p"}, policy),
+        ("/identity/role", "/identity/document", {"kind": "role", "name": "r", "policy": ""}, trust),
+        ("/identity/policy", "/identity/policy", {"arn": "arn:aws:iam::000000000000:policy/m"}, policy),
+    ],
+)  # fmt: skip
+def test_who_saves_a_policy_replaces_nothing_unseen(
+    page: str, action: str, about: dict[str, str], written: Callable[[str], str]
+) -> None:
+    async def scenario(iam: Iam) -> None:
+        store = Listing(iam.rig)
+        await store.iam("CreateUser", UserName="u")
+        await store.iam("PutUserPolicy", UserName="u", PolicyName="p", PolicyDocument=policy("a"))
+        await store.iam("CreateRole", RoleName="r", AssumeRolePolicyDocument=trust("a"))
+        await store.iam("CreatePolicy", PolicyName="m", PolicyDocument=policy("a"))
+        browser = Browser(store)
+        assert await browser.ask("GET", page, **about) == 200
+        seen = browser.seen(about)
+        assert await browser.ask("POST", action, **about, text=written("theirs"), seen=seen) == 303
+        mine = {**about, "text": written("mine")}
+        assert await browser.ask("POST", action, **mine, seen=seen) == 409
+        assert ("Somebody has changed this" in browser.page, "mine" in browser.page) == (True, True)
+        assert await browser.ask("POST", action, **mine, seen=browser.seen(about)) == 303
+
+    run(scenario)
+
+
+def test_what_was_typed_stays_when_somebody_deleted_the_policy() -> None:
+    async def scenario(iam: Iam) -> None:
+        store = Listing(iam.rig)
+        await store.iam("CreateUser", UserName="u")
+        browser = Browser(store)
+        about = {"kind": "user", "name": "u", "policy": "p"}
+        typed = {**about, "text": policy("mine")}
+        assert await browser.ask("POST", "/identity/document", **typed, seen="of-former") == 409
+        assert "mine" in browser.page
+        seen = browser.seen(about)
+        assert await browser.ask("POST", "/identity/document", **typed, seen=seen) == 303
+
+    run(scenario)

@@ -1,0 +1,53 @@
+"""The page of a text file."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import httpx
+import pytest
+
+from ops.console.app import Console
+from ops.console.pages.login import COOKIE
+from ops.console.responses import Versions
+from ops.console.session import Session, Sessions
+from ops.console.store import Place, Store
+from ops.console.views.previews import TEXT_SIZE_BYTES_MAX
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+
+@pytest.mark.parametrize("size_bytes", [TEXT_SIZE_BYTES_MAX, TEXT_SIZE_BYTES_MAX + 1])
+def test_a_text_that_is_not_all_there_says_so(
+    size_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    headers = {
+        "content-length": str(size_bytes),
+        "content-type": "text/plain",
+        "last-modified": "Thu, 01 Jan 2026 00:00:00 GMT",
+    }
+
+    async def ask(*_: Any, **told: Any) -> Any:
+        return SimpleNamespace(headers=headers, body=b"x" * TEXT_SIZE_BYTES_MAX)
+
+    async def answer(found: Any) -> Any:
+        return found
+
+    monkeypatch.setattr(Store, "ask", ask)
+    monkeypatch.setattr(Store, "tags", lambda *_: answer(()))
+    monkeypatch.setattr(Store, "versions", lambda *_: answer(Versions((), "")))
+    monkeypatch.setattr(Store, "setting", lambda *_: answer(""))
+
+    async def look() -> str:
+        clock = TestClock()
+        sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+        app = Console(Place("http://h", "", "us-east-1"), sessions, clock).app()
+        cookies = {COOKIE: sessions.begin(Session("AKIA", "secret", 0, is_root=True))}
+        transport = httpx.ASGITransport(app)
+        async with httpx.AsyncClient(
+            transport=transport, base_url="http://console", cookies=cookies
+        ) as client:
+            return (await client.get("/object?bucket=b&key=a.log")).text
+
+    page = asyncio.run(look())
+    assert "xxx</pre>" in page
+    assert ("only the beginning" in page) == (size_bytes > TEXT_SIZE_BYTES_MAX)

@@ -1,0 +1,93 @@
+"""The page with the settings of a bucket: what it asks before, and what two people do at the same time."""
+
+import asyncio
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from fastapi import Request, Response
+
+from ops.console.app import Console
+from ops.console.pages.settings import SettingPages
+from ops.console.session import Sessions
+from ops.console.store import Place, Store
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+TAG = "<Tagging><TagSet><Tag><Key>{}</Key><Value></Value></Tag></TagSet></Tagging>"
+
+
+class Bucket(Store):
+    """Its documents."""
+
+    def __init__(self) -> None:
+        self.texts = {"tagging": TAG.format("first")}
+
+    @property
+    def operates(self) -> bool:
+        return False
+
+    async def versioning(self, bucket: str) -> str:
+        return ""
+
+    async def setting(self, bucket: str, name: str) -> str:
+        return self.texts.get(name, "")
+
+    async def set_setting(self, bucket: str, name: str, text: str) -> None:
+        self.texts[name] = text
+
+
+LOCKED = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
+
+
+@pytest.mark.parametrize("lock", ["", LOCKED])
+def test_an_object_lock_is_not_switched_on_unasked(lock: str) -> None:
+    clock = TestClock()
+    sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+    templates = Console(Place("http://h", "", "us-east-1"), sessions, clock)._templates
+    common = {"session": None, "note": "", "at": "/settings", "back": "/"}
+    store = Bucket()
+    store.texts["object-lock"] = lock
+    page = ""
+
+    def show(_: Request, template: str, status: int = 200, **told: Any) -> Response:
+        nonlocal page
+        page = templates.get_template(f"{template}.html").render(common | told)
+        return Response(status_code=status)
+
+    pages: Any = SettingPages(show)  # type: ignore[arg-type]
+    about = {"type": "http", "method": "GET", "headers": [], "query_string": b"bucket=b"}
+    asyncio.run(pages._settings(Request(about), store))
+    assert ("Switch on the object lock of b?" in page) == (not lock)
+
+
+def test_who_saves_a_setting_replaces_nothing_unseen() -> None:
+    shown: dict[str, Any] = {}
+
+    def show(_: Request, __: str, status: int = 200, **told: Any) -> Response:
+        shown.update({each.name: each for each in told["settings"]})
+        return Response(status_code=status)
+
+    pages: Any = SettingPages(show)  # type: ignore[arg-type]
+    routes = {method: page for method, path, page in pages.routes() if path == "/settings"}
+    store = Bucket()
+
+    async def ask(method: str, **form: str) -> int:
+        async def receive() -> dict[str, Any]:
+            return {"type": "http.request", "body": urlencode(form).encode()}
+
+        about = {"type": "http", "method": method, "headers": [], "query_string": b"bucket=b"}
+        status: int = (await routes[method](Request(about, receive), store)).status_code
+        return status
+
+    async def meet() -> None:
+        await ask("GET")
+        seen = shown["tagging"].seen
+        store.texts["tagging"] = TAG.format("of-somebody-else")
+        mine = {"bucket": "b", "name": "tagging", "text": TAG.format("mine")}
+        assert await ask("POST", **mine, seen=seen) == 409
+        assert "of-somebody-else" in store.texts["tagging"]
+        assert ("mine" in shown["tagging"].text, shown["tagging"].error[:8]) == (True, "Somebody")
+        assert await ask("POST", **mine, seen=shown["tagging"].seen) == 303
+        assert "mine" in store.texts["tagging"]
+
+    asyncio.run(meet())

@@ -1,0 +1,121 @@
+"""The console explains a store that is down, overloaded or missing."""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable
+
+import httpx
+import pytest
+
+from ops.console.app import Console
+from ops.console.pages.login import COOKIE
+from ops.console.session import Session, Sessions
+from ops.console.store import Place
+from tests.support.doubles.metadata_doubles import SeededRandomness, TestClock
+
+PAGES = ("/", "/objects?bucket=b", "/object?bucket=b&key=k", "/settings?bucket=b", "/store")
+BUSY = (
+    b"HTTP/1.1 503 Slow Down\r\nContent-Length: 82\r\n\r\n"
+    b"<Error><Code>SlowDown</Code><Message>Please reduce your request rate.</Message></Error>"
+)
+OVER = (
+    b"HTTP/1.1 403 Forbidden\r\nContent-Length: 67\r\n\r\n"
+    b"<Error><Code>InvalidAccessKeyId</Code><Message>No</Message></Error>"
+)
+HTML = b"HTTP/1.1 200 OK\r\nContent-Length: 22\r\n\r\n<!doctype html><p>Hi</p"
+
+
+async def visit(answer: bytes | None, look: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:
+    """`answer` is what the store says to everything; None: nobody listens."""
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(answer or b"")
+        writer.close()
+
+    server = await asyncio.start_server(serve, "127.0.0.1", 0)
+    port = server.sockets[0].getsockname()[1]
+    if answer is None:
+        server.close()
+    clock = TestClock()
+    sessions = Sessions(bytes(32), clock, SeededRandomness(0))
+    place = Place(f"http://127.0.0.1:{port}", f"http://127.0.0.1:{port}", "us-east-1")
+    transport = httpx.ASGITransport(Console(place, sessions, clock).app())
+    cookies = {COOKIE: sessions.begin(Session("AKIA", "secret", 0))}
+    async with (
+        server,
+        httpx.AsyncClient(
+            transport=transport, base_url="http://console", cookies=cookies
+        ) as client,
+    ):
+        await look(client)
+
+
+@pytest.mark.parametrize(
+    ("answer", "status"), [(None, 502), (b"", 502), (HTML, 502), (BUSY, 503)]
+)  # fmt: skip
+def test_pages_say_what_is_wrong_with_the_store(answer: bytes | None, status: int) -> None:
+    async def look(client: httpx.AsyncClient) -> None:
+        for page in PAGES:
+            shown = await client.get(page)
+            assert (page, shown.status_code) == (page, 200 if page == "/" else status)
+            assert 'class="refused"' in shown.text
+        form = {"access_key": "AKIA", "secret_key": "s"}
+        assert (await client.post("/login", data=form)).status_code == status
+        assert (await client.put("/objects?bucket=b&key=k", content=b"x")).status_code == status
+
+    asyncio.run(visit(answer, look))
+
+
+@pytest.mark.parametrize("action", ["restore", "move"])
+def test_work_on_files_ends_with_the_credentials(action: str) -> None:
+    form = {"bucket": "b", "key": ["a", "c"], "target_bucket": "b", "target": "d"}
+
+    async def look(client: httpx.AsyncClient) -> None:
+        asked = {"accept": "application/json"}
+        told = await client.post(f"/objects/{action}", data=form, headers=asked)
+        assert (told.status_code, "Sign in again" in told.text) == (401, True)
+        assert (await client.post(f"/objects/{action}", data=form)).status_code == 303
+
+    asyncio.run(visit(OVER, look))
+
+
+def test_what_a_busy_store_tells_is_shown_however_long_it_is() -> None:
+    told = b'{"requests":["%b"]}' % (b"x" * (4 << 20))
+    answer = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(told), told)
+
+    async def look(client: httpx.AsyncClient) -> None:
+        assert (await client.get("/requests/new?watcher=w")).content == told
+
+    asyncio.run(visit(answer, look))
+
+
+def test_pages_that_are_none_are_pages_too() -> None:
+    async def look(client: httpx.AsyncClient) -> None:
+        for page in ("/nothing", "/objects/", "/static/../app.py", "/docs", "/openapi.json"):
+            shown = await client.get(page)
+            assert (shown.status_code, "There is no such page." in shown.text) == (404, True)
+        assert (await client.get("/link")).status_code == 405
+        (style,) = re.findall(r'href="(/static/\S+/console.css)"', shown.text)
+        for address, is_kept in ((style, True), ("/static/older/console.css", False)):
+            kept = (await client.get(address)).headers["cache-control"]
+            assert ("immutable" in kept, "no-store" in kept) == (is_kept, not is_kept)
+        client.cookies.clear()
+        assert (await client.get("/health/live")).text == "ok\n"
+
+    asyncio.run(visit(b"", look))
+
+
+def test_a_page_speaks_the_language_that_was_chosen() -> None:
+    async def look(client: httpx.AsyncClient) -> None:
+        assert 'lang="de"' in (await client.get("/login")).text, "the offer"
+        german = {"accept-language": "de-AT,en;q=0.5"}
+        assert "Geheimer Schlüssel" in (await client.get("/login", headers=german)).text
+        chosen = await client.post("/language", data={"language": "en", "back": "//evil/?a=b"})
+        assert chosen.headers["location"] == "/evil/?a=b"
+        page = (await client.get("/login", headers=german)).text
+        assert ('<html lang="en">' in page, "Secret key" in page) == (True, True)
+        await client.post("/language", data={"language": "../x"})
+        assert "Geheimer Schlüssel" in (await client.get("/login", headers=german)).text
+
+    asyncio.run(visit(b"", look))

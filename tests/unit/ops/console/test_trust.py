@@ -1,0 +1,59 @@
+"""Trust policies of roles, and the form that stands for the usual ones."""
+
+import json
+
+import pytest
+
+from ops.console.pages.roles import demand_somebody, typed_trust
+from ops.console.store import Refused
+from ops.console.trust import Trust, trust_in, trust_policy
+
+PROVIDER = "arn:aws:iam::123456789012:oidc-provider/idp.example.com/realms/main"
+
+
+@pytest.mark.parametrize(
+    "trust",
+    [
+        Trust("account", "123456789012"),
+        Trust("person", "arn:aws:iam::123456789012:user/ann"),
+        Trust("provider", PROVIDER, "console"),
+        Trust("provider", PROVIDER, "console", "sub", "4711"),
+        Trust("provider", PROVIDER, "console", "groups", "storage"),
+    ],
+)
+def test_a_form_says_what_its_document_does(trust: Trust) -> None:
+    assert trust_in(trust_policy(trust)) == trust
+
+
+def test_a_provider_is_trusted_for_one_program_only() -> None:
+    (statement,) = json.loads(trust_policy(Trust("provider", PROVIDER, "console")))["Statement"]
+    assert statement["Condition"] == {
+        "StringEquals": {"idp.example.com/realms/main:aud": "console"}
+    }
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("", "[]", "{}", '{"Statement": []}', '{"Statement": [{"Principal": "*"}]}'),
+        '{"Statement": [{"Principal": {"AWS": ["a", "b"]}}]}',
+        trust_policy(Trust("account", "1")).replace("Allow", "Deny"),
+        trust_policy(Trust("provider", PROVIDER, "a", "b", "c")).replace("ForAnyValue:", ""),
+    ],
+)
+def test_other_documents_stay_documents(text: str) -> None:
+    assert trust_in(text) is None
+
+
+@pytest.mark.parametrize(("claim", "value"), [("groups", ""), ("", "storage")])
+def test_half_a_condition_does_not_let_everybody_in(claim: str, value: str) -> None:
+    form = {
+        "trust": ["provider"],
+        "program": [f"{PROVIDER} console"],
+        "claim": [claim],
+        "value": [value],
+    }
+    with pytest.raises(Refused, match="leave both empty"):
+        demand_somebody(typed_trust(form))
+    demand_somebody(typed_trust({**form, "claim": [""], "value": [""]}))
+    demand_somebody(typed_trust({**form, "claim": ["groups"], "value": ["storage"]}))

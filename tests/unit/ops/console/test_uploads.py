@@ -1,0 +1,45 @@
+"""A large upload whose last answer was lost on the way to the browser."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+from fastapi import Request
+
+from ops.console.pages.uploads import UploadPages
+from ops.console.store import Refused, Store
+
+PARTS = {"1": '"a"', "2": '"b"'}
+
+
+class Done(Store):
+    """A store that has made an object of the parts, and lists them no more. It says so again to who names
+    the same ones."""
+
+    def __init__(self) -> None:
+        pass
+
+    async def ask(self, method: str, *about: Any, **_: Any) -> Any:
+        if method == "POST" and all(
+            f"&quot;{tag[1]}&quot;" in about[3].decode() for tag in PARTS.values()
+        ):
+            return SimpleNamespace(body=b"<CompleteMultipartUploadResult/>")
+        raise Refused(404, "NoSuchUpload", "")
+
+
+def complete(form: dict[str, str]) -> int:
+    async def receive() -> dict[str, Any]:
+        return {"type": "http.request", "body": urlencode(form).encode()}
+
+    query = b"bucket=b&key=k&upload=u&size=2"
+    about = {"type": "http", "method": "POST", "headers": [], "query_string": query}
+    response = asyncio.run(UploadPages()._complete(Request(about, receive), Done()))
+    return response.status_code
+
+
+def test_an_upload_that_is_asked_for_again_is_done() -> None:
+    assert complete(PARTS) == 204
+    with pytest.raises(Refused):
+        complete({})

@@ -1,0 +1,318 @@
+"""The health function: states, tolerance, problems and recommended commands."""
+
+import itertools
+import random
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ops.admin.doctor import CHECKS, book_path
+from ops.admin.observations import FailedReads, etcd_of, last_seen_of
+from ops.build import EARLIER_RELEASE
+from ops.canary.result import CanaryResult, StepResult
+from ops.cli.admin.status import show, with_target
+from ops.console.views.attention import summary_of
+from ops.health.assess import assess
+from ops.health.inputs import EmptyDirectory, Etcd, EtcdMember, LastSeen, LocalMetadata
+from ops.health.keeper_facts import KeeperFacts, keeper_facts_of
+from ops.health.partitions import margins_of, worst_possible
+from ops.health.problems import KINDS, Code
+from ops.health.readiness import why_clock_is_unready
+from ops.health.result import Tolerance
+from ops.health.text import headline_of
+from ops.keeper.repair.drive_last_seen import Sighting
+from ops.text.language import languages, speak
+from placement.hashing import Placement
+from placement.ids import Partition
+from placement.metastore.etcd.maintenance import Alarm, AlarmKind, MemberStatus
+from tests.support.doubles.health_inputs import cluster, document, drive_id, machine
+
+THREE = "uu uu uu"
+
+
+def etcd(*down, **more):
+    return Etcd(
+        members=[EtcdMember(name=f"m{n}", is_online=n not in down) for n in (1, 2, 3)], **more
+    )
+
+
+def problem_of(inputs, code):
+    (found,) = [problem for problem in assess(inputs).problems if problem.code == code]
+    return found
+
+
+def commands(inputs):
+    return [" ".join(problem.command) for problem in assess(inputs).problems if problem.command]
+
+
+def test_a_healthy_store_is_well():
+    health = assess(cluster(THREE))
+    assert (health.state, health.problems) == ("ok", ())
+    assert health.tolerance == Tolerance(drives=2, machines=1, etcd_members=1)
+    assert headline_of(health) == "All is well: 6 drives, scheme 4+2."
+
+
+def test_each_fault_sets_the_state_and_is_not_called_well():
+    nearly_full = LocalMetadata(size_bytes=1000, quota_bytes=2000)
+    failed = StepResult(1.0, 0.1, "SlowDown")
+    cases = [
+        (cluster(THREE, metadata=etcd(is_full=True)), "read-only", "etcd_full"),
+        (cluster(THREE, metadata=etcd(is_corrupt=True)), "unavailable", "etcd_corrupt"),
+        (cluster(THREE, metadata=etcd(2)), "degraded", "etcd_member_down"),
+        (cluster("uu nn nn", metadata=etcd(2, 3, responds=False)), "unavailable", "etcd_no_quorum"),
+        (cluster(THREE, metadata=Etcd(responds=False)), "unavailable", "etcd_unreachable"),
+        (machine("uuuuuu", metadata=LocalMetadata(is_full=True)), "read-only", "metadata_disk_full"),
+        (machine("uuuuuu", metadata=nearly_full), "degraded", "metadata_disk_almost_full"),
+        (machine("", metadata=LocalMetadata(responds=False)), "unavailable", "storage_process_down"),
+        (cluster("mmmuuuuuuuuu"), "unavailable", "too_many_drives_offline"),
+        (machine("mmmuuuuuuuuu"), "unavailable", "too_many_drives_offline"),
+        (machine("uuuuuu", keeper=KeeperFacts(unreadable_blobs=40)), "unavailable", "objects_unreadable"),
+        (machine("uuuuuu", keeper=KeeperFacts(damaged_records=1)), "unavailable", "records_damaged"),
+        (machine("uuuuuu", keeper=KeeperFacts(counted_tolerance=0)), "degraded", "no_redundancy_left"),
+        (machine("uuuuuu", keeper=KeeperFacts(is_deletion_held=True)), "ok", "deletion_held"),
+        (machine("uuuuuu", canary=CanaryResult(write=failed)), "read-only", "canary_write_failed"),
+        (machine("uuuuuu", canary=CanaryResult(read=failed)), "unavailable", "canary_read_failed"),
+        (cluster("ff fu uu"), "degraded", "drives_full"),
+        (cluster("ff ff uu"), "read-only", "out_of_space"),
+        (cluster("uu uu uu dd", moving=True), "degraded", "drives_draining"),
+        (machine("uuuuuur"), "degraded", "redundancy_reduced"),
+        (cluster(THREE, keeper=keeper_facts_of({})), "degraded", "no_keeper"),
+        (cluster(THREE, keeper=KeeperFacts(verified_slots=frozenset({0}))), "degraded", "repairing"),
+        (cluster(THREE, clock_offsets={"m1": 0, "m2": -7200, "m3": 1}), "degraded", "clock_wrong"),
+        (cluster(THREE, versions={"a": "1", "b": "2"}), "ok", "mixed_versions"),
+        (machine("uuuuuu", keeper=KeeperFacts(halted_orphans=31)), "degraded", "sweep_halted"),
+        (machine("uuuuuu", keeper=KeeperFacts(reclaimed_early_blobs=2)), "ok", "orphans_deleted_early"),
+        (machine("u", scheme=(1, 0)), "ok", "no_parity"),
+    ]  # fmt: skip
+    for inputs, state, code in cases:
+        health = assess(inputs)
+        assert (health.state, health.problems[0].code) == (state, code)
+        assert "All is well" not in headline_of(health), code
+
+
+def test_tolerance_equals_an_exhaustive_search():
+    """For random layouts, try every further loss of drives, machines and zones on every partition."""
+    chance = random.Random(64)
+    for _ in range(40):
+        sizes = [chance.randint(1, 4) for _ in range(chance.randint(2, 5))]
+        layout = " ".join("".join(chance.choices("uuuuuum", k=size)) for size in sizes)
+        k, m = chance.choice(
+            [(k, m) for k, m in ((1, 1), (2, 1), (2, 2), (4, 2)) if k + m <= sum(sizes)]
+        )
+        inputs = cluster(
+            layout, scheme=(k, m), zones=chance.randint(1, 3), partitions=16, metadata=Etcd()
+        )
+        placement = Placement(inputs.map)
+        offline = {report.drive for report in inputs.reports if report.condition.value != "up"}
+        online = [
+            [d for d in placement.write_order_of(Partition(p))[: k + m] if d.drive_id not in offline]
+            for p in range(16)
+        ]  # fmt: skip
+        claimed = assess(inputs).tolerance
+        assert claimed.drives == min(map(len, online)) - k, layout
+        for domain, margin in (("host", claimed.machines), ("zone", claimed.zones)):
+            names = {getattr(drive, domain) for drive in inputs.map.drives}
+            survived = [
+                count
+                for count in range(len(names) + 1)
+                for lost in itertools.combinations(names, count)
+                if any(sum(getattr(d, domain) not in lost for d in row) < k for row in online)
+            ]
+            assert margin == (min(survived) - 1 if len(names) > 1 else None), (layout, domain)
+
+
+def test_the_bound_for_large_maps_never_promises_too_much():
+    chance = random.Random(65)
+    for _ in range(40):
+        sizes = [chance.randint(1, 6) for _ in range(chance.randint(6, 9))]
+        now = cluster(
+            " ".join("u" * n for n in sizes), zones=chance.randint(1, 4), partitions=32
+        ).map
+        offline = frozenset(d.drive_id for d in chance.sample(now.drives, chance.randint(0, 3)))
+        bound, exact = worst_possible(now.drives, now.scheme, offline), margins_of(now, offline)
+        assert all(map(int.__le__, bound, exact)), (sizes, bound, exact)
+
+
+def test_a_thousand_drives_are_assessed_quickly():
+    inputs = cluster(" ".join(["n" * 20] + ["u" * 20] * 49), zones=3, partitions=65536)
+    began = time.process_time()
+    assert assess(inputs).tolerance == Tolerance(drives=1, machines=1, zones=0, etcd_members=1)
+    assert time.process_time() - began < 2
+
+
+def test_three_drives_of_one_machine_may_be_harmless():
+    health = assess(cluster("nnn uuu uuu uuu uuu uuu"))
+    assert (health.state, health.tolerance.drives, health.reads_work) == ("degraded", 1, True)
+
+
+def test_etcd_limits_how_many_machines_may_fail():
+    assert assess(cluster("u u u u u u")).tolerance.machines == 1
+    assert assess(cluster("u u u u u u", metadata=etcd(2))).tolerance.machines == 0
+    external = Etcd(members=[EtcdMember(name=f"etcd-{n}") for n in range(3)])
+    assert assess(cluster("u u u u u u", metadata=external)).tolerance.machines == 2
+
+
+def test_a_drive_that_is_out_counts_until_its_shards_are_rebuilt():
+    before = cluster("uuuuuuuu").map
+    moving = cluster("uuuouuuu", moving=True, earlier_maps=[before])
+    assert assess(replace(moving, keeper=KeeperFacts(scanned_epoch=1))).tolerance.drives == 1
+    assert assess(replace(moving, keeper=KeeperFacts(counted_tolerance=1))).tolerance.drives == 1
+    assert assess(moving).tolerance.drives == 2
+    assert commands(moving) == [], "it cannot be removed during the move"
+
+
+def test_a_rebuilt_drive_can_be_removed():
+    inputs = machine("uuuuuuo", metadata=LocalMetadata(directory="/srv/s"))
+    assert (assess(inputs).state, assess(inputs).tolerance.drives) == ("ok", 2)
+    assert commands(inputs) == ["ostraka admin drive remove 000000000000 --dir /srv/s"]
+    assert commands(machine("uuuuuue", metadata=LocalMetadata(is_copied_to_drives=False))) == []
+
+
+def test_serve_promises_no_loss_that_would_keep_it_from_starting():
+    """Three failed drives were rebuilt on spares, so all objects are readable. The next start would be refused."""
+    keeper = KeeperFacts(written_off_slots=frozenset({0, 1, 2}), counted_tolerance=2)
+    health = assess(machine("xxxuuuuuuuuu", keeper=keeper))
+    assert (health.reads_work, health.tolerance.drives) == (True, 0)
+    assert health.problems[0].code == "restart_blocked"
+    assert assess(cluster("xxxuuuuuuuuu", keeper=keeper)).tolerance.drives == 2
+
+
+def test_a_restart_is_not_critical_but_a_lasting_loss_is():
+    def severity(layout, offline_seconds):
+        seen = {drive_id(slot): LastSeen("/d", 1, 1000.0) for slot in (4, 5)}
+        inputs = cluster(layout, last_seen=seen, now_seconds=1000.0 + offline_seconds)
+        return assess(inputs).problems[0].severity
+
+    assert severity("uu uu nn", 300) == "warning"
+    assert severity("uu uu nn", 601) == "critical"
+    assert severity("uu uu xx", 1) == "critical"
+
+
+def test_an_offline_node_may_be_a_network_fault():
+    assert "network" in problem_of(cluster("uu uu nn"), "node_offline").message
+    assert commands(cluster("uu uu nn")) == [], "four drives cannot hold 4+2"
+    assert "add another machine" in problem_of(cluster("uu uu nn"), "machine_needed").message
+    assert "drive out" in commands(cluster("uu uu uu nn"))[0]
+    registered = cluster("uu uu uu nn", registered_nodes=frozenset({"m4:9100"}))
+    assert "firewall" in problem_of(registered, "node_unreachable").message
+    assert commands(registered) == []
+
+
+@pytest.mark.parametrize(
+    ("found", "expected"),
+    [
+        (EmptyDirectory(True, False), ["ostraka admin drive adopt /mnt/d2"]),
+        (EmptyDirectory(False, True), ["ostraka admin drive adopt /mnt/d2 --no-mount"]),
+        (EmptyDirectory(False, False), []),  # a failed mount: adopting it would fill the root disk
+        (None, []),
+    ],
+)
+def test_adoption_is_recommended_only_as_it_would_work(found, expected):
+    empty = {drive_id(1): found} if found else {}
+    assert commands(machine("umuuuu", empty_directories=empty)) == expected
+    assert commands(cluster("um uu uu", empty_directories=empty)) == expected
+    assert commands(machine("ummmuu", empty_directories=empty)) == ["ostraka admin object lost"]
+
+
+def test_recommended_commands_reach_the_cluster_that_was_asked():
+    answer = with_target(document(cluster("uu uu uu o")), "http://m1:9001", Path("/srv/m1"))
+    (problem,) = answer["health"]["problems"]
+    assert problem["command"][-4:] == ("--url", "http://m1:9001", "--dir", "/srv/m1")
+    held = document(cluster(THREE, keeper=KeeperFacts(is_deletion_held=True)))
+    (problem,) = with_target(held, "http://m1:9001", Path("/srv/m1"))["health"]["problems"]
+    assert (
+        " ".join(problem["command"])
+        == "env OSTRAKA_DIR=/srv/m1 ostraka admin rebuild later --put-back"
+    )
+
+
+def test_the_machine_with_the_wrong_clock_is_named_and_not_ready():
+    seen_from_m2 = {"m1": -7200.0, "m2": 0.0, "m3": -7201.0}
+    assert (
+        problem_of(cluster(THREE, clock_offsets=seen_from_m2), "clock_wrong").values["host"] == "m2"
+    )
+    assert "clock" in why_clock_is_unready(seen_from_m2)
+    assert why_clock_is_unready({"m1": 0.0, "m2": 7200.0, "m3": 0.0}) == ""
+    assert why_clock_is_unready({"m1": 0.0, "m2": 7200.0}) == "", "either may be wrong"
+
+
+def test_an_old_record_does_not_say_when_a_drive_went_offline():
+    record = {"00": Sighting("/early", 1, 1000), "01": Sighting("/late", 1, 9000)}
+    seen = last_seen_of(record, is_current=False).values()
+    assert [(one.path, one.at_seconds) for one in seen] == [("/early", 1.0), ("/late", None)]
+
+
+def test_failed_reads_count_for_a_minute_unless_drives_were_offline():
+    reads = FailedReads()
+    reads.sample(5, 0.0, are_drives_online=False)
+    reads.sample(7, 5.0, are_drives_online=True)
+    assert reads.recent(5.0) == 0
+    reads.sample(8, 10.0, are_drives_online=True)
+    assert (reads.recent(69.0), reads.recent(70.0)) == (1, 0)
+    assert assess(machine("uuuuuu", failed_reads=1)).state == "unavailable"
+
+
+def test_member_statuses_are_summarized():
+    def member(number, **more):
+        fields = {"reachable": True, "has_leader": True, **more}
+        return MemberStatus(id=number, name=f"m{number}", address="", **fields)
+
+    def first(statuses, responds=True):
+        return assess(cluster(THREE, metadata=etcd_of(statuses, responds=responds))).problems[0]
+
+    gone = {"reachable": False, "has_leader": False, "error": "refused"}
+    assert first([member(1), member(2), member(3, has_leader=False)]).values["members"] == "m3"
+    alone = [member(1, has_leader=False), member(2, **gone), member(3, **gone)]
+    assert first(alone, responds=False).values["members"] == "m2, m3"
+    assert (
+        first([member(1, alarms=(Alarm(AlarmKind.CORRUPT, 2),)), member(2)]).values["members"]
+        == "m2"
+    )
+    assert first([member(1, alarms=(Alarm(AlarmKind.NOSPACE, 1),))]).code == "etcd_full"
+    assert first([member(1, in_use_bytes=95, quota_bytes=100)]).code == "etcd_full"
+    assert etcd_of([member(1), member(2, learner=True, **gone)], responds=True).quorum_margin == 0
+
+
+def test_every_code_has_a_text_a_page_and_a_row_in_the_docs():
+    docs = Path("ops/docs/health.md").read_text()
+    assert set(KINDS) == set(Code)
+    for code, kind in KINDS.items():
+        assert f"problems.{code}" in languages()["en"]
+        assert Path(book_path(kind.runbook)).is_file(), code
+        assert kind.check in CHECKS
+        assert f"`{code}`" in docs
+
+
+def test_the_console_translates_by_code():
+    status = document(cluster("uu uu nn"))
+    later = {"code": "of_a_later_release", "severity": "warning", "message": "Something new."}
+    status["health"]["problems"] = [*status["health"]["problems"], later]
+    speak("de", "")
+    try:
+        findings = summary_of(status).findings
+    finally:
+        speak("en", "")
+    assert findings[0].sentence.startswith("Der Knoten m3:9100 ist offline")
+    assert findings[-1].sentence == "Something new."
+
+
+def test_a_gateway_of_an_earlier_release_can_be_asked(capsys):
+    """Gateways are upgraded last, and the command before all of them."""
+    status = document(cluster(THREE))
+    del status["health"], status["scheme"]
+    for drive in status["drives"]:
+        del drive["shards"], drive["last_seen_seconds"], drive["map_state"]
+    show(status, 0.0)
+    output = capsys.readouterr().out
+    assert "earlier release" in output
+    assert "state ok, tolerance 2" in output
+
+
+def test_checksums_are_recommended_only_when_no_earlier_release_runs():
+    upgraded = cluster(THREE, metadata=etcd(has_checksums=False))
+    assert problem_of(upgraded, "no_record_checksums").command[-1] == "add-checksums"
+    assert not assess(replace(upgraded, versions={"a": "1", "b": "2"})).has("no_record_checksums")
+    assert not assess(replace(upgraded, versions={"a": EARLIER_RELEASE})).has("no_record_checksums")
+    assert not assess(cluster(THREE)).has("no_record_checksums")

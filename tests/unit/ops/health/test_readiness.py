@@ -1,0 +1,60 @@
+"""Which gateways get clients: a store that is full is read from, and emptied."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+
+from ops.admin.api.cluster_backend import ClusterBackend
+from ops.admin.api.serve_backend import AdminBackend
+from placement.errors import MetastoreUnavailable
+from storage_node.interface import DriveCondition
+
+UP, FULL, FAILED = DriveCondition.UP, DriveCondition.FULL, DriveCondition.FAILED
+
+
+def clients(conditions: list[DriveCondition]) -> Any:
+    """Of a store with m = 2."""
+    drives = [SimpleNamespace(slot=slot, drive_id=slot) for slot in range(len(conditions))]
+    reports = [SimpleNamespace(condition=condition) for condition in conditions]
+    return SimpleNamespace(
+        metastore=AsyncMock(),
+        node=SimpleNamespace(reports=AsyncMock(return_value=reports)),
+        topology=SimpleNamespace(
+            map=SimpleNamespace(drives=drives, scheme=SimpleNamespace(m=2)),
+            writable=frozenset(slot for slot, one in enumerate(conditions) if one is UP),
+            away=frozenset(slot for slot, one in enumerate(conditions) if one is FAILED),
+        ),
+    )
+
+
+@pytest.mark.parametrize("backend", [ClusterBackend, AdminBackend])
+@pytest.mark.parametrize(
+    ("conditions", "ready"),
+    [
+        ([UP] * 6, True),
+        ([FULL] * 6, True),
+        ([FULL, FULL, UP, FAILED, FAILED, FAILED], True),
+        ([FULL, UP, FAILED, FAILED, FAILED, FAILED], False),
+    ],
+)
+def test_full_drives_do_not_turn_clients_away(
+    backend: Any, conditions: list[DriveCondition], ready: bool
+) -> None:
+    surveyor = SimpleNamespace(recent_clock_offsets=dict)
+    asked = SimpleNamespace(_clients=clients(conditions), _surveyor=surveyor)
+    reason = asyncio.run(backend.why_unready(asked))
+    assert reason == (
+        "" if ready else "2 of 6 drives are reached, 3 are needed: `ostraka admin status`"
+    )
+
+
+def test_away_metadata_is_not_taken_for_missing_drives() -> None:
+    """Whoever is sent to look at drives while etcd is down loses an hour."""
+    asked = SimpleNamespace(_clients=clients([UP] * 6))
+    asked._clients.metastore.range.side_effect = MetastoreUnavailable("gone")
+    assert "etcd does not answer" in asyncio.run(ClusterBackend.why_unready(asked))  # type: ignore[arg-type]
+    asked._clients.metastore.compact.side_effect = MetastoreUnavailable("gone")
+    assert "storage process" in asyncio.run(AdminBackend.why_unready(asked))  # type: ignore[arg-type]

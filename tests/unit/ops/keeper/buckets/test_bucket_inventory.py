@@ -1,0 +1,298 @@
+"""Schedules and contents of S3 Inventory reports."""
+
+import asyncio
+import base64
+import csv
+import gzip
+import json
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.context import Context
+from gateway.domain.bucket_inventory import (
+    OPTIONAL_FIELDS,
+    InventoryRule,
+    columns_of,
+    due_ms,
+    hive_moment,
+    moment,
+    reports_prefix,
+)
+from gateway.metadata import keys
+from gateway.metadata.buckets.inventories import pack_inventories, stored_inventories
+from gateway.metadata.entries import BucketEntry, ObjectEntry
+from gateway.metadata.records import BucketRecord
+from gateway.operations.buckets.inventory import CONFIGURATIONS_MAX
+from gateway.s3.documents.inventory import parse_inventory
+from gateway.s3.errors import ErrorCode, S3Error
+from ops.keeper.buckets import inventory_lines, inventory_report
+from ops.keeper.buckets.inventory_schedule import InventoryReports
+from placement.ids import BucketId
+from placement.metastore.interface import Put, Range, Txn, prefix_end
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
+
+DAY_MS = 86_400_000
+RULE = InventoryRule(id="r", bucket="b")
+
+
+def at(text: str) -> int:
+    return int(datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp() * 1000)
+
+
+@pytest.mark.parametrize(
+    ("weekly", "last", "due"),
+    [
+        (False, "2026-12-20T14:00", "2026-12-21"),
+        (False, "2026-12-20T00:00", "2026-12-21"),
+        (True, "2026-12-20T14:00", "2026-12-27"),  # a Sunday
+        (True, "2026-12-26T23:59", "2026-12-27"),
+        (True, "2026-12-21T00:00", "2026-12-27"),
+    ],
+)
+def test_daily_and_weekly_reports_are_due_at_midnight(weekly: bool, last: str, due: str) -> None:
+    rule = InventoryRule(id="r", bucket="b", weekly=weekly)
+    assert due_ms(rule, at(last), DAY_MS) == at(due)
+
+
+def test_columns_have_one_order_however_they_were_asked_for() -> None:
+    rule = InventoryRule(id="r", bucket="b", all_versions=True, fields=("ETag", "Size"))
+    assert columns_of(rule) == (
+        *("Bucket", "Key", "VersionId", "IsLatest", "IsDeleteMarker", "Size", "ETag"),
+    )
+    assert columns_of(RULE) == ("Bucket", "Key")
+
+
+def test_places_are_those_of_aws() -> None:
+    assert reports_prefix(RULE, "source") == "source/r"
+    there = InventoryRule(id="r", bucket="b", prefix="a/b")
+    assert reports_prefix(there, "source") == "a/b/source/r"
+    assert moment(at("2016-11-06T21:32")) == "2016-11-06T21-32Z"
+    assert hive_moment(at("2016-11-06T21:32")) == "2016-11-06-21-32"
+
+
+def document(identity: str, prefix: str, filtered: str, key_id: str) -> bytes:
+    fields = "".join(f"<Field>{name}</Field>" for name in OPTIONAL_FIELDS)
+    encryption = f"<Encryption><SSE-KMS><KeyId>{key_id}</KeyId></SSE-KMS></Encryption>"
+    return (
+        f"<InventoryConfiguration><Id>{identity}</Id><IsEnabled>true</IsEnabled><Filter><Prefix>"
+        f"{filtered}</Prefix></Filter><Destination><S3BucketDestination><AccountId>123456789012"
+        f"</AccountId><Bucket>arn:aws:s3:::{'b' * 63}</Bucket><Format>CSV</Format><Prefix>{prefix}"
+        f"</Prefix>{encryption}</S3BucketDestination></Destination><IncludedObjectVersions>All"
+        f"</IncludedObjectVersions><Schedule><Frequency>Daily</Frequency></Schedule>"
+        f"<OptionalFields>{fields}</OptionalFields></InventoryConfiguration>"
+    ).encode()
+
+
+def test_as_many_of_the_longest_configurations_as_a_bucket_may_have_can_be_read_again() -> None:
+    known = frozenset(OPTIONAL_FIELDS)
+    longest = ("p" * 512, "f" * 1024, "k" * 2048)
+    rules = []
+    for number in range(CONFIGURATIONS_MAX):
+        identity = f"{number:064}"
+        said = parse_inventory(document(identity, *longest), identity, known)
+        rules.append(InventoryRule(**said))
+    assert stored_inventories(pack_inventories(tuple(rules)), "source") == tuple(rules)
+    for place in range(3):
+        longer = (text + "x" * (number == place) for number, text in enumerate(longest))
+        with pytest.raises(S3Error, match="too long"):
+            parse_inventory(document("i", *longer), "i", known)
+
+
+class Stage:
+    """A bucket of seven objects with RULE, a keeper's context, and what was put into bucket b."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.put: dict[str, bytes] = {}
+        self.refused: tuple[str, ...] = ()
+        monkeypatch.setattr(inventory_report, "put_service_object", self._put)
+        monkeypatch.setattr(inventory_report, "PAGE_RECORDS", 2)
+        monkeypatch.setattr(inventory_report, "FILE_SIZE_BYTES", 1)  # a file a page
+
+    async def _put(
+        self, context: Context, entry: BucketEntry, key: str, data: bytes, **_: Any
+    ) -> None:
+        assert entry.name == "b"
+        if key.endswith(self.refused):
+            raise S3Error(ErrorCode.QUOTA_EXCEEDED)
+        self.put[key] = data
+
+    async def begin(self) -> None:
+        self.rig = Rig()
+        await self.rig.ready("source")
+        metadata = self.rig.metadata
+        await metadata.create_bucket("b", OWNER, "us-east-1")
+        entry = await metadata.bucket("source", OWNER)
+        for number in range(7):
+            record = self.rig.record()
+            key = entry.object_key(f"k{number}")
+            await metadata.commits.commit(entry, key, record, stored=stored(record))
+        await metadata.change_bucket("source", OWNER, self.with_rules(RULE))
+        nothing: Any = None
+        self.context = Context(metadata, nothing, self.rig.clock, self.rig.randomness, "")
+
+    def with_rules(self, *rules: InventoryRule) -> Any:
+        def change(record: BucketRecord) -> BucketRecord:
+            return msgspec.structs.replace(record, inventories=pack_inventories(rules))
+
+        return change
+
+    def listed(self) -> list[str]:
+        """The keys in the files that the only manifest names."""
+        (manifest,) = (json.loads(self.put[key]) for key in self.put if key.endswith(".json"))
+        lines = [gzip.decompress(self.put[file["key"]]).decode() for file in manifest["files"]]
+        return [line.split('"')[3] for line in "".join(lines).splitlines()]
+
+
+async def finish(duty: InventoryReports) -> None:
+    while await duty.work():
+        pass
+
+
+def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    stage = Stage(monkeypatch)
+
+    async def scenario() -> None:
+        await stage.begin()
+        stopped, other = InventoryReports(stage.context), InventoryReports(stage.context)
+        for _ in range(2):
+            assert await stopped.work()
+        await finish(other)
+        assert stage.listed() == [f"k{number}" for number in range(7)]
+        assert other.listed == 3
+        before = dict(stage.put)
+        await finish(stopped)  # it has not heard of the other: nobody is told of what it writes
+        assert {key for key in stage.put.keys() - before.keys() if "/data/" not in key} == set()
+        await finish(other)  # nothing is due
+        stage.rig.clock.now_ms += DAY_MS
+        stage.put.clear()
+        await finish(other)
+        assert stage.listed() == [f"k{number}" for number in range(7)]
+
+    asyncio.run(scenario())
+
+
+def test_files_that_went_with_their_bucket_are_written_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stage = Stage(monkeypatch)
+
+    async def scenario() -> None:
+        await stage.begin()
+        duty = InventoryReports(stage.context)
+        for _ in range(2):
+            assert await duty.work()
+        await stage.rig.metadata.delete_bucket("b", OWNER)
+        await stage.rig.metadata.create_bucket("b", OWNER, "us-east-1")
+        stage.put.clear()
+        await finish(InventoryReports(stage.context))
+        assert stage.listed() == [f"k{number}" for number in range(7)]
+
+    asyncio.run(scenario())
+
+
+def test_damage_holds_up_no_other_and_what_is_gone_is_forgotten(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stage = Stage(monkeypatch)
+
+    async def scenario() -> None:
+        await stage.begin()
+        entry = await stage.rig.metadata.bucket("source", OWNER)
+        for key in (entry.object_key("k3"), keys.bucket("damaged")):
+            await stage.rig.memory.txn(Txn((), (Put(key, b"\x01damaged"),)))
+        duty = InventoryReports(stage.context)
+        await finish(duty)
+        assert stage.listed() == ["k0", "k1", "k2", "k4", "k5", "k6"]
+        noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
+        assert len((await stage.rig.memory.range(noted)).kvs) == 1
+        await stage.rig.metadata.change_bucket("source", OWNER, stage.with_rules())
+        await finish(duty)
+        assert not (await stage.rig.memory.range(noted)).kvs
+
+    asyncio.run(scenario())
+
+
+@pytest.mark.parametrize("is_damaged", [True, False])
+def test_a_report_comes_though_nobody_can_say_when_the_last_one_did(
+    monkeypatch: pytest.MonkeyPatch, is_damaged: bool
+) -> None:
+    """Its record is damaged, or the keeper's clock was ahead by a month."""
+    stage = Stage(monkeypatch)
+
+    async def scenario() -> None:
+        await stage.begin()
+        duty, clock = InventoryReports(stage.context), stage.rig.clock
+        clock.now_ms += 30 * DAY_MS
+        await finish(duty)
+        if is_damaged:
+            noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
+            (kv,) = (await stage.rig.memory.range(noted)).kvs
+            await stage.rig.memory.txn(Txn((), (Put(kv.key, b"damaged"),)))
+        else:
+            clock.now_ms -= 30 * DAY_MS
+        stage.put.clear()
+        await finish(duty)
+        assert stage.listed() == [f"k{number}" for number in range(7)]
+        stage.put.clear()
+        await finish(duty)
+        assert not stage.put
+
+    asyncio.run(scenario())
+
+
+def test_a_report_that_cannot_be_written_keeps_no_other_of_its_bucket_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stage = Stage(monkeypatch)
+
+    async def scenario() -> None:
+        await stage.begin()
+        lost = InventoryRule(id="a", bucket="gone")
+        await stage.rig.metadata.change_bucket("source", OWNER, stage.with_rules(lost, RULE))
+        duty = InventoryReports(stage.context)
+        await finish(duty)
+        assert stage.listed() == [f"k{number}" for number in range(7)]
+        stage.put.clear()
+        await finish(duty)
+        assert not stage.put  # it is known as written
+
+    asyncio.run(scenario())
+
+
+def test_a_manifest_that_was_refused_comes_later_and_its_files_stay(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    stage = Stage(monkeypatch)
+    stage.refused = ("manifest.json",)
+
+    async def scenario() -> None:
+        await stage.begin()
+        duty = InventoryReports(stage.context)
+        await finish(duty)
+        await finish(duty)
+        files = {key for key in stage.put if "/data/" in key}
+        assert len(files) == 4
+        stage.refused = ()
+        await finish(duty)
+        assert stage.listed() == [f"k{number}" for number in range(7)]
+        assert {key for key in stage.put if "/data/" in key} == files
+
+    asyncio.run(scenario())
+
+
+def test_lists_name_canonical_ids_and_dates_are_of_whole_seconds() -> None:
+    rule = InventoryRule(
+        id="r", bucket="b", fields=("LastModifiedDate", "ObjectAccessControlList", "ObjectOwner")
+    )
+    acl = (("1", "FULL_CONTROL"), ("2", "READ"), ("AllUsers", "READ"))
+    record = msgspec.structs.replace(Rig().record(), owner="1", acl=acl, modified_ms=1_397)
+    entry = ObjectEntry(keys.object_(BucketId(b"bucket-1"), b"k"), record, 1)
+    text = inventory_lines.Lines("stock", rule, ()).of([entry], {"1": "one", "2": "two"}).decode()
+    (row,) = csv.reader([text])
+    told = dict(zip(columns_of(rule), row, strict=True))
+    assert (told["LastModifiedDate"], told["ObjectOwner"]) == ("1970-01-01T00:00:01.000Z", "one")
+    grants = json.loads(base64.b64decode(told["ObjectAccessControlList"]))["grants"]
+    assert [grant.get("canonicalId") for grant in grants] == ["one", "two", None]

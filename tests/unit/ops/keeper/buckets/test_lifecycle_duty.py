@@ -1,0 +1,302 @@
+"""The keeper's lifecycle duty over an in-memory store."""
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.domain.lifecycle import DAY_MS, LifecycleRule, current_due
+from gateway.domain.tags import Tags
+from gateway.metadata import keys
+from gateway.metadata.buckets.lifecycle import pack_lifecycle
+from gateway.metadata.records import BucketRecord
+from ops.config.serve_config import LIFECYCLE_DAY_SECONDS
+from ops.keeper.buckets import lifecycle
+from ops.keeper.buckets.lifecycle import Lifecycle
+from ops.keeper.repair.scheme_change import SchemeChange
+from ops.keeper.target_workers import PAUSE_SECONDS
+from placement.errors import MetastoreUnavailable, OutcomeUnknown
+from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn, TxnResult
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
+from tests.support.doubles.replicated_bucket import RULE, Scene, play
+
+RULES = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_days=1, noncurrent_days=1),))
+
+
+def _duty(rig: Rig) -> Lifecycle:
+    recoding = SchemeChange(rig.memory, None, rig.clock, rig.randomness, lambda: 3)  # type: ignore[arg-type]
+    return Lifecycle(rig.metadata, rig.clock, recoding)
+
+
+async def _pass(duty: Lifecycle) -> None:
+    while await duty.work():
+        pass
+
+
+async def _put(rig: Rig, bucket: str, key: str) -> None:
+    entry = await rig.metadata.bucket(bucket, OWNER)
+    record = rig.record()
+    await rig.metadata.commits.commit(entry, entry.object_key(key), record, stored=stored(record))
+
+
+async def _tag(rig: Rig, key: str, tags: Tags) -> None:
+    entry, current = await rig.metadata.lookup("bucket", key, OWNER)
+    assert current is not None
+    changed = msgspec.structs.replace(current.record, tags=tags)
+    assert await rig.metadata.versions.amend(entry, current, changed)
+
+
+def test_a_damaged_record_holds_up_neither_its_bucket_nor_the_next(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv(LIFECYCLE_DAY_SECONDS, "1")
+
+    def with_rules(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, lifecycle=RULES, versioning="Enabled")
+
+    async def scenario() -> None:
+        rig = Rig()
+        await rig.ready("one")
+        await rig.metadata.create_bucket("two", OWNER, "us-east-1")
+        for bucket in ("one", "two"):
+            await _put(rig, bucket, "a")
+            await _put(rig, bucket, "z")
+            await rig.metadata.change_bucket(bucket, OWNER, with_rules)
+        entry = await rig.metadata.bucket("one", OWNER)
+        for key in (entry.object_key("a"), keys.bucket("damaged")):
+            await rig.memory.txn(Txn((), (Put(key, b"\x01damaged"),)))
+        rig.clock.now_ms += 2_000
+        duty = _duty(rig)
+        await _pass(duty)
+        assert duty.progress.expired == 3
+        assert duty.progress.unreadable == 1
+        assert duty.progress.passes == 1
+        (left,) = await rig.memory.get_many([entry.object_key("a")])
+        assert left is not None
+
+    asyncio.run(scenario())
+
+
+def test_a_lone_marker_is_ended_only_if_nothing_took_its_place(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """In a suspended bucket an object that is written over a marker has the marker's id."""
+    rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_lone_markers=True),))
+
+    def suspended(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, lifecycle=rules, versioning="Suspended")
+
+    async def scenario() -> None:
+        rig = Rig()
+        await rig.ready()
+        entry = await rig.metadata.change_bucket("bucket", OWNER, suspended)
+        for key in ("alone", "written"):
+            await rig.metadata.versions.delete(entry, key)
+        look = rig.faulty.range
+
+        async def look_while_a_client_writes(request: Range) -> RangeResult:
+            found = await look(request)
+            if request.key == keys.versions_of(entry.object_key("written")):
+                monkeypatch.setattr(rig.faulty, "range", look)
+                await _put(rig, "bucket", "written")
+            return found
+
+        monkeypatch.setattr(rig.faulty, "range", look_while_a_client_writes)
+        duty = _duty(rig)
+        await _pass(duty)
+        _, written = await rig.metadata.lookup("bucket", "written", OWNER)
+        assert written is not None
+        assert await rig.metadata.versions.current_marker(entry, "alone") is None
+        assert (duty.progress.markers, duty.progress.skipped) == (1, 1)
+
+    asyncio.run(scenario())
+
+
+def test_what_is_tagged_anew_since_it_was_judged_does_not_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """In a suspended bucket the delete marker would take the object's place."""
+    tags = (("keep", "no"),)
+    rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_days=1, tags=tags),))
+
+    def suspended(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, lifecycle=rules, versioning="Suspended")
+
+    async def scenario() -> None:
+        rig = Rig()
+        await rig.ready()
+        entry = await rig.metadata.change_bucket("bucket", OWNER, suspended)
+        for key in ("gone", "kept"):
+            await _put(rig, "bucket", key)
+            await _tag(rig, key, tags)
+        look = rig.faulty.get_many
+
+        async def look_while_a_client_tags(wanted: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
+            if entry.object_key("kept") in wanted:
+                monkeypatch.setattr(rig.faulty, "get_many", look)
+                await _tag(rig, "kept", (("keep", "yes"),))
+            return await look(wanted)
+
+        rig.clock.now_ms += 2 * DAY_MS
+        monkeypatch.setattr(rig.faulty, "get_many", look_while_a_client_tags)
+        duty = _duty(rig)
+        await _pass(duty)
+        assert (await rig.metadata.lookup("bucket", "gone", OWNER))[1] is None
+        assert (await rig.metadata.lookup("bucket", "kept", OWNER))[1] is not None
+        assert (duty.progress.expired, duty.progress.skipped) == (1, 1)
+
+    asyncio.run(scenario())
+
+
+def test_a_lone_marker_stays_until_it_is_replicated() -> None:
+    """Else the other store would keep the object that it deletes."""
+    rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_lone_markers=True),))
+
+    async def scene(it: Scene) -> None:
+        metadata = it.rig.metadata
+        entry = await metadata.change_bucket(
+            "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=rules)
+        )
+        made = await it.put("a")
+        await it.later()
+        it.far.is_down = True
+        await it.delete("a")
+        await metadata.versions.delete_version(entry, "a", made.version_id)
+        await it.later()
+        duty = _duty(it.rig)
+        await _pass(duty)
+        assert duty.progress.markers == 0
+        it.far.is_down = False
+        await it.later(PAUSE_SECONDS[1])
+        assert it.far.told() == [("PUT", "a"), ("DELETE", "a")]
+        await _pass(duty)
+        assert duty.progress.markers == 1
+
+    play(scene)
+
+
+def test_what_expired_is_not_deleted_in_the_other_store_either() -> None:
+    """Not even when what was there before is replicated: an archive keeps for longer."""
+
+    async def scene(it: Scene) -> None:
+        await it.rig.metadata.change_bucket(
+            "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
+        )
+        await it.put("a")
+        await it.later()
+        it.rig.clock.now_ms += 2 * DAY_MS
+        duty = _duty(it.rig)
+        await _pass(duty)
+        assert duty.progress.expired == 1
+        await it.configure(msgspec.structs.replace(RULE, existing=True))
+        await it.look_for_existing()
+        await it.later()
+        assert it.far.told() == [("PUT", "a")]
+
+    play(scene)
+
+
+def test_the_last_buckets_have_their_turn_however_often_a_pass_is_interrupted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """By outages, or since another keeper leads: each pass began with the first bucket."""
+    monkeypatch.setattr(lifecycle, "PAGE_RECORDS", 2)
+    monkeypatch.setattr(lifecycle, "NOTE_SECONDS", 0.0)
+    rule = LifecycleRule(id="r", enabled=True, noncurrent_days=1, noncurrent_kept=1)
+    rules = pack_lifecycle((rule,))
+
+    def with_rules(record: BucketRecord) -> BucketRecord:
+        return msgspec.structs.replace(record, lifecycle=rules, versioning="Enabled")
+
+    async def scenario() -> None:
+        rig = Rig()
+        await rig.ready("one")
+        for bucket in ("one", "two"):
+            if bucket != "one":
+                await rig.metadata.create_bucket(bucket, OWNER, "us-east-1")
+            await rig.metadata.change_bucket(bucket, OWNER, with_rules)
+            for key in "abc" * 5:
+                await _put(rig, bucket, key)
+        rig.clock.now_ms += 2 * DAY_MS
+        read, reads = rig.faulty.read, 0
+
+        async def read_until_an_outage(requests: Sequence[Range]) -> tuple[RangeResult, ...]:
+            nonlocal reads
+            reads += 1
+            if reads % 4 == 0:
+                raise MetastoreUnavailable("away")
+            return await read(requests)
+
+        monkeypatch.setattr(rig.faulty, "read", read_until_an_outage)
+        ended = passes = 0
+        for _ in range(50):
+            duty = _duty(rig)
+            with contextlib.suppress(MetastoreUnavailable):
+                await _pass(duty)
+            ended += duty.progress.noncurrent
+            passes += duty.progress.passes
+            if passes:
+                break
+        assert (ended, passes) == (2 * 3 * 3, 1)
+        assert (await rig.memory.get_many([keys.LIFECYCLE])) == (None,)
+
+    asyncio.run(scenario())
+
+
+def test_an_answer_that_is_lost_does_not_hold_up_the_rest_of_the_bucket(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scenario() -> None:
+        rig = Rig()
+        await rig.ready()
+        for key in "abc":
+            await _put(rig, "bucket", key)
+        await rig.metadata.change_bucket(
+            "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
+        )
+        entry = await rig.metadata.bucket("bucket", OWNER)
+        rig.clock.now_ms += 2 * DAY_MS
+        transact = rig.faulty.txn
+
+        async def lose(txn: Txn) -> TxnResult:
+            if any(compare.key == entry.object_key("a") for compare in txn.compares):
+                raise OutcomeUnknown("lost")
+            return await transact(txn)
+
+        monkeypatch.setattr(rig.faulty, "txn", lose)
+        duty = _duty(rig)
+        await _pass(duty)
+        assert (duty.progress.expired, duty.progress.skipped) == (2, 1)
+
+    asyncio.run(scenario())
+
+
+def test_what_nobody_expected_in_one_bucket_holds_up_no_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Each pass ended there; and would go on there, if it is noted how far it was."""
+
+    def judge_or_fail(rules: Any, key: str, **more: Any) -> Any:
+        if key == "bug":
+            raise KeyError(key)
+        return current_due(rules, key, **more)
+
+    async def scenario() -> None:
+        rig = Rig()
+        await rig.ready("one")
+        await rig.metadata.create_bucket("two", OWNER, "us-east-1")
+        for bucket, key in (("one", "bug"), ("two", "a")):
+            await _put(rig, bucket, key)
+            await rig.metadata.change_bucket(
+                bucket, OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
+            )
+        rig.clock.now_ms += 2 * DAY_MS
+        duty = _duty(rig)
+        await _pass(duty)
+        assert (duty.progress.expired, duty.progress.passes) == (1, 1)
+
+    monkeypatch.setattr(lifecycle, "current_due", judge_or_fail)
+    asyncio.run(scenario())

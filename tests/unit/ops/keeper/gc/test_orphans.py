@@ -1,0 +1,293 @@
+"""The sweep sets orphans aside, and deletes them only when that cannot be a mistake any more."""
+
+import dataclasses
+
+import msgspec
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import encode
+from gateway.metadata.settings.limit_records import StoreSettings
+from ops.errors import Refused
+from ops.keeper.gc import orphan_rules
+from ops.keeper.gc.orphan_ledger import resume_sweep
+from ops.keeper.gc.sweep import EARLY_PASS_GAP_SECONDS, Sweep
+from ops.keeper.repair.repair import View
+from placement.cluster_map import DriveState
+from placement.hashing import Placement
+from placement.ids import BucketId
+from placement.metastore.interface import DeleteRange, Put, Txn
+from placement.metastore.pages import all_under
+from storage_node.interface import DriveCondition
+from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+
+HOUR = 3600.0
+CODED, COPIED = 2, 1
+"""The numbers of an erasure-coded object and of one that is stored as three copies."""
+
+
+@pytest.fixture(autouse=True)
+def no_grace(monkeypatch):
+    monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
+
+
+def start_sweep(cluster: Cluster) -> Sweep:
+    return Sweep(
+        cluster.metastore,
+        {"local": cluster.node},
+        lambda: View(cluster.placement, cluster.live),
+        cluster.clock,
+    )
+
+
+async def lose_records(cluster: Cluster, *numbers: int) -> Txn:
+    """Delete the records of these objects, and return the transaction that brings them back."""
+    names = [keys.object_(BucketId(bytes(8)), b"%d" % number) for number in numbers]
+    records = await cluster.metastore.get_many(names)
+    await cluster.metastore.txn(Txn((), tuple(map(DeleteRange, names))))
+    return Txn((), tuple(Put(kv.key, kv.value) for kv in records if kv is not None))
+
+
+async def pass_after(cluster: Cluster, sweep: Sweep, hours: float) -> None:
+    cluster.clock.seconds += hours * HOUR
+    await sweep.work()
+
+
+def holders(cluster: Cluster, number: int) -> list[bytes]:
+    blob = cluster.refs[number].blob
+    drives = cluster.node.drives
+    return [d for d in drives for shard in drives[d].shards if shard.blob == blob]
+
+
+def keep_only(cluster: Cluster, number: int, shards: int) -> None:
+    for drive in cluster.node.drives.values():
+        for shard in list(drive.shards):
+            if shard.blob == cluster.refs[number].blob and shard.index >= shards:
+                del drive.shards[shard]
+
+
+def report_full(cluster, drive) -> None:
+    real_reports = cluster.node.reports
+
+    async def reports():
+        return tuple(
+            msgspec.structs.replace(report, condition=DriveCondition.FULL)
+            if report.drive == drive
+            else report
+            for report in await real_reports()
+        )
+
+    cluster.node.reports = reports
+
+
+async def ledger_size(cluster: Cluster) -> int:
+    return len([kv async for kv in all_under(cluster.metastore, keys.SET_ASIDE, page_keys=100)])
+
+
+def test_an_orphan_is_kept_for_72_hours_and_then_deleted():
+    async def scenario(cluster):
+        before, sweep = cluster.bodies(), start_sweep(cluster)
+        await lose_records(cluster, CODED, COPIED)
+        await sweep.work()
+        await pass_after(cluster, sweep, 71.9)
+        assert cluster.bodies() == before
+        orphans = {cluster.refs[number].blob for number in (CODED, COPIED)}
+        size = sum(len(body) for shard, body in before.items() if shard.blob in orphans)
+        assert (sweep.progress.set_aside_blobs, sweep.progress.set_aside_bytes) == (2, size)
+        await pass_after(cluster, sweep, 0.2)
+        assert cluster.bodies() == {s: body for s, body in before.items() if s.blob not in orphans}
+        assert (sweep.progress.set_aside_blobs, await ledger_size(cluster)) == (0, 0)
+
+    run(scenario)
+
+
+def test_a_blob_whose_record_returns_is_kept_and_gets_a_new_retention_time_later():
+    async def scenario(cluster):
+        before, sweep = cluster.bodies(), start_sweep(cluster)
+        restore = await lose_records(cluster, CODED)
+        await sweep.work()
+        await cluster.metastore.txn(restore)
+        await pass_after(cluster, sweep, 100)
+        assert (sweep.progress.set_aside_blobs, await ledger_size(cluster)) == (0, 0)
+        await lose_records(cluster, CODED)
+        await pass_after(cluster, sweep, 100)
+        assert cluster.bodies() == before
+
+    run(scenario)
+
+
+def test_retention_survives_restarts_and_does_not_count_downtime():
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await lose_records(cluster, CODED)
+        await sweep.work()
+        await pass_after(cluster, sweep, 40)
+        sweep = start_sweep(cluster)
+        await pass_after(cluster, sweep, 1000)
+        assert len(holders(cluster, CODED)) == 6
+        await pass_after(cluster, sweep, 33)
+        assert holders(cluster, CODED) == []
+
+    run(scenario)
+
+
+def test_the_retention_time_is_a_setting():
+    async def scenario(cluster):
+        settings = encode(StoreSettings(orphan_retention_hours=1))
+        await cluster.metastore.txn(Txn((), (Put(keys.STORE_SETTINGS, settings),)))
+        sweep = start_sweep(cluster)
+        await lose_records(cluster, CODED)
+        await sweep.work()
+        assert holders(cluster, CODED)
+        await pass_after(cluster, sweep, 1.1)
+        assert not holders(cluster, CODED)
+
+    run(scenario)
+
+
+def test_a_damaged_ledger_starts_the_retention_time_again():
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await lose_records(cluster, CODED)
+        await sweep.work()
+        for key in (keys.SWEEP, keys.SET_ASIDE + cluster.refs[CODED].blob):
+            await pass_after(cluster, sweep, 70)
+            await cluster.metastore.txn(Txn((), (Put(key, b"\xff"),)))
+            await pass_after(cluster, sweep, 0 if key == keys.SWEEP else 70)
+            assert len(holders(cluster, CODED)) == 6
+        await pass_after(cluster, sweep, 73)
+        assert not holders(cluster, CODED)
+
+    run(scenario)
+
+
+def test_a_full_drive_reclaims_only_its_own_orphans_early_and_reports_it_for_a_day():
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await lose_records(cluster, CODED, COPIED)
+        await sweep.work()
+        cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
+        assert not await sweep.is_due()
+        full = next(drive for drive in DRIVES if drive not in holders(cluster, COPIED))
+        report_full(cluster, full)
+        assert await sweep.is_due()
+        await sweep.work()
+        assert (len(holders(cluster, CODED)), len(holders(cluster, COPIED))) == (0, 3)
+        sweep = start_sweep(cluster)
+        await sweep.work()
+        assert sweep.progress.reclaimed_early_blobs == 1
+        await pass_after(cluster, sweep, 25)
+        assert sweep.progress.reclaimed_early_blobs == 0
+
+    run(scenario)
+
+
+def test_many_records_that_vanish_halt_the_sweep_until_they_return_or_an_operator_resumes():
+    async def scenario(cluster):
+        before, sweep = cluster.bodies(), start_sweep(cluster)
+        await lose_records(cluster, 39)
+        await sweep.work()
+        with pytest.raises(Refused):
+            await resume_sweep(cluster.metastore)
+
+        restore = await lose_records(cluster, *range(35))
+        report_full(cluster, DRIVES[0])
+        for _ in range(2):
+            sweep = start_sweep(cluster)
+            await pass_after(cluster, sweep, 100)
+            await pass_after(cluster, sweep, 100)
+            assert sweep.progress.halted_orphans > 30
+            assert cluster.bodies() == before
+        del cluster.node.reports
+        await cluster.metastore.txn(restore)
+        await sweep.work()
+        assert (sweep.progress.halted_orphans, sweep.progress.set_aside_blobs) == (0, 1)
+
+        await lose_records(cluster, *range(35))
+        await sweep.work()
+        assert not await sweep.is_due()
+        await resume_sweep(cluster.metastore)
+        assert await sweep.is_due()
+        await sweep.work()
+        assert (sweep.progress.halted_orphans, sweep.progress.set_aside_blobs) == (0, 36)
+        assert cluster.bodies() == before
+
+    run(scenario)
+
+
+def test_recent_orphans_halt_the_sweep_only_in_much_larger_numbers(monkeypatch):
+    async def scenario(cluster):
+        await lose_records(cluster, *range(35))
+        sweep = start_sweep(cluster)
+        with monkeypatch.context() as patched:
+            patched.setattr(orphan_rules, "RECENT_PER_DRIVE", 5)
+            await sweep.work()
+            assert sweep.progress.halted_orphans
+        await sweep.work()
+        assert (sweep.progress.halted_orphans, sweep.progress.set_aside_blobs) == (0, 35)
+
+    run(scenario)
+
+
+def test_what_an_offline_drive_kept_of_deleted_objects_does_not_halt_the_sweep():
+    """Unreadable remnants are deleted at once. A whole copy is set aside like any orphan."""
+
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await sweep.work()
+        await lose_records(cluster, *range(80))
+        for number in range(80):
+            keep_only(cluster, number, 2)
+        await sweep.work()
+        assert (sweep.progress.halted_orphans, sweep.progress.set_aside_blobs) == (0, 40)
+        assert (len(holders(cluster, CODED)), len(holders(cluster, COPIED))) == (0, 2)
+
+    run(scenario, objects=80)
+
+
+def test_a_remnant_is_kept_while_offline_drives_may_hold_the_rest():
+    async def scenario(cluster):
+        await lose_records(cluster, CODED)
+        keep_only(cluster, CODED, 2)
+        cluster.live -= set([d for d in DRIVES if d not in holders(cluster, CODED)][:2])
+        await start_sweep(cluster).work()
+        assert len(holders(cluster, CODED)) == 2
+
+    run(scenario)
+
+
+def test_orphans_beyond_the_size_of_the_ledger_wait_for_their_turn(monkeypatch):
+    monkeypatch.setattr(orphan_rules, "SET_ASIDE_MAX", 3)
+
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await lose_records(cluster, *range(5))
+        await sweep.work()
+        assert await ledger_size(cluster) == 3
+        assert sweep.progress.orphans
+        await pass_after(cluster, sweep, 73)
+        await sweep.work()
+        assert sum(bool(holders(cluster, number)) for number in range(5)) == 2
+        assert (await ledger_size(cluster), sweep.progress.orphans) == (2, 0)
+
+    run(scenario)
+
+
+def test_an_orphan_moves_off_a_draining_drive():
+    async def scenario(cluster):
+        sweep = start_sweep(cluster)
+        await lose_records(cluster, COPIED)
+        await sweep.work()
+        before, draining = cluster.bodies(), holders(cluster, COPIED)[0]
+        drives = tuple(
+            dataclasses.replace(d, state=DriveState.DRAINING) if d.drive_id == draining else d
+            for d in cluster.placement.map.drives
+        )
+        cluster.placement = Placement(dataclasses.replace(cluster.placement.map, drives=drives))
+        cluster.clock.seconds += EARLY_PASS_GAP_SECONDS
+        assert await sweep.is_due()
+        await sweep.work()
+        assert draining not in holders(cluster, COPIED)
+        assert cluster.bodies() == before
+
+    run(scenario)

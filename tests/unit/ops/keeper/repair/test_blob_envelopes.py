@@ -1,0 +1,149 @@
+"""One shard that says something else than the others of its blob: nothing is deleted or copied on its word."""
+
+import msgspec
+import pytest
+
+from gateway.metadata.records import BlobRef
+from placement.ids import BlobId
+from placement.metastore.interface import DeleteRange, Put, Txn
+from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
+from storage_node.interface import ShardId
+from tests.support.doubles.sweeps import ImmediateSweep
+from tests.unit.ops.keeper.repair.test_keeper_repair import Cluster, run
+
+
+@pytest.fixture(autouse=True)
+def no_grace(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
+
+
+def envelopes(cluster: Cluster, ref: BlobRef) -> list[ShardEnvelope]:
+    """Of each shard that is there, by index."""
+    held = {
+        shard.index: decode_envelope(envelope)
+        for drive in cluster.node.drives.values()
+        for shard, (_, envelope) in drive.shards.items()
+        if shard.blob == ref.blob
+    }
+    return [held[index] for index in sorted(held)]
+
+
+def garble(cluster: Cluster, ref: BlobRef, *indexes: int, **fields: object) -> None:
+    """These shards name another owner, under checksums that are right."""
+    for drive in cluster.node.drives.values():
+        for index in indexes:
+            shard = ShardId(BlobId(ref.blob), index)
+            if shard in drive.shards:
+                body, envelope = drive.shards[shard]
+                told = decode_envelope(envelope)
+                wrong = fields or {"owner_key": told.owner_key[:-1] + b"\x7f"}
+                drive.shards[shard] = (
+                    body,
+                    encode_envelope(msgspec.structs.replace(told, **wrong)),
+                )
+
+
+def sweep_of(cluster: Cluster) -> ImmediateSweep:
+    return ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
+
+
+@pytest.mark.parametrize("k", [1, 4])
+@pytest.mark.parametrize(
+    "fields", [{}, {"group": b"g" * 16}, {"blob": b"b" * 16}, {"index": 4}, {"owner_key": b"\xff"}]
+)
+def test_the_sweep_corrects_the_one_shard_that_names_another_owner(
+    k: int, fields: dict[str, object]
+) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        ref = next(ref for ref in cluster.refs if ref.k == k and ref.size_bytes)
+        before, bodies = envelopes(cluster, ref), cluster.bodies()
+        garble(cluster, ref, 0, **fields)
+        assert envelopes(cluster, ref) != before
+        sweep = sweep_of(cluster)
+        await sweep.work()
+        assert (sweep.progress.removed, sweep.progress.corrected) == (0, 1)
+        assert envelopes(cluster, ref) == before
+        assert cluster.bodies() == bodies
+
+    run(scenario)
+
+
+def test_most_shards_are_not_believed_against_the_metadata() -> None:
+    """Earlier repairs may have copied what was wrong."""
+
+    async def scenario(cluster: Cluster) -> None:
+        ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
+        before = envelopes(cluster, ref)
+        garble(cluster, ref, 0, 1, 2, 3, 4)
+        sweep = sweep_of(cluster)
+        await sweep.work()
+        assert (sweep.progress.removed, sweep.progress.corrected) == (0, 5)
+        assert envelopes(cluster, ref) == before
+
+    run(scenario)
+
+
+def test_a_blob_that_nobody_uses_is_deleted_once_all_its_shards_say_the_same() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        unused, divided, one_wrong = [ref for ref in cluster.refs if ref.k == 4][:3]
+        for ref in (unused, divided, one_wrong):
+            owner = envelopes(cluster, ref)[0].owner_key
+            await cluster.metastore.txn(Txn((), (DeleteRange(owner),)))
+        garble(cluster, divided, 0, 1, 2)
+        garble(cluster, one_wrong, 5)
+        sweep = sweep_of(cluster)
+        await sweep.work()
+        left = [len(envelopes(cluster, ref)) for ref in (unused, divided, one_wrong)]
+        assert left == [0, 6, 6]
+        assert sweep.progress.orphans == 2
+        assert sweep.progress.disputed == (divided.blob.hex(),)
+        await sweep.work()
+        left = [len(envelopes(cluster, ref)) for ref in (unused, divided, one_wrong)]
+        assert left == [0, 6, 0]
+
+    run(scenario)
+
+
+def test_all_blobs_of_a_group_that_nobody_uses_are_deleted_in_one_pass() -> None:
+    """A keeper that dies while it stores an object of many parts again leaves thousands."""
+
+    async def scenario(cluster: Cluster) -> None:
+        parts = [ref for ref in cluster.refs if ref.k == 4][:5]
+        owner = envelopes(cluster, parts[0])[0].owner_key
+        for ref in parts:
+            own = envelopes(cluster, ref)[0].owner_key
+            await cluster.metastore.txn(Txn((), (DeleteRange(own),)))
+            garble(cluster, ref, *range(6), group=b"g" * 16, owner_key=owner)
+        sweep = sweep_of(cluster)
+        await sweep.work()
+        assert [len(envelopes(cluster, ref)) for ref in parts] == [0] * 5
+        assert sweep.progress.orphans == 0
+
+    run(scenario)
+
+
+def test_a_record_that_cannot_be_read_may_use_the_blob() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        before = cluster.bodies()
+        owner = envelopes(cluster, cluster.refs[0])[0].owner_key
+        await cluster.metastore.txn(Txn((), (Put(owner, b"\x01\xff"),)))
+        sweep = sweep_of(cluster)
+        await sweep.work()
+        assert (sweep.progress.passes, sweep.progress.removed) == (1, 0)
+        assert cluster.bodies() == before
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("wrong", [0, 1, 3])
+def test_repair_does_not_copy_an_envelope_that_names_another_owner(wrong: int) -> None:
+    async def scenario(cluster: Cluster) -> None:
+        ref = next(ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes)
+        before = envelopes(cluster, ref)
+        garble(cluster, ref, wrong)
+        for drive in cluster.node.drives.values():
+            drive.shards.pop(ShardId(BlobId(ref.blob), 2), None)
+        await cluster.repair.work()
+        assert envelopes(cluster, ref)[2] == before[2]
+
+    run(scenario)

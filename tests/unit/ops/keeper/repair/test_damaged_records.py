@@ -1,0 +1,173 @@
+"""A metadata record that cannot be decoded costs its own object, and is mended from the drives."""
+
+from pathlib import Path
+
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.objects.uploads import read_parts
+from gateway.metadata.records import BlobRef, RecordError
+from gateway.operations.error_map import to_s3_error
+from ops.keeper.gc.garbage import GRACE_SECONDS as GARBAGE_SECONDS
+from ops.keeper.gc.garbage import Garbage
+from ops.keeper.gc.sweep import GRACE_SECONDS
+from ops.keeper.repair.shard_scan import find
+from placement.ids import BucketId, UploadId
+from placement.metastore.interface import Metastore, Put, Txn
+from tests.support.doubles import multipart_service
+from tests.support.doubles.metadata_doubles import OWNER
+from tests.support.doubles.multipart_service import texts_of, uploaded
+from tests.support.doubles.sweeps import ImmediateSweep
+from tests.unit.gateway.operations.objects.test_objects_operations import (
+    Run,
+    Service,
+    bytes_of,
+    run,
+)
+from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster
+from tests.unit.ops.keeper.repair.test_keeper_repair import run as run_repair
+
+__all__ = ["run"]
+
+
+async def flip(metastore: Metastore, record_key: bytes, at: int = 0) -> bytes:
+    """Another bit in a record; its first byte is the version. The record as it was."""
+    (found,) = await metastore.get_many([record_key])
+    assert found is not None
+    value = bytearray(found.value)
+    value[at] ^= 2
+    await metastore.txn(Txn((), (Put(record_key, bytes(value)),)))
+    return found.value
+
+
+async def damage(service: Service, key: str) -> None:
+    bucket = await service.context.metadata.bucket("bucket", OWNER)
+    await flip(service.rig.memory, bucket.object_key(key))
+
+
+def test_others_are_listed_and_read_and_the_key_can_be_written_and_deleted(run: Run) -> None:
+    async def listed(s: Service) -> list[str]:
+        listing = await s.call("ListObjectsV2", "GET", "?list-type=2&fetch-owner=true")
+        versions = await s.call("ListObjectVersions", "GET", "?versions")
+        found = texts_of(listing, "Contents/Key")
+        assert found == texts_of(versions, "Version/Key")
+        return found
+
+    async def scenario(s: Service) -> None:
+        for key in ("a", "b", "c", "d"):
+            assert (await s.put(key, key.encode() * 100)).status == 200
+        await damage(s, "b")
+        await damage(s, "c")
+        assert await listed(s) == ["a", "b", "c", "d"]
+        assert await bytes_of(await s.get("a")) == b"a" * 100
+        for read in (s.get, s.head):
+            with pytest.raises(RecordError) as raised:
+                await read("b")
+            answer = to_s3_error(raised.value)
+            assert answer is not None
+            assert "is damaged" in answer.message
+        assert (await s.put("b", b"new")).status == 200
+        assert await bytes_of(await s.get("b")) == b"new"
+        assert (await s.call("DeleteObject", "DELETE", "c")).status == 204
+        assert await listed(s) == ["a", "b", "d"]
+
+    run(scenario)
+
+
+def test_repair_goes_past_a_damaged_record_and_mends_it_from_its_shards() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        key = keys.object_(BucketId(bytes(8)), b"6")
+        before = await flip(cluster.metastore, key)
+        cluster.wipe(DRIVES[0])
+        cluster.live = frozenset(DRIVES)
+        await cluster.repair.work()
+        (found,) = await cluster.metastore.get_many([key])
+        assert found is not None
+        assert found.value == before
+        assert cluster.repair.damaged_records.told() == {"count": 0, "mended": 1, "keys": []}
+        cluster.clock.seconds += 1000
+        await cluster.repair.work()  # now what it names is whole again, too
+        assert not cluster.repair.progress.pending
+        for blob in await find(cluster.refs, {"local": cluster.node}):
+            assert blob.missing == ()
+
+    run_repair(scenario)
+
+
+def test_a_record_that_decays_meanwhile_is_found_by_the_next_count() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.repair.work()
+        key = keys.object_(BucketId(bytes(8)), b"6")
+        before = await flip(cluster.metastore, key)
+        await cluster.repair.work()
+        cluster.clock.seconds += 1000
+        await cluster.repair.census.work()
+        await cluster.repair.work()
+        (found,) = await cluster.metastore.get_many([key])
+        assert found is not None
+        assert found.value == before
+
+    run_repair(scenario)
+
+
+def test_what_cannot_be_mended_is_named_and_its_shards_stay() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        key = keys.object_(BucketId(bytes(8)), b"6")
+        await cluster.metastore.txn(Txn((), (Put(key, b"\xffgibberish"),)))
+        before = cluster.bodies()
+        await cluster.repair.work()
+        told = cluster.repair.damaged_records.told()
+        assert told["count"] == 1
+        assert "6 in bucket" in str(told["keys"])
+        sweep = ImmediateSweep(cluster.metastore, {"local": cluster.node}, cluster.clock)
+        cluster.clock.seconds += 2 * GRACE_SECONDS
+        await sweep.work()
+        assert cluster.bodies() == before
+
+    run_repair(scenario)
+
+
+def test_garbage_goes_on_past_a_damaged_part_of_an_upload_that_was_aborted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(s: multipart_service.Service) -> None:
+        upload = await s.create()
+        await uploaded(s, upload)
+        left = {part.blob for part in await refs_of(s, upload)}
+        damaged = keys.part(UploadId(bytes.fromhex(upload)), 2)
+        await flip(s.rig.memory, damaged)
+        await s.abort(upload)
+        await s.call("PutObject", "PUT", "other", b"bytes")
+        await s.call("DeleteObject", "DELETE", "other")
+        garbage = Garbage(s.rig.memory, s.store, {"n": s.node}, s.rig.clock)
+        await garbage.work()
+        s.rig.clock.seconds += GARBAGE_SECONDS
+        await garbage.work()
+        assert garbage.pending == 0
+        assert len(s.blobs()) == 1, "the sweep finds it"
+        assert s.blobs() < left
+
+    async def refs_of(s: multipart_service.Service, upload: str) -> list[BlobRef]:
+        parts = await read_parts(s.rig.memory, bytes.fromhex(upload))
+        return [part.record.data for part in parts.entries]
+
+    multipart_service.runner_in(tmp_path, monkeypatch)(scenario)
+
+
+def test_parts_of_an_aborted_upload_whose_garbage_entry_is_damaged_are_not_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nobody else would have deleted their records, by which their blobs are in use."""
+
+    async def scenario(s: multipart_service.Service) -> None:
+        upload = await s.create()
+        await uploaded(s, upload)
+        await s.abort(upload)
+        await flip(s.rig.memory, keys.garbage(bytes.fromhex(upload)))
+        garbage = Garbage(s.rig.memory, s.store, {"n": s.node}, s.rig.clock)
+        await garbage.work()
+        s.rig.clock.seconds += GARBAGE_SECONDS
+        await garbage.work()
+        assert not (await read_parts(s.rig.memory, bytes.fromhex(upload))).entries
+
+    multipart_service.runner_in(tmp_path, monkeypatch)(scenario)

@@ -1,0 +1,95 @@
+"""The keeper's inventory misses no blob that moves meanwhile."""
+
+import asyncio
+
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, PartRef, encode
+from ops.keeper.repair import shard_scan as inventory
+from placement.ids import BucketId, UploadId
+from placement.metastore.interface import DeleteRange, Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from tests.support.doubles.metadata_doubles import TestClock
+
+BUCKET = BucketId(b"bucket-1")
+UPLOAD = UploadId(b"u" * 16)
+STEPS = range(12)
+
+
+def ref(name: str) -> BlobRef:
+    return BlobRef(blob=name.encode() * 16, k=1, m=1, stripe_size_bytes=1, size_bytes=1)
+
+
+def object_record(name: str) -> bytes:
+    return encode(
+        ObjectRecord(
+            owner="o", group=b"g" * 16, size_bytes=1, etag=b"", modified_ms=1, commit_id=b"",
+            data=ref(name),
+        )
+    )  # fmt: skip
+
+
+async def walked(store: MemoryMetastore, change: Txn, step: int) -> set[str]:
+    """The blobs that an inventory sees while the change comes after so many of its pages."""
+    found: set[str] = set()
+    pages = inventory.blobs(store, objects=None)  # type: ignore[arg-type]
+    turn = 0
+    if step == 0:
+        await store.txn(change)
+    async for refs in pages:
+        found |= {one.blob[:1].decode() for one in refs}
+        turn += 1
+        if turn == step:
+            await store.txn(change)
+    if turn < step:
+        await store.txn(change)
+    return found
+
+
+@pytest.mark.parametrize("step", STEPS)
+@pytest.mark.parametrize("target", [b"a", b"z"])
+def test_a_part_that_becomes_an_object_meanwhile_is_seen(
+    monkeypatch: pytest.MonkeyPatch, step: int, target: bytes
+) -> None:
+    monkeypatch.setattr(inventory, "PAGE_RECORDS", 1)
+
+    async def main() -> None:
+        store = MemoryMetastore(TestClock())
+        upload = keys.upload(BUCKET, b"k", UPLOAD)
+        part = keys.part(UPLOAD, 1)
+        puts = [Put(keys.object_(BUCKET, name.encode()), object_record(name)) for name in "bcd"]
+        puts += [
+            Put(part, encode(PartRecord(data=ref("P"), etag=b"", modified_ms=1, commit_id=b""))),
+            Put(keys.part(UploadId(b"v" * 16), 1), encode(PartRecord(data=ref("Q"), etag=b"", modified_ms=1, commit_id=b""))),
+        ]  # fmt: skip
+        await store.txn(Txn((), tuple(puts)))
+        become = Put(keys.object_(BUCKET, target), object_record("P"))
+        done = Txn((), (become, DeleteRange(part), DeleteRange(upload)))
+        assert await walked(store, done, step) == set("bcdPQ")
+
+    asyncio.run(main())
+
+
+def test_objects_of_many_parts_are_not_all_looked_at_together() -> None:
+    """A page of them took more memory than a keeper has. It began anew, and never came to the end."""
+    parts = tuple(
+        PartRef(
+            number=number,
+            data=BlobRef(
+                blob=number.to_bytes(16, "big"), k=1, m=1, stripe_size_bytes=1, size_bytes=1
+            ),
+        )
+        for number in range(1000)
+    )
+    record = ObjectRecord(
+        owner="o", group=b"g" * 16, size_bytes=1, etag=b"", modified_ms=1, commit_id=b"", parts=parts
+    )  # fmt: skip
+
+    async def main() -> list[int]:
+        store = MemoryMetastore(TestClock())
+        puts = [Put(keys.object_(BUCKET, b"%d" % name), encode(record)) for name in range(9)]
+        await store.txn(Txn((), tuple(puts)))
+        return [len(refs) async for refs in inventory.blobs(store, objects=None)]  # type: ignore[arg-type]
+
+    assert asyncio.run(main()) == [2000, 2000, 2000, 2000, 1000]

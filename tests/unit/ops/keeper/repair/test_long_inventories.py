@@ -1,0 +1,156 @@
+"""An inventory that takes hours comes to its end, and holds up nothing."""
+
+import asyncio
+from collections.abc import Sequence
+
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import BlobRef
+from ops.keeper.repair import repair
+from ops.keeper.repair import shard_scan as inventory
+from placement.errors import PeerUnavailable
+from placement.ids import BlobId, DriveId
+from placement.metastore.interface import DeleteRange, Txn
+from storage_node.interface import Buffer, Holder, Outcome, PutShard, ShardId
+from tests.support.doubles.memory_node import MemoryNode
+from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+
+
+def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It began anew. Where a node restarts every few minutes, what comes last was never repaired."""
+    monkeypatch.setattr(repair, "NODE_AGAIN_SECONDS", 0.0)
+    monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+
+    async def scenario(cluster: Cluster) -> None:
+        cluster.wipe(DRIVES[1])
+        cluster.live = frozenset(DRIVES)
+        holders, asked = cluster.node.holders, 0
+
+        async def sometimes(blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+            nonlocal asked
+            asked += 1
+            if asked % 3 == 0:
+                raise PeerUnavailable("it restarts")
+            return await holders(blobs)
+
+        cluster.node.holders = sometimes  # type: ignore[method-assign]
+        await cluster.repair.work()
+        assert asked > 3
+        assert cluster.repair.progress.examined == 40
+        assert cluster.repair.progress.tolerance == 2
+        assert cluster.node.calls.count("begin_term") == 1 + asked // 3
+
+        async def never(blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+            cluster.clock.seconds += 20.0
+            raise PeerUnavailable("it hangs")
+
+        cluster.node.holders = never  # type: ignore[method-assign]
+        cluster.repair.progress.due = True
+        with pytest.raises(PeerUnavailable):
+            await cluster.repair.work()
+
+    run(scenario)
+
+
+def test_blobs_of_small_shards_are_mended_together() -> None:
+    """One after the other they waited for a flush each: a lost drive of small objects took days."""
+
+    async def scenario(cluster: Cluster) -> None:
+        cluster.wipe(DRIVES[1])
+        cluster.live = frozenset(DRIVES)
+        put, under_way, most = cluster.node.put, 0, 0
+
+        async def flushed(
+            shards: Sequence[PutShard], payload: Sequence[Buffer], *, background: bool = False
+        ) -> tuple[Outcome, ...]:
+            nonlocal under_way, most
+            under_way += 1
+            most = max(most, under_way)
+            await asyncio.sleep(0.001)
+            under_way -= 1
+            return await put(shards, payload, background=background)
+
+        cluster.node.put = flushed  # type: ignore[method-assign]
+        await cluster.repair.work()
+        assert most == repair.SMALL_AT_ONCE
+        assert cluster.repair.progress.tolerance == 2
+
+    run(scenario)
+
+
+def test_what_is_found_damaged_behind_an_inventory_does_not_wait_for_its_end(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+
+    async def scenario(cluster: Cluster) -> None:
+        holders, damaged = cluster.node.holders, list[tuple[DriveId, ShardId]]()
+
+        async def slowly(blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+            cluster.clock.seconds += 20.0
+            found = await holders(blobs)
+            if not damaged:
+                shard = ShardId(blobs[0], 0)
+                damaged.append((cluster.placement.write_order(blobs[0])[0].drive_id, shard))
+            elif not cluster.node.reported and damaged[0][1].blob not in blobs:
+                drive, shard = damaged[0]
+                del cluster.node.drives[drive].shards[shard]
+                cluster.node.reported.append(damaged[0])
+            return found
+
+        cluster.node.holders = slowly  # type: ignore[method-assign]
+        await cluster.repair.work()
+        drive, shard = damaged[0]
+        assert cluster.node.reported
+        assert shard in cluster.node.drives[drive].shards
+
+    run(scenario)
+
+
+def test_what_is_deleted_while_damaged_shards_are_rebuilt_does_not_count_as_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """These were rebuilt between the reading of records and the search for their blobs."""
+    monkeypatch.setattr(inventory, "PAGE_RECORDS", 10)
+
+    async def scenario(cluster: Cluster) -> None:
+        damaged, rounds = cluster.node.damaged, 0
+
+        async def slowly(limit: int) -> Sequence[tuple[DriveId, ShardId]]:
+            nonlocal rounds
+            rounds += 1
+            cluster.clock.seconds += 20.0
+            if rounds == 2:
+                await cluster.metastore.txn(Txn((), (DeleteRange(keys.OBJECTS, b"o0"),)))
+                for drive in cluster.node.drives.values():
+                    drive.shards.clear()
+            return await damaged(limit)
+
+        cluster.node.damaged = slowly  # type: ignore[method-assign,assignment]
+        await cluster.repair.work()
+        assert rounds == 2
+        assert 0 < cluster.repair.progress.examined <= 10
+        assert cluster.repair.progress.unreadable == 0
+
+    run(scenario)
+
+
+def test_all_nodes_are_asked_at_once_where_shards_are() -> None:
+    """One after the other, twenty nodes took twenty times as long."""
+
+    async def main() -> None:
+        everybody = asyncio.Barrier(3)
+
+        class Asked(MemoryNode):
+            async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+                async with asyncio.timeout(5):
+                    await everybody.wait()
+                return await super().holders(blobs)
+
+        nodes = {name: Asked([drive]) for name, drive in zip("abc", DRIVES, strict=False)}
+        ref = BlobRef(blob=bytes(16), k=1, m=1, stripe_size_bytes=1, size_bytes=1)
+        (found,) = await inventory.find([ref], nodes)
+        assert found.missing == (0, 1)
+
+    asyncio.run(main())

@@ -1,0 +1,174 @@
+"""Repair with full, failed and recovering drives."""
+
+import dataclasses
+
+import msgspec
+import pytest
+
+from gateway.metadata import keys
+from ops.keeper.repair.repair import DAMAGED_PER_ROUND
+from ops.keeper.repair.shard_scan import find
+from placement.cluster_map import DriveState
+from placement.hashing import Placement
+from placement.ids import BlobId, Epoch, Partition, Slot
+from placement.metastore.interface import Put, Range, RangeResult, Txn
+from storage_node.interface import DriveCondition, DriveReport, ShardId
+from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+
+
+@pytest.mark.parametrize("is_known", [True, False])
+def test_no_shard_goes_for_one_that_a_drive_tells_of_while_its_index_is_made_anew(
+    is_known: bool,
+) -> None:
+    """It may have been deleted there: of that the drive reads later. And the keeper learns a moment late
+    in which condition drives are."""
+
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.repair.work()
+        ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
+        order = cluster.placement.write_order(BlobId(ref.blob))
+        shard, home = ShardId(BlobId(ref.blob), 0), order[0].drive_id
+        spare = cluster.node.drives[order[4].drive_id]
+        spare.shards[shard] = cluster.node.drives[home].shards[shard]
+        reports = cluster.node.reports
+
+        async def recovering() -> tuple[DriveReport, ...]:
+            return tuple(
+                msgspec.structs.replace(report, condition=DriveCondition.RECOVERING)
+                if report.drive == home
+                else report
+                for report in await reports()
+            )
+
+        cluster.node.reports = recovering  # type: ignore[method-assign]
+        if is_known:
+            cluster.live, cluster.waits = cluster.live - {home}, frozenset({home})
+        cluster.repair.progress.due = True
+        await cluster.repair.work()
+        assert shard in spare.shards
+        cluster.node.reports = reports  # type: ignore[method-assign]
+        cluster.live, cluster.waits = frozenset(DRIVES), frozenset()
+        cluster.clock.seconds += 3600.0
+        await cluster.repair.work()
+        assert shard not in spare.shards
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("meanwhile", [False, True])
+def test_what_a_drive_held_that_failed_is_rebuilt_also_where_nobody_writes(meanwhile: bool) -> None:
+    """Whether it fails after an inventory or while one is under way, behind the objects."""
+
+    async def scenario(cluster: Cluster) -> None:
+        read = cluster.metastore.range
+
+        async def and_it_fails(wanted: Range) -> RangeResult:
+            if meanwhile and wanted.key.startswith(keys.REFERENCES):
+                cluster.wipe(DRIVES[0])
+            return await read(wanted)
+
+        cluster.metastore.range = and_it_fails  # type: ignore[method-assign,assignment]
+        await cluster.repair.work()
+        cluster.metastore.range = read  # type: ignore[method-assign]
+        cluster.wipe(DRIVES[0])
+        assert not await cluster.repair.work()  # its node has not said anything yet
+        cluster.lost = frozenset({DRIVES[0]})
+        assert await cluster.repair.work()
+        found = await find(cluster.refs, {"local": cluster.node})
+        assert {blob.tolerance for blob in found if blob.ref.k == 1} == {2}
+        assert not await cluster.repair.work()  # once is enough
+
+    run(scenario)
+
+
+def test_writes_that_do_without_a_full_drive_bring_one_inventory_after_the_other_no_more() -> None:
+    """They all say so, by marks, for as long as it is full."""
+
+    async def scenario(cluster: Cluster) -> None:
+        async def write_without(slot: int) -> None:
+            mark = keys.damage(Partition(3), Slot(slot))
+            await cluster.metastore.txn(Txn((), (Put(mark, b""),)))
+
+        await cluster.repair.work()
+        cluster.live -= {DRIVES[0]}
+        for _ in range(2):  # perhaps it filled up amid a write, and one shard is missing
+            await write_without(0)
+            assert await cluster.repair.work()
+        await write_without(0)
+        assert not await cluster.repair.work()
+        await write_without(1)
+        assert await cluster.repair.work()
+        await write_without(0)
+        assert not await cluster.repair.work()
+        assert await cluster.repair.marks()
+        cluster.clock.seconds += 3600.0
+        assert await cluster.repair.work()
+        assert not await cluster.repair.marks()
+
+    run(scenario)
+
+
+def test_damage_that_cannot_be_mended_keeps_no_other_from_its_turn() -> None:
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.repair.work()
+        lost, whole = [ref for ref in cluster.refs if ref.k == 4 and ref.size_bytes][:2]
+        order = cluster.placement.write_order(BlobId(lost.blob))
+        for index in range(3):
+            del cluster.node.drives[order[index].drive_id].shards[ShardId(BlobId(lost.blob), index)]
+        home = cluster.placement.write_order(BlobId(whole.blob))[0].drive_id
+        damaged = ShardId(BlobId(whole.blob), 0)
+        body = cluster.node.drives[home].shards.pop(damaged)
+        hopeless = (order[0].drive_id, ShardId(BlobId(lost.blob), 0))
+        cluster.node.reported = [hopeless] * DAMAGED_PER_ROUND + [(home, damaged)]
+        await cluster.repair.work()
+        assert cluster.repair.progress.reported == DAMAGED_PER_ROUND
+        await cluster.repair.work()
+        assert cluster.node.drives[home].shards[damaged] == body
+        assert cluster.repair.progress.reported == DAMAGED_PER_ROUND
+
+    run(scenario)
+
+
+def test_a_draining_drive_is_emptied_though_a_home_of_what_it_holds_is_full() -> None:
+    """Else its epoch stays open, and no drive can be added to a cluster that needs room."""
+
+    async def scenario(cluster: Cluster) -> None:
+        await cluster.repair.work()
+        leaving, full = DRIVES[5], DRIVES[0]
+        drives = tuple(
+            dataclasses.replace(d, state=DriveState.DRAINING) if d.drive_id == leaving else d
+            for d in cluster.placement.map.drives
+        )
+        now = dataclasses.replace(
+            cluster.placement.map, epoch=Epoch(2), drives=drives, open_epochs=(Epoch(1),)
+        )
+        cluster.placement = Placement(now)
+        cluster.live -= {full}
+        cluster.refs = [ref for ref in cluster.refs if ref.k == 1]
+        await cluster.repair.work()
+        for found in await find(cluster.refs, {"local": cluster.node}):
+            assert leaving not in found.drives
+            assert found.tolerance == 2
+
+    run(scenario)
+
+
+def test_what_cannot_go_home_for_a_full_drive_is_not_out_of_place() -> None:
+    """One shard lies at the home of another, since its own is full: neither can move, and no epoch waits."""
+
+    async def scenario(cluster: Cluster) -> None:
+        ref = next(ref for ref in cluster.refs if ref.k == 1 and ref.size_bytes)
+        order = [d.drive_id for d in cluster.placement.write_order(BlobId(ref.blob))]
+        first, second = (ShardId(BlobId(ref.blob), index) for index in range(2))
+        drives = cluster.node.drives
+        drives[order[3]].shards[first] = drives[order[0]].shards.pop(first)
+        drives[order[0]].shards[second] = drives[order[1]].shards.pop(second)
+        cluster.live -= {order[1]}
+        await cluster.repair.work()
+        assert not cluster.repair.progress.misplaced
+        cluster.live |= {order[1]}
+        await cluster.repair.work()
+        assert first in drives[order[0]].shards
+        assert second in drives[order[1]].shards
+
+    run(scenario)

@@ -1,0 +1,169 @@
+"""Replicated uploads that fail at the destination."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Mapping
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.domain.multipart import etag_of_parts
+from gateway.domain.replication import ReplicationRule
+from gateway.http_client.s3_client import RemoteAnswer
+from gateway.metadata.entries import ObjectEntry
+from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
+from gateway.s3.message import Buffer
+from ops.keeper.replication.sender import Refused, ReplicaSender
+from tests.support.doubles.metadata_doubles import Rig
+
+BEGUN = b"<InitiateMultipartUploadResult><UploadId>u</UploadId></InitiateMultipartUploadResult>"
+EMPTY = BlobRef(blob=b"b", k=1, m=0, stripe_size_bytes=1, size_bytes=0)
+RECORD = ObjectRecord(
+    owner="o",
+    group=b"g",
+    size_bytes=0,
+    etag=b"e" * 16,
+    etag_parts=1,
+    modified_ms=1,
+    commit_id=b"c",
+    version_id=b"v" * 24,
+    parts=(PartRef(number=1, data=EMPTY),),
+)
+RULE = ReplicationRule(id="r", is_enabled=True, arn="")
+
+
+class FarStore:
+    """Takes each part and says that it is another."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+
+    async def ask(
+        self,
+        method: str,
+        bucket: str,
+        key: str = "",
+        query: tuple[tuple[str, str], ...] = (),
+        headers: Mapping[str, str] | None = None,
+        body: bytes | AsyncIterator[Buffer] = b"",
+        size_bytes: int = 0,
+    ) -> RemoteAnswer:
+        self.asked.append(method + "".join(f"?{name}" for name, _ in query))
+        return RemoteAnswer(200, {"etag": '"00"'}, BEGUN if method == "POST" else b"")
+
+    def close(self) -> None:
+        """Nothing to end."""
+
+
+def sender(far: FarStore) -> tuple[ReplicaSender, ObjectEntry]:
+    context: Any = SimpleNamespace(clock=Rig().clock, objects=None, encryption=None)
+    return ReplicaSender(context, far, "b"), ObjectEntry(b"o/12345678key", RECORD, 1)
+
+
+def test_parts_that_are_others_there_are_not_completed() -> None:
+    """Else there would be one more version for each time that it is tried."""
+
+    async def scene() -> None:
+        far = FarStore()
+        it, version = sender(far)
+        with pytest.raises(Refused):
+            await it.send(version, RULE, lambda _: asyncio.sleep(0))
+        assert far.asked == [
+            *("POST?uploads", "PUT?partNumber?uploadId", "DELETE?uploadId"),
+        ]
+
+    asyncio.run(scene())
+
+
+class BusyStore(FarStore):
+    """Takes a part only when it comes again."""
+
+    async def ask(
+        self,
+        method: str,
+        bucket: str,
+        key: str = "",
+        query: tuple[tuple[str, str], ...] = (),
+        headers: Mapping[str, str] | None = None,
+        body: bytes | AsyncIterator[Buffer] = b"",
+        size_bytes: int = 0,
+    ) -> RemoteAnswer:
+        is_first = len(self.asked) == 1
+        answer = await super().ask(method, bucket, key, query)
+        return RemoteAnswer(503, {}, b"") if is_first else answer
+
+
+def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
+    async def scene() -> None:
+        far = BusyStore()
+        it, version = sender(far)
+        with pytest.raises(Refused):  # its parts have other ETags there
+            await it.send(version, RULE, lambda _: asyncio.sleep(0))
+        part = "PUT?partNumber?uploadId"
+        assert far.asked == ["POST?uploads", part, part, "DELETE?uploadId"]
+
+    asyncio.run(scene())
+
+
+class LockedStore(FarStore):
+    """Takes parts only with a checksum, as AWS does where what comes is locked."""
+
+    async def ask(
+        self,
+        method: str,
+        bucket: str,
+        key: str = "",
+        query: tuple[tuple[str, str], ...] = (),
+        headers: Mapping[str, str] | None = None,
+        body: bytes | AsyncIterator[Buffer] = b"",
+        size_bytes: int = 0,
+    ) -> RemoteAnswer:
+        await super().ask(method, bucket, key, query)
+        if method != "PUT":
+            completed = (
+                b"<CompleteMultipartUploadResult><ETag>e</ETag></CompleteMultipartUploadResult>"
+            )
+            return RemoteAnswer(200, {}, BEGUN if query == (("uploads", ""),) else completed)
+        if "x-amz-checksum-crc64nvme" not in (headers or {}):
+            return RemoteAnswer(400, {}, b"<Error><Code>InvalidRequest</Code></Error>")
+        return RemoteAnswer(200, {"etag": f'"{b"p".hex()}"'}, b"")
+
+
+def test_a_bucket_that_locks_what_comes_is_sent_checksums_of_parts() -> None:
+    async def scene() -> None:
+        far = LockedStore()
+        it, version = sender(far)
+        record = msgspec.structs.replace(
+            RECORD,
+            etag=etag_of_parts([b"p"]),
+            checksum=Checksum(algorithm="CRC64NVME", type="FULL_OBJECT", value=b"c" * 8),
+            parts=(PartRef(number=1, data=EMPTY, checksum=b"c" * 8),),
+        )
+        version = msgspec.structs.replace(version, record=record)
+        for _ in range(2):  # of the second one it is known from the beginning
+            await it.send(version, RULE, lambda _: asyncio.sleep(0))
+        whole = ["POST?uploads", "PUT?partNumber?uploadId", "POST?uploadId"]
+        assert far.asked == [*whole[:2], "DELETE?uploadId", *whole, *whole]
+
+    asyncio.run(scene())
+
+
+def test_who_breaks_it_off_does_not_wait_for_the_other_store() -> None:
+    async def scene() -> None:
+        far, begun = FarStore(), asyncio.Event()
+        it, version = sender(far)
+
+        async def note(_: str) -> None:
+            begun.set()
+            await asyncio.Event().wait()
+
+        task = asyncio.create_task(it.send(version, RULE, note))
+        await begun.wait()
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+        assert far.asked == ["POST?uploads"]
+
+    asyncio.run(scene())

@@ -1,0 +1,85 @@
+"""A copy of the metadata on the drives counts only when no key was missing."""
+
+import asyncio
+
+import pytest
+
+from ops.keeper import metadata_snapshots as duty
+from placement.errors import MetastoreUnavailable
+from tests.support.doubles.snapshot_store import Store, run
+
+
+def test_what_was_copied_of_damaged_metadata_never_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would take the place of the copy that the metadata is to be mended from."""
+
+    async def story(store: Store) -> None:
+        async def lacks_keys(*, afresh: bool = False) -> None:
+            raise MetastoreUnavailable("rows are missing")
+
+        await store.fill(300)
+        with monkeypatch.context() as patched:
+            patched.setattr(store.metastore, "verify", lacks_keys)
+            with pytest.raises(MetastoreUnavailable, match="rows are missing"):
+                await store.work()
+        state = await store.state()
+        assert state.paged
+        assert not state.is_restorable
+        await store.work()
+        assert (await store.state()).is_restorable
+
+    run(story, monkeypatch)
+
+
+def test_changes_are_copied_on_while_all_keys_are_looked_at(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """That takes minutes where there are many, in which a busy store forgets what changed first."""
+
+    async def story(store: Store) -> None:
+        ended = asyncio.Event()
+
+        async def verify(*, afresh: bool = False) -> None:
+            await ended.wait()
+
+        monkeypatch.setattr(duty, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(store.metastore, "verify", verify)
+        await store.fill(300)
+        told = []
+        for number in range(40):
+            await store.put({b"j/later-%d" % number: bytes(2000)})
+            await asyncio.wait_for(store.duty.work(), 5)
+            store.clock.now += 6
+            told.append((await store.state()).told)
+        assert (await store.state()).paged
+        assert not (await store.state()).whole
+        assert told[-1] > told[20] > 0
+        ended.set()
+        await store.work()
+        assert (await store.state()).whole
+        assert (await store.state()).number == 1
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_a_keeper_that_ends_looks_at_no_more_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        ends = []
+
+        async def verify(*, afresh: bool = False) -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                ends.append(afresh)
+
+        monkeypatch.setattr(duty, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(store.metastore, "verify", verify)
+        await store.fill(3)
+        for _ in range(5):
+            await store.duty.work()
+        await store.put({b"j/last": b""})
+        await store.duty.finish()
+        await asyncio.sleep(0)
+        assert ends == [True]
+
+    run(story, monkeypatch)

@@ -1,0 +1,677 @@
+"""Metadata snapshots restore the key space."""
+
+import asyncio
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import RecordError, decode, encode
+from gateway.metadata.snapshots import (
+    CHANGES,
+    PAGES,
+    RebuiltRecord,
+    SnapshotPart,
+    decode_changes,
+    encode_changes,
+)
+from gateway.objects.store import ObjectStore
+from gateway.objects.topology import Topology
+from ops.cli.admin.status import snapshot_line
+from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.errors import Refused
+from ops.keeper import metadata_snapshots as duty
+from ops.keeper.blob_usage import Usage, usage_of
+from ops.keeper.jobs import Duties
+from ops.keeper.metadata_snapshots import Snapshot
+from ops.keeper.repair.shard_scan import blobs
+from ops.rebuild.plan import plans
+from ops.rebuild.restore import Identity, claim_store, confirm, restore
+from ops.store.metadata_age import MetadataGuard
+from placement.errors import PeerUnavailable
+from placement.ids import BucketId, DriveId
+from placement.membership.records import CLUSTER, cluster_record, node_key
+from placement.membership.records import encode as encode_membership
+from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
+from placement.metastore.memory import MemoryMetastore
+from storage_node.formats.shard import decode_envelope
+from storage_node.interface import Outcome, ShardId
+from tests.support.doubles.metadata_doubles import SeededRandomness
+from tests.support.doubles.snapshot_store import (
+    CLUSTER_ID,
+    CLUSTER_KEY,
+    IDENTITY,
+    Store,
+    content,
+    run,
+)
+from tests.support.doubles.sweeps import ImmediateSweep
+
+
+def test_a_snapshot_and_the_changes_since_give_the_key_space_back(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(700)
+        lease = await store.metastore.lease_grant(60)
+        await store.metastore.txn(Txn((), (Put(node_key("n"), b"alive", lease),)))
+        await store.work()
+        state = await store.state()
+        assert state.whole
+        assert state.parts > 3
+        assert {part.kind for part, _ in store.parts().values()} == {PAGES, CHANGES}
+        assert (await store.rebuilt())[0] == await store.content()
+        # A change of each kind after it.
+        await store.put({b"j/000001": b"changed", b"q/new": b"new"})
+        await store.metastore.txn(Txn((), (DeleteRange(b"j/000100", b"j/000200"),)))
+        await store.work()
+        assert (await store.state()).number == 1
+        found, restored = await store.rebuilt()
+        assert found == await store.content()
+        assert found[b"j/000001"] == b"changed"
+        assert restored.snapshot == 1
+        assert node_key("n") not in found
+
+    run(story, monkeypatch)
+
+
+def test_what_a_lease_holds_is_not_kept_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reference that holds a copy in the making would keep its bytes from ever being deleted."""
+    reference = keys.reference(b"g" * 16, b"o/key")
+
+    async def story(store: Store) -> None:
+        await store.work()
+        lease = await store.metastore.lease_grant(60)
+        held = Put(reference, b"", lease)
+        await store.metastore.txn(Txn((), (held, Put(b"j/other", b"1"))))
+        await store.work()
+        found, _ = await store.rebuilt()
+        assert found[b"j/other"] == b"1"
+        assert reference not in found
+
+    run(story, monkeypatch)
+
+
+def test_versions_that_are_still_to_be_queued_for_replication_are_not_forgotten(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Nothing else tells of them: the queue holds only what was found already."""
+    begun = keys.existing(keys.replication_queue(BucketId(b"bucket--"), b"far away"))
+
+    async def story(store: Store) -> None:
+        await store.put({begun: b"after the first"})
+        await store.work()
+        await store.put({begun: b"after the second"})
+        await store.work()
+        found, _ = await store.rebuilt()
+        assert found[begun] == b"after the second"
+
+    run(story, monkeypatch)
+
+
+def test_what_changes_while_pages_are_read_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Pages are of different revisions; the changes since the first one make them agree."""
+
+    async def story(store: Store) -> None:
+        await store.fill(900)
+        for round_ in range(400):
+            more = await store.duty.work()
+            state = await store.state()
+            if state.whole and not more:
+                break
+            behind = b"j/%06d" % store.chance.randrange(900)
+            await store.put({behind: b"round %d" % round_})
+            gone = b"j/%06d" % store.chance.randrange(900)
+            await store.metastore.txn(Txn((), (DeleteRange(gone),)))
+            store.clock.now += 6
+        await store.work()
+        assert (await store.state()).number == 1
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(900)
+        for _ in range(3):
+            assert await store.duty.work()
+        before = await store.state()
+        assert not before.paged
+        assert before.parts == 3
+        await store.work(store.another())
+        after = await store.state()
+        assert (after.chain, after.whole) == (before.chain, True)
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_a_keeper_that_goes_on_with_older_metadata_tells_the_lives_apart(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A rebuild takes the copy of the latest life, however far an earlier one had come."""
+
+    async def story(store: Store) -> None:
+        await store.work()
+        record = cluster_record(CLUSTER_ID, 2, CLUSTER_KEY)  # as `hold_if_older` does
+        await store.put({CLUSTER: encode_membership(record), b"j/later": b"1"})
+        await store.work()
+        lives = [part.incarnation for _, (part, _) in sorted(store.parts().items())]
+        assert lives[0] == 1
+        assert lives[-1] == 2
+
+    run(story, monkeypatch)
+
+
+def test_what_was_read_of_an_earlier_life_is_not_written_into_the_next(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """An etcd that was restored as it was seconds ago comes to the same revisions by other changes."""
+
+    async def story(store: Store) -> None:
+        await store.work()
+        await store.duty.work()
+        await store.put({b"j/both": b"1"})
+        store.clock.now += 6
+        await store.duty.work()
+        assert store.duty._pending is not None
+        store.duty._pending.changes.append((b"j/lost", b"1"))  # stands for a change that was undone
+        record = cluster_record(CLUSTER_ID, 2, CLUSTER_KEY)
+        await store.put({CLUSTER: encode_membership(record)})
+        await store.work()
+        fresh = MemoryMetastore(store.clock)
+        later = Identity(CLUSTER_ID, 3, CLUSTER_KEY)
+        await claim_store(fresh, later)
+        await restore(fresh, store.nodes, later, lambda _: None)
+        assert await content(fresh) == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_of_two_keepers_that_both_write_one_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(900)
+        other = store.another()
+        for _ in range(60):
+            await asyncio.gather(store.duty.work(), other.work())
+        await store.work()
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_a_small_store_that_crashes_soon_after_its_snapshot_is_copied_again_at_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.work()
+        await store.put({b"q/a": b"1"})
+        await store.put({b"q/b": b"2"})
+        await store.metastore.compact((await store.metastore.range(Range(b"q/a"))).revision)
+        late = store.another()
+        while await late.work():
+            pass
+        assert late.told()["age_seconds"] < 1
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_changes_that_were_forgotten_begin_a_new_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        monkeypatch.setattr(duty, "GAP_BYTES_PER_SECOND", 1)
+        await store.fill(300)
+        await store.work()
+        age_seconds = store.duty.told()["age_seconds"]
+        assert age_seconds < 120
+        await store.put({b"q/a": b"1"})
+        await store.put({b"q/b": b"2"})
+        now = (await store.metastore.range(Range(b"q/a"))).revision
+        await store.metastore.compact(now)
+        late = store.another()
+        store.clock.now += 100
+        assert not await late.work()  # not so soon after the last was begun
+        assert late.told()["age_seconds"] > 100
+        store.clock.now += 400
+        await store.work(late)
+        assert (await store.state()).number == 2
+        assert late.told()["age_seconds"] < 120
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+@pytest.mark.parametrize("forgotten", [False, True])
+def test_a_snapshot_that_a_clock_began_in_the_future_is_old(
+    forgotten: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def story(store: Store) -> None:
+        store.clock.now += 10 * 365 * 86_400
+        await store.work()
+        await store.put({b"q/a": b"1"})
+        await store.work()
+        store.clock.now -= 10 * 365 * 86_400
+        if forgotten:
+            await store.put({b"q/b": b"2"})
+            await store.metastore.compact((await store.metastore.range(Range(b"q/a"))).revision)
+        await store.work(store.another())
+        assert (await store.state()).number == 2
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+async def _three_snapshots(store: Store) -> None:
+    await store.fill(300)
+    for number in range(1, 4):
+        await store.work()
+        assert (await store.state()).number == number
+        await store.put({b"q/%d" % number: b"after snapshot %d" % number})
+        await store.work()
+        if number < 3:
+            store.clock.now += 86_400
+    await store.work()
+
+
+def _damage(store: Store, shards: Sequence[tuple[DriveId, ShardId]]) -> None:
+    for drive, shard in shards:
+        store.node.drives[drive].flip(shard, -1)
+
+
+def test_two_whole_snapshots_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await _three_snapshots(store)
+        found = await store.metastore.range(
+            Range(keys.SNAPSHOT_PARTS, prefix_end(keys.SNAPSHOT_PARTS))
+        )
+        numbers = {decode(SnapshotPart, kv.value).number for kv in found.kvs}
+        assert numbers == {2, 3}
+        queued = await store.metastore.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
+        gone = {part.data.blob for (number, _), (part, _) in store.parts().items() if number == 1}
+        assert {kv.key[2:] for kv in queued.kvs} == gone
+        named = {ref.blob async for page in blobs(store.metastore, store.objects) for ref in page}
+        assert named == {decode(SnapshotPart, kv.value).data.blob for kv in found.kvs}
+
+    run(story, monkeypatch)
+
+
+def test_a_damaged_snapshot_gives_way_to_the_one_before_and_nothing_is_lost(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await _three_snapshots(store)
+        parts = store.parts()
+        pages = [at for at, (part, _) in parts.items() if at[0] == 3 and part.kind == PAGES]
+        _damage(store, parts[pages[0]][1])
+        found, restored = await store.rebuilt()
+        assert restored.snapshot == 2
+        assert restored.unreadable == 1
+        assert found == await store.content()
+        # Gone altogether, with what says that there was one.
+        for drive, shard in parts[pages[0]][1]:
+            del store.node.drives[drive].shards[shard]
+        found, restored = await store.rebuilt()
+        assert restored.snapshot == 2
+        assert found == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_damaged_changes_end_the_story_where_it_was_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.work()
+        before = await store.content()
+        for value in (b"1", b"2"):
+            await store.put({b"q/a": value})
+            await store.work()
+        parts = store.parts()
+        _damage(store, parts[max(parts)][1])
+        found, restored = await store.rebuilt()
+        assert found == {**before, b"q/a": b"1"}
+        assert restored.unreadable == 1
+
+    run(story, monkeypatch)
+
+
+def test_up_to_m_damaged_shards_of_each_part_do_no_harm(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.work()
+        for _, shards in store.parts().values():
+            _damage(store, shards[:2])
+        assert (await store.rebuilt())[0] == await store.content()
+        for _, shards in store.parts().values():
+            _damage(store, shards[2:])
+        with pytest.raises(Refused, match="no whole snapshot"):
+            await store.rebuilt()
+
+    run(story, monkeypatch)
+
+
+def test_the_sweep_takes_what_was_begun_and_never_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """And leaves alone what it knows nothing of: this metadata may be rebuilt from it."""
+
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.work()
+        state = await store.state()
+
+        async def stray(number: int, part: int) -> bytes:
+            (named,) = list(store.parts().values())[0:1]
+            staged = await store.objects.stage_bytes(b"x" * 100)
+            record = encode(named[0])
+            await store.objects.commit(staged, keys.snapshot_part(number, part), record)
+            return staged.ref.blob
+
+        begun = await stray(state.number, state.parts)
+        passed = await stray(state.number, 0)
+        foreign = await stray(state.number + 1, 0)
+        before = {s.blob for d in store.node.drives.values() for s in d.shards}
+        sweep = ImmediateSweep(store.metastore, store.nodes, store.clock)
+        store.clock.now += 40
+        monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)  # arrived just now
+        await sweep.work()
+        after = {s.blob for d in store.node.drives.values() for s in d.shards}
+        assert before - after == {begun, passed}
+        assert foreign in after
+        assert (await store.rebuilt())[0] == await store.content()
+        await store.metastore.txn(Txn((), (DeleteRange(keys.SNAPSHOT),)))
+        await sweep.work()
+        for drive in store.node.drives.values():
+            for _, envelope in drive.shards.values():
+                usage = await usage_of(store.metastore, decode_envelope(envelope), now_ms=0)
+                assert usage is Usage.USED
+
+    run(story, monkeypatch)
+
+
+def test_what_waited_through_a_restart_is_written_at_the_first_look(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(10)
+        await store.work()
+        await store.put({b"j/late": b"before the restart"})
+        restarted = store.another()
+        while await restarted.work():
+            pass
+        assert (await store.rebuilt())[0] == await store.content()
+        # What comes later waits for more, as ever.
+        store.clock.now += 6
+        await store.put({b"j/later": b"x"})
+        assert not await restarted.work()
+        assert b"j/later" not in (await store.rebuilt())[0]
+
+    run(story, monkeypatch)
+
+
+def test_what_changed_last_is_written_when_the_keeper_stops(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.duty.finish()  # stopped before its first look
+        assert (await store.state()).whole
+        assert (await store.rebuilt())[0] == await store.content()
+        assert not await store.duty.work()
+        store.clock.now += 6
+        await store.put({b"j/early": b"read by the duty, and waiting"})
+        assert not await store.duty.work()
+        assert b"j/early" not in (await store.rebuilt())[0]
+        await store.put({b"j/late": b"not read yet"})
+        await store.duty.finish()
+        assert (await store.rebuilt())[0] == await store.content()
+        assert store.duty.told()["age_seconds"] == 0
+        # Nothing changed: nothing is written.
+        written = store.duty.parts_written
+        await store.duty.finish()
+        assert store.duty.parts_written == written
+
+    run(story, monkeypatch)
+
+
+def test_a_store_that_forgets_history_when_it_stops_goes_on_with_its_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.work()
+        for changed in (b"j/late", b"z/u/not-copied", b"j/later"):
+            await store.put({changed: b"before the stop"})
+            await store.duty.finish()
+            present = (await store.metastore.range(Range(changed))).revision
+            await store.metastore.compact(present)
+            store.duty = store.another()
+            await store.put({b"j/after-%s" % changed: b"the start"})
+            await store.work()
+            assert (await store.rebuilt())[0] == await store.content()
+            assert (await store.state()).number == 1
+
+    run(story, monkeypatch)
+
+
+def test_a_keeper_that_stops_does_not_wait_for_stuck_drives(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(10)
+        await store.work()
+        await store.put({b"j/late": b"x"})
+        answers = asyncio.Event()
+
+        async def put(*_: object, **__: object) -> tuple[Outcome, ...]:
+            await answers.wait()
+            raise PeerUnavailable("never")
+
+        monkeypatch.setattr(duty, "FINISH_SECONDS", 0.05)
+        monkeypatch.setattr(store.node, "put", put)
+        await store.duty.finish()
+        assert "could not be written in time" in caplog.text
+        answers.set()
+
+    run(story, monkeypatch)
+
+
+def test_a_keeper_that_stops_without_drives_or_metadata_says_so(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(10)
+        await store.work()
+        await store.put({b"j/late": b"x"})
+        store.node.down = True
+        await store.topology.poll()
+        await store.duty.finish()
+        assert "are not written" in caplog.text
+
+    run(story, monkeypatch)
+
+
+def test_a_change_reaches_the_drives_within_half_a_minute_however_busy_the_store_is(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(10)
+        await store.work()
+        made: dict[bytes, float] = {}
+        for second in range(120):
+            key = b"j/second-%03d" % second
+            await store.put({key: b"x"})
+            made[key] = store.clock.now
+            if second % 5 == 0:  # the duty's pace
+                while await store.duty.work():
+                    pass
+                told = (await store.rebuilt())[0]
+                late = [store.clock.now - made[key] for key in made if key not in told]
+                assert max(late, default=0.0) <= 30
+                assert store.duty.told()["age_seconds"] <= 30
+            store.clock.now += 1
+
+    run(story, monkeypatch)
+
+
+def test_the_copy_keeps_up_with_a_busy_store(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What changed in a few seconds may be more than one part holds. Else the metadata would forget changes before
+    they were copied, and the drives could drop nothing of its log."""
+
+    async def story(store: Store) -> None:
+        await store.work()
+        await store.fill(5000)
+        changed = (await store.metastore.range(Range(keys.MAP_CURRENT))).revision
+        store.clock.now += 31
+        while await store.duty.work():
+            pass
+        assert (await store.state()).told >= changed
+
+    run(story, monkeypatch)
+
+
+def test_an_idle_store_is_not_copied_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(50)
+        await store.work()
+        written = store.duty.parts_written
+        present = (await store.metastore.range(Range(b"j/"))).revision
+        for _ in range(5):
+            store.clock.now += 86_400
+            await store.work()
+        assert (await store.metastore.range(Range(b"j/"))).revision == present
+        assert (await store.state()).number == 1
+        assert store.duty.parts_written == written
+        assert store.duty.told()["age_seconds"] < 60
+
+    run(story, monkeypatch)
+
+
+def test_no_drives_no_progress_and_then_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        store.node.down = True
+        await store.topology.poll()
+        assert not await store.duty.work()
+        store.clock.now += 600
+        assert store.duty.told()["age_seconds"] >= 600
+        store.node.down = False
+        await store.topology.poll()
+        await store.work()
+        assert (await store.rebuilt())[0] == await store.content()
+
+    run(story, monkeypatch)
+
+
+def test_a_rebuild_wants_an_empty_store_and_the_right_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(50)
+        await store.work()
+        with pytest.raises(Refused, match="metadata already"):
+            await claim_store(store.metastore, IDENTITY)
+        empty = MemoryMetastore(store.clock)
+        other, same = Identity(CLUSTER_ID, 2, b"x" * 32), Identity(CLUSTER_ID, 1, CLUSTER_KEY)
+        with pytest.raises(Refused, match="cluster key"):
+            await restore(empty, store.nodes, other, lambda _: None)
+        with pytest.raises(Refused, match="incarnation 1"):
+            await restore(empty, store.nodes, same, lambda _: None)
+        with pytest.raises(Refused, match="no rebuild"):
+            await confirm(store.metastore)
+
+    run(story, monkeypatch)
+
+
+def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(300)
+        await store.work()
+        fresh = MemoryMetastore(store.clock)
+        await claim_store(fresh, IDENTITY)
+        await fresh.txn(Txn((), (Put(b"j/left-over", b"x"), Put(b"z/left-over", b"x"))))
+        with pytest.raises(Refused, match="not finished"):
+            await confirm(fresh)
+        await claim_store(fresh, IDENTITY)
+        await restore(fresh, store.nodes, IDENTITY, lambda _: None)
+        assert await content(fresh) == await store.content()
+        assert (await confirm(fresh)).incarnation == 2
+        # The next life's snapshots are told from the last one's, and newer.
+        topology = Topology(store.nodes, fresh, store.clock)
+        await topology.refresh()
+        await topology.poll()
+        objects = ObjectStore(store.nodes, topology, store.clock, SeededRandomness(8), buffers=1)
+        await store.work(Snapshot(fresh, objects, store.clock, SeededRandomness(9)))
+        await objects.close()
+        newest = next(plans(part for part, _ in store.parts().values()))
+        assert newest.end.incarnation == 2
+        assert newest.parts[0].number == 2
+
+    run(story, monkeypatch)
+
+
+def test_foreign_bytes_are_no_part() -> None:
+    whole = encode_changes([(b"a", b"1"), (b"b", None)])
+    assert decode_changes(whole) == [(b"a", b"1"), (b"b", None)]
+    for damaged in (b"", b"\x02" + whole[1:], whole[:-3], whole[:1] + b"nonsense", b"\x01"):
+        with pytest.raises(RecordError):
+            decode_changes(damaged)
+
+
+@pytest.mark.parametrize("said", ["", "x", "-1", "0", "1e99"])
+def test_an_odd_interval_is_a_day(said: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(SNAPSHOT_SECONDS, said)
+    assert duty.every_seconds() == 86_400
+
+
+def test_the_status_line_says_how_old_and_whether_to_confirm(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        assert "not looked at yet" in snapshot_line(store.duty.told())
+        await store.fill(300)
+        await store.work()
+        line = snapshot_line(store.duty.told())
+        assert "snapshot 1 whole" in line
+        assert "REBUILT" not in line
+        assert "not confirmed" in snapshot_line({**store.duty.told(), "unconfirmed": 1.0})
+
+    run(story, monkeypatch)
+
+
+def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(store: Store) -> None:
+        duties = object.__new__(Duties)
+        duties.guard = MetadataGuard(store.metastore)
+        clients: Any = SimpleNamespace(metastore=store.metastore)
+        duties._clients = clients
+        ran: list[bool] = []
+
+        async def work() -> bool:
+            ran.append(True)
+            return True
+
+        gated = duties._once_confirmed(work)
+        rebuilt = encode(RebuiltRecord(running=False, incarnation=2))
+        await store.put({keys.REBUILT: rebuilt})
+        assert not await gated()
+        assert not ran
+        assert duties.guard.is_held is True
+        await confirm(store.metastore)
+        assert await gated()
+        assert ran
+        assert duties.guard.is_held is False
+
+    run(story, monkeypatch)
+
+
+def test_old_snapshots_stay_while_a_rebuild_is_not_confirmed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.put({keys.REBUILT: encode(RebuiltRecord(running=False, incarnation=2))})
+        await _three_snapshots(store)
+        assert {number for number, _ in store.parts()} == {1, 2, 3}
+        queued = await store.metastore.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
+        assert not queued.kvs
+
+    run(story, monkeypatch)

@@ -1,0 +1,252 @@
+"""The rules by which `ostraka up` verifies, replaces, defragments and installs etcd."""
+
+import asyncio
+import hashlib
+import http.server
+import json
+import os
+import re
+import subprocess
+import tarfile
+import threading
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ops.config.serve_config import ConfigError
+from ops.errors import Refused
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd import program as etcd_program
+from ops.machine.etcd.comparison import decide_by_majority
+from ops.machine.etcd.crashes import Cause, CrashRecord, fatal_reason, record_exit, write_crashes
+from ops.machine.etcd.program import describe_mismatch, etcd_environment, find_etcd, install_steps
+from ops.machine.etcd.repair import MemberRepair
+from ops.machine.etcd.space import SpaceMaintenance
+from ops.machine.set_up import found_cluster
+from placement.metastore.etcd import Alarm, AlarmKind, MemberStatus
+from placement.metastore.etcd.maintenance import KeyValueHash
+from placement.runtime.clock import SystemClock
+from tests.unit.ops.machine.test_commands import etcd_of, refusal
+
+GOOD, BAD, WORSE = (KeyValueHash(number, 100, 50) for number in (1, 2, 3))
+GIB = 1 << 30
+
+
+def member(number, **changes):
+    status = MemberStatus(
+        id=number,
+        name=f"m{number}",
+        address=f"m{number}:9104",
+        peer_urls=(f"https://m{number}:9105",),
+        reachable=True,
+        has_leader=True,
+        version="3.6.18",
+        revision=100,
+        quota_bytes=8 * GIB,
+    )
+    return replace(status, **changes)
+
+
+class FakeEtcd:
+    """Records the changes that it is asked to make."""
+
+    def __init__(self, members, hashes=None):
+        self.members, self.hashes, self.changes = members, hashes or {}, []
+        self.maintenance = self.member_api = self
+
+    async def statuses(self):
+        return self.members
+
+    all = statuses
+
+    async def hash_kv(self, address, _revision):
+        return self.hashes.get(address[:2], GOOD)
+
+    async def remove(self, member_id):
+        self.changes.append(f"remove m{member_id}")
+
+    async def defragment(self, address):
+        self.changes.append(f"defragment {address[:2]}")
+
+    async def compact(self, _revision):
+        self.changes.append("compact")
+
+    async def disarm(self, alarm):
+        self.changes.append(f"disarm {alarm.kind}")
+
+
+def test_only_a_majority_of_all_voters_convicts_a_member():
+    lagging, ahead = BAD._replace(compact_revision=40), BAD._replace(compact_revision=60)
+    for hashes, voters, majority, outliers, disputed in (
+        ((GOOD, GOOD, BAD), 3, {0, 1}, {2}, False),
+        ((GOOD, GOOD, lagging), 3, {0, 1}, set(), False),
+        ((GOOD, GOOD, ahead), 3, {0, 1}, {2}, False),
+        ((GOOD, BAD), 3, set(), set(), True),
+        ((GOOD, lagging), 3, set(), set(), False),
+        ((GOOD, BAD, WORSE), 3, set(), set(), True),
+        ((GOOD, GOOD, BAD), 5, set(), set(), True),
+        ((), 3, set(), set(), False),
+    ):
+        result = decide_by_majority(dict(enumerate(hashes)), voters)
+        assert result[:3] == (frozenset(majority), frozenset(outliers), disputed), hashes
+
+
+def test_only_crashes_that_new_data_could_cure_are_counted():
+    def fatal(error):
+        entry = {"level": "fatal", "msg": "discovery failed", "error": error}
+        return json.dumps(entry, separators=(",", ":"))
+
+    for line, cause in (
+        ("panic: freepages: failed to get all reachable pages", Cause.DATA),
+        (fatal("walpb: crc mismatch"), Cause.DATA),
+        (fatal("8e9e05c52164694d found data inconsistency with peers"), Cause.MISMATCH),
+        (fatal("listen tcp 10.0.0.1:9105: bind: address already in use"), Cause.OTHER),
+        (fatal("listen tcp 10.0.0.1:9105: bind: cannot assign requested address"), Cause.OTHER),
+        (fatal("write member/wal/0.tmp: no space left on device"), Cause.OTHER),
+        ("fatal error: runtime: out of memory", Cause.OTHER),
+        ("flag provided but not defined: -feature-gates", Cause.OTHER),
+    ):
+        record = record_exit(CrashRecord(Cause.DATA, "", 2), fatal_reason(line))
+        assert (record.cause, record.count == 3) == (cause, cause is Cause.DATA), line
+
+
+OFFLINE = {"reachable": False, "has_leader": False, "version": ""}
+
+
+@pytest.mark.parametrize(
+    ("case", "advice"),
+    [
+        ({}, ""),
+        ({"third": OFFLINE}, "a majority of the members is online and agrees"),
+        ({"hashes": {"m3": BAD}}, "a majority of the members is online and agrees"),
+        ({"more": [member(4, learner=True)]}, "Waiting for another member"),
+        ({"version": "3.5.28"}, "cannot join a cluster that runs etcd 3.6.18"),
+        ({"own": {"peer_urls": ("https://elsewhere:9105",)}}, "another address"),
+        ({"own": {"learner": True}}, "crashed with a new copy"),
+        ({"free_bytes": 1 << 20}, "no room for a second copy"),
+    ],
+)
+def test_a_crashing_member_is_removed_only_if_that_is_safe_and_helps(
+    tmp_path, monkeypatch, case, advice
+):
+    disk = SimpleNamespace(free=case.get("free_bytes", GIB))
+    monkeypatch.setattr("shutil.disk_usage", lambda _: disk)
+    folder = MachineFolder(tmp_path)
+    (folder.etcd_data / "member").mkdir(parents=True)
+    program = etcd_of(folder.etcd_data, case.get("version", "3.6.18"))
+    settings = MachineSettings(name="m1", address="m1", drives=[], etcd_program=program)
+    members = [
+        member(1, **OFFLINE, **case.get("own", {})),
+        member(2),
+        member(3, **case.get("third", {})),
+        *case.get("more", ()),
+    ]
+    etcd: Any = FakeEtcd(members, case.get("hashes"))
+    write_crashes(folder, CrashRecord(Cause.DATA, "panic: before the restart", 5))
+    repair = MemberRepair(folder, settings, etcd, SystemClock())
+    asyncio.run(repair.check(members))
+    assert etcd.changes == []
+
+    write_crashes(folder, CrashRecord(Cause.DATA, "panic: bad page", 8))
+    if advice:
+        with pytest.raises(Refused, match=advice):
+            asyncio.run(repair.check(members))
+    else:
+        asyncio.run(repair.check(members))
+    assert etcd.changes == ([] if advice else ["remove m1"])
+
+
+def maintain(name, members, turns=6):
+    etcd: Any = FakeEtcd(members)
+    space = SpaceMaintenance(name, etcd, SystemClock())
+    for _ in range(turns):
+        asyncio.run(space.check(members))
+    return etcd.changes
+
+
+def test_the_leader_defragments_one_member_at_a_time_and_itself_last():
+    sparse = {"size_bytes": 2 * GIB, "in_use_bytes": GIB // 2}
+    members = [member(1, leader=True, **sparse), member(2, **sparse), member(3, **sparse)]
+    assert maintain("m1", members) == ["defragment m2", "defragment m3", "defragment m1"]
+    assert maintain("m2", members) == []
+    assert maintain("m1", [*members[:2], member(3, **OFFLINE)]) == []
+    assert maintain("m1", [replace(one, in_use_bytes=GIB + 1) for one in members]) == []
+
+
+def test_the_space_alarm_is_cleared_only_when_there_is_room():
+    full = member(1, leader=True, alarms=(Alarm(AlarmKind.NOSPACE, 1),), size_bytes=8 * GIB)
+    assert maintain("m1", [full], turns=3) == ["compact", "defragment m1"]
+    with pytest.raises(Refused, match="--etcd-quota"):
+        maintain("m1", [full])
+    assert maintain("m1", [replace(full, quota_bytes=9 * GIB)], turns=2) == ["disarm NOSPACE"]
+
+
+def test_a_quota_that_cannot_work_is_refused(tmp_path):
+    folder = MachineFolder(tmp_path)
+    folder.make()
+    found_cluster(folder, MachineSettings(name="m1", address="127.0.0.1", drives=[]), None)
+    database = folder.etcd_data / "member" / "snap" / "db"
+    database.parent.mkdir(parents=True)
+    database.touch()
+    os.truncate(database, 100 << 20)
+    for size, words in (
+        ("much", "no size"),
+        ("8", "between 4MiB"),
+        ("8MiB", "already has 100 MiB"),
+    ):
+        assert words in refusal("up", "--foreground", "--dir", str(tmp_path), "--etcd-quota", size)
+
+
+def test_etcd_before_3_5_is_refused_even_for_a_trial(tmp_path):
+    for version in ("3.3.25", "3.4.42"):
+        with pytest.raises(ConfigError, match="too old"):
+            find_etcd(etcd_of(tmp_path, version), accept_faulty=True)
+
+
+def test_a_mismatch_names_a_version_that_the_cluster_accepts():
+    assert "etcd-v3.7.2-linux" in describe_mismatch("3.6.18", "3.7.2")
+    assert "etcd-v3.5.28-linux" in describe_mismatch("3.7.2", "3.5.1")
+    assert describe_mismatch("3.6.9", "3.6.18") == describe_mismatch("3.6.18", "3.5.28") == ""
+
+
+def test_etcd_does_not_inherit_proxy_settings():
+    given = {"HTTPS_PROXY": "p", "http_proxy": "p", "ETCD_NAME": "n", "PATH": "/bin"}
+    assert etcd_environment(given) == {"PATH": "/bin"}
+
+
+@pytest.mark.parametrize("uid", [0, 1000])
+def test_the_install_steps_verify_the_checksum_and_need_no_sudo(tmp_path, monkeypatch, uid):
+    handler = partial(http.server.SimpleHTTPRequestHandler, directory=tmp_path)
+    server = http.server.HTTPServer(("127.0.0.1", 0), handler)
+    threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    with monkeypatch.context() as patch:
+        patch.setattr(etcd_program, "RELEASES_URL", f"http://127.0.0.1:{server.server_port}")
+        patch.setattr(os, "geteuid", lambda: uid)
+        steps = install_steps("3.6.18").replace("/usr/local", str(tmp_path / ".local"))
+    script, _, last_line = steps.rpartition("\n")
+    assert "sudo" not in script
+    assert last_line.endswith("~/.local/bin/etcd" if uid else f"{tmp_path}/.local/bin/etcd")
+    release = re.findall(r"tar xzf (\S+)\.tar\.gz", script)[0]
+    archive = tmp_path / "v3.6.18" / f"{release}.tar.gz"
+    archive.parent.mkdir()
+    with tarfile.open(archive, "w:gz") as tar:
+        for name in ("etcd", "etcdctl"):
+            tar.add(etcd_of(tmp_path, "3.6.18"), f"{release}/{name}")
+    other = f"{'0' * 64}  etcd-v3.6.18-darwin-arm64.zip\n"
+
+    def install(sums):
+        archive.with_name("SHA256SUMS").write_text(other + sums)
+        environment = {"PATH": os.defpath, "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
+        subprocess.run(["/bin/sh", "-c", script], env=environment, capture_output=True, check=False)
+        return sorted(path.name for path in tmp_path.glob(".local/bin/*"))
+
+    try:
+        assert install("") == install(f"{'0' * 64}  {archive.name}\n") == []
+        digest = hashlib.sha256(archive.read_bytes()).hexdigest()
+        assert install(f"{digest}  {archive.name}\n") == ["etcd", "etcdctl"]
+    finally:
+        server.shutdown()
+        server.server_close()

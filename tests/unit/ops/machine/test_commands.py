@@ -1,0 +1,238 @@
+"""What `ostraka up` refuses, and how it says what to do."""
+
+import asyncio
+import errno
+import os
+import pwd
+import re
+import shutil
+import socket
+import subprocess
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from typer.testing import CliRunner
+
+from ops.cli.main import app
+from ops.config.port_options import S3Options
+from ops.config.serve_config import ConfigError
+from ops.machine import preflight as demands
+from ops.machine import service, supervisor
+from ops.machine.agent import find_ready_url
+from ops.machine.commands import gateway_command, keeper_command
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.program import find_etcd
+from ops.machine.options import changed, new_machine
+from placement.runtime.tls import server_context
+from storage_node.formats.identity import IDENTITY_NAME
+from tests.support.doubles.certificates import certificate_for_loopback
+from tests.unit.ops.machine.test_joining import first_machine
+
+
+def etcd_of(folder: Path, version: str) -> str:
+    program = folder / "etcd"
+    program.write_text(f"#!/bin/sh\necho 'etcd Version: {version}'\n")
+    program.chmod(0o755)
+    return str(program)
+
+
+def refusal(*words: str) -> str:
+    done = CliRunner().invoke(app, list(words))
+    assert done.exit_code == 2
+    return done.stderr
+
+
+def test_etcd_with_known_faults_is_refused_with_the_lines_that_install_a_good_one(
+    tmp_path: Path,
+) -> None:
+    good = etcd_of(tmp_path, "3.6.17")
+    assert find_etcd(good, accept_faulty=False) == good
+    faulty = etcd_of(tmp_path, "3.5.1")
+    with pytest.raises(ConfigError, match="may lose acknowledged writes") as refused:
+        find_etcd(faulty, accept_faulty=False)
+    assert "curl -fL" in str(refused.value)
+    assert find_etcd(faulty, accept_faulty=True) == faulty
+    with pytest.raises(ConfigError, match="is no program: install"):
+        find_etcd(str(tmp_path / "none"), accept_faulty=False)
+
+
+def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
+    state = ("--dir", str(tmp_path / "state"))
+    assert "--drive /mnt/d1" in refusal("up", *state)
+    assert "mount it first" in refusal("up", *state, "--drive", str(tmp_path / "none"))
+    drive = ("--drive", str(tmp_path))
+    assert "the same folder" in refusal("up", *state, *drive, *drive)
+    assert "--dir names the folder" in refusal("invite", *state)
+    assert not (tmp_path / "state").exists()
+
+
+def test_what_others_know_a_machine_by_stays(tmp_path: Path) -> None:
+    folder, _ = first_machine(tmp_path)
+    assert "--name cannot be changed" in refusal("up", "--dir", str(folder.path), "--name", "m2")
+    folder.leave()
+    assert "has left its cluster" in refusal("up", "--dir", str(folder.path))
+
+
+def test_a_machine_that_could_not_tell_that_it_left_may_leave_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def leave_cluster(folder: MachineFolder, *_: object) -> None:
+        assert folder.has_left()
+
+    monkeypatch.setattr("ops.machine.leaving.leave_cluster", leave_cluster)
+    folder = MachineFolder(tmp_path / "state")
+    folder.make()
+    folder.write_settings(MachineSettings(name="m1", address="m1", drives=[str(tmp_path)]))
+    folder.leave()
+    done = CliRunner().invoke(app, ["leave", "--dir", str(folder.path)])
+    assert done.exit_code == 0, done.output
+
+
+def test_a_gateway_that_speaks_tls_is_found_ready(tmp_path: Path) -> None:
+    certificate, key = certificate_for_loopback(tmp_path)
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readline()
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        writer.close()
+
+    async def scene() -> None:
+        tls = server_context(str(certificate), str(key))
+        server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=tls)
+        settings = MachineSettings(
+            name="m1",
+            address="127.0.0.2",
+            drives=[],
+            admin_port=server.sockets[0].getsockname()[1],
+            s3=S3Options(tls_cert=certificate, tls_key=key),
+        )
+        # Nothing listens at the machine's address, so that address must not be printed.
+        assert await find_ready_url(settings) == "https://127.0.0.1:9000"
+        server.close()
+        assert not await find_ready_url(settings)
+
+    asyncio.run(scene())
+
+
+def test_a_process_for_which_there_is_no_memory_ends_no_other(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = MachineFolder(tmp_path / "state")
+    folder.make()
+    settings = MachineSettings(name="m1", address="m1", drives=[])
+    machine = supervisor.MachineSupervisor(folder, settings, lambda _: None)
+    monkeypatch.setattr(machine, "_wanted", lambda: dict.fromkeys(("node", "gateway"), lambda: 0))
+    started: list[str] = []
+
+    def fork(_: object, name: str, closing: object) -> object:
+        if name == "ostraka node" and not started:
+            raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+        started.append(name)
+        return SimpleNamespace(poll=lambda: None)
+
+    monkeypatch.setattr(supervisor, "fork", fork)
+    machine._look()
+    assert started == ["ostraka gateway"]
+    time.sleep(0.25)
+    machine._look()
+    assert started == ["ostraka gateway", "ostraka node"]
+
+
+def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> None:
+    folder = MachineFolder(tmp_path / "state")
+    folder.make()
+    first = changed(
+        new_machine([str(tmp_path)]),
+        {"port": 9010},
+        {"domain": ["s3.example"], "encrypt_at_rest": True, "region": "eu-1"},
+    )
+    folder.write_settings(first)
+    known = folder.settings()
+    assert known == first
+    later = changed(known, {}, {"audit_log": str(tmp_path / "audit"), "region": "us-east-1"})
+    words = " ".join(gateway_command(later))
+    assert words.startswith("gateway --bind 0.0.0.0 --port 9010 --admin-port 9001 ")
+    assert words.endswith(f"--domain s3.example --audit-log {tmp_path / 'audit'} --encrypt-at-rest")
+    assert keeper_command(later)[-1] == "--encrypt-at-rest"
+    with pytest.raises(ConfigError, match="--port 9102 is one of the ports between the machines"):
+        changed(known, {"port": 9102}, {})
+    with pytest.raises(ConfigError, match="--tls-cert and --tls-key go together"):
+        changed(known, {}, {"tls_cert": tmp_path})
+
+
+def test_a_port_that_another_program_has_is_told_before_anything_is_made(tmp_path: Path) -> None:
+    """Such as 9100, where many machines have Prometheus's exporter."""
+    drive = tmp_path / "drive"
+    drive.mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        words = ["up", "--foreground", "--dir", str(tmp_path / "state"), "--drive", str(drive)]
+        words += ["--bind", "127.0.0.1", "--cluster-port", str(taken.getsockname()[1] - 1)]
+        words += ["--address", "127.0.0.1", "--etcd-program", etcd_of(tmp_path, "3.6.17")]
+        assert "--cluster-port N takes another port" in refusal(*words)
+    assert not (tmp_path / "state").exists()
+    (drive / IDENTITY_NAME).write_bytes(b"another store's")
+    assert "drive belongs to a store already: name that store's folder" in refusal(*words)
+
+
+def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    state = tmp_path / "state"
+    monkeypatch.setattr(
+        demands, "missing_mount", lambda path: str(state) if state in path.parents else None
+    )
+    words = ["up", "--foreground", "--dir", str(state), "--drive", str(tmp_path)]
+    assert f"nothing is mounted at {state}: `mount {state}` first" in refusal(*words)
+    assert not state.exists()
+
+
+def test_the_service_may_write_to_the_machines_folders_alone(tmp_path: Path) -> None:
+    settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1", "/mnt/d2"])
+    text = service.unit(MachineFolder(Path("/var/lib/ostraka")), settings, "/bin/true")
+    assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2\n" in text
+    assert "ExecReload=/bin/kill -HUP $MAINPID\n" in text
+    assert "User=ostraka\n" in text
+    if shutil.which("systemd-analyze"):
+        (tmp_path / "ostraka-up.service").write_text(text)
+        done = subprocess.run(
+            ["systemd-analyze", "verify", str(tmp_path / "ostraka-up.service")],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert "ostraka-up" not in done.stderr
+    logging = msgspec.structs.replace(settings, s3=S3Options(audit_log="/srv/logs/audit"))
+    text = service.unit(MachineFolder(Path("/var/lib/ostraka")), logging, "/bin/true")
+    assert "ReadWritePaths=/var/lib/ostraka -/mnt/d1 -/mnt/d2 -/srv/logs\n" in text
+    with pytest.raises(ConfigError, match="cannot use the path '/mnt/my drive'"):
+        service.unit(
+            MachineFolder(tmp_path),
+            MachineSettings(name="m1", address="m1", drives=["/mnt/my drive"]),
+            "/bin/true",
+        )
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives files away")
+def test_the_service_belongs_to_who_had_the_store(tmp_path: Path) -> None:
+    nobody = pwd.getpwnam("nobody")
+    os.chown(tmp_path, nobody.pw_uid, nobody.pw_gid)
+    settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
+    assert "User=nobody\n" in service.unit(MachineFolder(tmp_path), settings, "/bin/true")
+    key = tmp_path / "tls.key"
+    key.touch(mode=0o600)
+    with pytest.raises(ConfigError, match=f"nobody cannot read {key}"):
+        service._demand_readable(S3Options(tls_key=key), nobody)
+
+
+def test_a_machine_that_has_left_does_not_start_with_the_system(tmp_path: Path) -> None:
+    """`leave` could not tell systemd: it has become the user whose the folder is."""
+    folder = MachineFolder(tmp_path)
+    settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
+    text = service.unit(folder, settings, "/bin/true")
+    (condition,) = re.findall(r"(?m)^ConditionPathExists=!(.*)$", text)
+    assert not Path(condition).exists()
+    folder.leave()
+    assert Path(condition).exists()

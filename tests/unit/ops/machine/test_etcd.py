@@ -1,0 +1,210 @@
+"""Which machines of `ostraka up` have a member of etcd."""
+
+import asyncio
+from dataclasses import dataclass, field
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ops.machine import leaving
+from ops.machine.agent import machine_key, machines_of
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.etcd.membership import (
+    Action,
+    Step,
+    initial_cluster,
+    next_removal,
+    next_step,
+    wanted_members,
+)
+from placement.errors import OutcomeUnknown
+from placement.membership.records import MachineRecord, encode
+from placement.metastore.etcd import EtcdMember
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+
+
+def machine(number: int, *, leaving: bool = False) -> MachineRecord:
+    return MachineRecord(
+        name=f"m{number}",
+        address=f"10.0.0.{number}",
+        drives=2,
+        etcd_peer_url=f"https://10.0.0.{number}:9105",
+        leaving=leaving,
+    )
+
+
+def member(number: int, *, learner: bool = False, started: bool = True) -> EtcdMember:
+    name = f"m{number}" if started else ""
+    clients = (f"https://10.0.0.{number}:9104",) if started else ()
+    return EtcdMember(number, name, (f"https://10.0.0.{number}:9105",), clients, learner)
+
+
+@dataclass
+class Cluster:
+    machines: list[MachineRecord]
+    members: list[EtcdMember]
+    lost: set[str] = field(default_factory=set)
+
+    def step(self, number: int, *, runs: bool = False, members_max: int = 3) -> Step:
+        (own,) = [m for m in self.machines if m.name == f"m{number}"]
+        return next_step(
+            own,
+            runs=runs,
+            members=self.members,
+            machines=self.machines,
+            lost=self.lost,
+            members_max=members_max,
+        )
+
+    def removal(self, number: int) -> int:
+        (own,) = [m for m in self.machines if m.name == f"m{number}"]
+        return next_removal(
+            own, members=self.members, machines=self.machines, lost=self.lost, members_max=3
+        )
+
+
+NOTHING = Step(Action.NOTHING)
+
+
+def test_an_even_number_of_members_tolerates_no_more_than_the_odd_one_below() -> None:
+    assert [wanted_members(count, 5) for count in range(1, 8)] == [1, 1, 3, 3, 5, 5, 5]
+    assert wanted_members(9, 3) == 3
+
+
+def test_machines_become_members_one_after_the_other_and_vote_once_they_have_learned() -> None:
+    two = Cluster([machine(1), machine(2)], [member(1)])
+    assert two.step(2) == NOTHING
+    three = Cluster([machine(1), machine(2), machine(3)], [member(1)])
+    assert three.step(2) == Step(Action.ADD)
+    three.members = [member(1), member(2, learner=True, started=False)]
+    assert three.step(3) == NOTHING
+    assert three.step(2) == Step(Action.START)
+    assert three.step(2, runs=True) == NOTHING
+    three.members = [member(1), member(2, learner=True)]
+    assert three.step(2, runs=True) == Step(Action.PROMOTE)
+    three.members = [member(1), member(2)]
+    assert three.step(3) == Step(Action.ADD)
+    assert three.step(3, members_max=1) == NOTHING
+
+
+def test_the_place_of_a_lost_machine_is_taken_by_one_without_a_member() -> None:
+    four = Cluster([machine(n) for n in (1, 2, 3, 4)], [member(n) for n in (1, 2, 3)])
+    assert four.step(4) == NOTHING
+    four.lost = {"m3"}
+    assert four.step(4) == Step(Action.ADD, remove=3)
+    three = Cluster(four.machines[:3], four.members, {"m3"})
+    assert three.step(1, runs=True) == three.step(2, runs=True) == NOTHING
+
+
+def test_of_four_members_a_lost_one_goes_lest_the_next_loss_costs_the_majority() -> None:
+    machines = [machine(n) for n in (1, 2, 3, 4)]
+    four = Cluster(machines, [member(n) for n in (1, 2, 3, 4)])
+    assert four.step(1, runs=True, members_max=5) == NOTHING
+    four.lost = {"m4"}
+    assert four.step(1, runs=True, members_max=5) == Step(Action.REMOVE, remove=4)
+    four.members.append(member(5, learner=True))  # that will make them five
+    assert four.step(1, runs=True, members_max=5) == NOTHING
+
+
+def test_a_machine_that_is_gone_before_it_votes_keeps_no_other_from_it() -> None:
+    machines = [machine(n) for n in (1, 2, 3, 4)]
+    four = Cluster(machines, [member(1), member(2), member(3, learner=True)])
+    assert four.step(4) == NOTHING
+    four.lost = {"m3"}
+    assert four.step(4) == Step(Action.ADD, remove=3)
+    four.lost, four.machines = set(), [*machines[:2], machine(3, leaving=True), machines[3]]
+    assert four.step(4) == Step(Action.ADD, remove=3)
+
+
+def test_a_machine_that_lost_its_data_or_was_removed_begins_anew() -> None:
+    three = Cluster([machine(n) for n in (1, 2, 3)], [member(n) for n in (1, 2, 3)])
+    assert three.step(3) == Step(Action.ADD, remove=3)
+    three.members = three.members[:2]
+    assert three.step(3, runs=True) == Step(Action.FORGET)
+    three.members = [member(3), member(2, learner=True)]
+    assert three.step(3) == NOTHING  # etcd answers: it runs on, and nobody else knows all
+
+
+def test_a_machine_that_leaves_is_replaced_before_it_is_removed() -> None:
+    machines = [machine(1), machine(2), machine(3, leaving=True), machine(4)]
+    four = Cluster(machines, [member(n) for n in (1, 2, 3)])
+    assert four.step(4) == Step(Action.ADD, remove=0)
+    assert four.step(3, runs=True) == NOTHING
+
+
+def test_the_member_of_a_machine_that_leaves_goes_when_others_have_its_place() -> None:
+    machines = [machine(1), machine(2), machine(3, leaving=True), machine(4)]
+    four = Cluster(machines, [member(n) for n in (1, 2, 3)])
+    assert four.removal(3) == 0
+    four.members.append(member(4, learner=True))
+    assert four.removal(3) == 0
+    four.members[-1] = member(4)
+    assert four.removal(3) == 3
+    two = Cluster([machine(1), machine(2, leaving=True)], [member(1), member(2)])
+    assert two.removal(2) == 2
+
+
+def test_a_machine_leaves_though_another_one_is_lost_and_takes_the_lost_member_along() -> None:
+    machines = [machine(1), machine(2), machine(3), machine(4, leaving=True)]
+    four = Cluster(machines, [member(n) for n in (1, 2, 4)])
+    assert four.removal(4) == 0
+    four.lost = {"m3"}  # it had no member: nobody is left who could take the place
+    assert four.removal(4) == 4
+    four.lost, four.members = {"m2"}, [member(n) for n in (1, 2, 3, 4)]
+    assert four.removal(4) == 2
+    four.members = [member(n) for n in (1, 3, 4)]
+    assert four.removal(4) == 4
+
+
+def test_a_machine_that_was_lost_while_it_left_is_replaced_like_any_other() -> None:
+    machines = [machine(1), machine(2), machine(3, leaving=True), machine(4)]
+    four = Cluster(machines, [member(n) for n in (1, 2, 3)], {"m3"})
+    assert four.step(4) == Step(Action.ADD, remove=3)
+
+
+def test_a_new_member_is_told_all_members_by_name() -> None:
+    members = [member(1), member(2, started=False), member(3, started=False)]
+    assert initial_cluster(machine(3), members) == (
+        "m1=https://10.0.0.1:9105,member-2=https://10.0.0.2:9105,m3=https://10.0.0.3:9105"
+    )
+
+
+def test_who_leaves_tries_on_until_etcd_lets_its_member_go_and_knows_the_others_then(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(leaving, "LOOK_SECONDS", 0.0)
+    members = [member(1), member(2)]
+    refusals = [OutcomeUnknown("unhealthy cluster")] * 2
+
+    class Api:
+        async def all(self) -> list[EtcdMember]:
+            return list(members)
+
+        async def remove(self, number: int) -> None:
+            if refusals:
+                raise refusals.pop()
+            members[:] = [one for one in members if one.id != number]
+
+    class Store(MemoryMetastore):
+        member_api = Api()
+
+    async def scene() -> None:
+        store: Any = Store(SystemClock())
+        own = machine(2, leaving=True)
+        for one in (machine(1), machine(2)):  # its agent was started again, which takes it back
+            await store.txn(Txn((), (Put(machine_key(one.name), encode(one)),)))
+        view = SimpleNamespace(nodes={"m1:9100": SimpleNamespace(host="m1")})
+        clients: Any = SimpleNamespace(clock=SystemClock(), member=SimpleNamespace(view=view))
+        settings = MachineSettings(name="m2", address="10.0.0.2", drives=[])
+        await leaving._hand_on(clients, store, own, folder, settings, print)
+        assert (await machines_of(store))["m2"].leaving
+
+    folder = MachineFolder(tmp_path)
+    folder.write_endpoints(["https://10.0.0.2:9104"])
+    asyncio.run(scene())
+    assert members == [member(1)]
+    assert folder.endpoints.read_text().split() == ["https://10.0.0.1:9104"]

@@ -1,0 +1,147 @@
+"""What `ostraka up` does about the data of this machine's member of etcd: puts them aside, and notices their loss."""
+
+import asyncio
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+import pytest
+
+from ops.errors import Refused
+from ops.machine import agent
+from ops.machine import directory as machine_folder
+from ops.machine.directory import MachineFolder
+from ops.machine.set_up import begin_cluster
+from ops.machine.supervisor import MachineSupervisor
+from placement.membership.records import MachineRecord
+from placement.metastore.etcd import EtcdMember
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+from tests.unit.ops.machine.test_joining import first_machine
+
+
+def put_etcd_data(folder: MachineFolder, content: str) -> None:
+    """As etcd does."""
+    (folder.etcd_data / "member" / "wal").mkdir(parents=True)
+    (folder.etcd_data / "member" / "wal" / "0-0.wal").touch()
+    (folder.etcd_data / "member" / "db").write_text(content)
+
+
+def test_of_the_data_of_removed_members_the_last_is_kept(tmp_path: Path) -> None:
+    folder, settings = first_machine(tmp_path)
+    metastore: Any = MemoryMetastore(SystemClock())
+    keeping = agent.Agent(folder, settings, metastore, b"")
+    (folder.path / "etcd.removed-1").mkdir()  # where the first versions put them
+    for number in (1, 2):
+        put_etcd_data(folder, str(number))
+        keeping._put_data_aside()
+        assert not folder.has_etcd_data()
+        (removed,) = folder.path.rglob("*removed-*")
+        assert (removed / "db").read_text() == str(number)
+
+
+def test_a_cluster_begins_with_nothing_of_an_attempt_that_was_broken_off(tmp_path: Path) -> None:
+    """Such as `up --restore` that was killed when all keys were written: etcd would not take them again."""
+    folder, settings = first_machine(tmp_path)
+    put_etcd_data(folder, "all keys")
+    begin_cluster(folder, settings)
+    assert not folder.has_etcd_data()
+    (removed,) = folder.etcd_data.iterdir()
+    assert (removed / "db").read_text() == "all keys"
+
+
+def test_a_member_of_etcd_whose_data_are_gone_does_not_begin_an_empty_cluster(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Since its disk is not mounted, or as somebody deleted what was damaged."""
+    folder, settings = first_machine(tmp_path)
+    metastore: Any = MemoryMetastore(SystemClock())
+    here = agent.Agent(folder, settings, metastore, b"")
+    machine = MachineSupervisor(folder, settings, lambda _: None)
+    assert here._has_member()  # that has not run yet
+    assert "etcd" in machine._wanted()
+    put_etcd_data(folder, "all keys")
+    assert here._has_member()
+    assert "etcd" in machine._wanted()
+    shutil.rmtree(folder.etcd_data / "member" / "wal")
+    assert not here._has_member()
+    assert "etcd" not in machine._wanted()
+    assert (
+        "no other machine has them. Put them back, or mount their disk" in capsys.readouterr().err
+    )
+    assert "etcd" not in machine._wanted()
+    assert not capsys.readouterr().err
+    folder.put_etcd_aside(0)
+    put_etcd_data(folder, "all keys")
+    assert "etcd" in machine._wanted()
+
+
+def test_etcd_runs_on_without_its_data_while_others_may_need_it(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    folder, settings = first_machine(tmp_path)
+    begun = folder.state()
+    assert begun.etcd is not None
+    etcd = msgspec.structs.replace(begun.etcd, has_run=True)
+    folder.write_state(msgspec.structs.replace(begun, etcd=etcd))
+    machine = MachineSupervisor(folder, settings, lambda _: None)
+    running: Any = SimpleNamespace(fork=object())
+    machine._processes["etcd"] = running
+    assert "etcd" in machine._wanted()
+    assert "`ostraka admin backup create FILE` now" in capsys.readouterr().err
+    running.fork = None
+    assert "etcd" not in machine._wanted()
+    assert "`ostraka up --restore FILE" in capsys.readouterr().err
+
+
+def test_a_machine_waits_for_the_disk_of_etcds_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Its member is not replaced meanwhile: it would come back as one that nobody knows."""
+    changes: list[str] = []
+    own = MachineRecord(
+        name="m1", address="127.0.0.1", drives=1, etcd_peer_url="https://127.0.0.1:9105"
+    )
+    members = [
+        EtcdMember(
+            n, f"m{n}", (f"https://127.0.0.{n}:9105",), (f"https://127.0.0.{n}:9104",), False
+        )
+        for n in (1, 2, 3)
+    ]
+
+    class Api:
+        async def all(self) -> list[EtcdMember]:
+            return members
+
+        async def statuses(self) -> list[Any]:
+            return []
+
+        async def remove(self, number: int) -> None:
+            changes.append(f"remove {number}")
+
+        async def add_learner(self, url: str) -> list[EtcdMember]:
+            changes.append(f"add {url}")
+            return members
+
+    class Store(MemoryMetastore):
+        member_api = maintenance = Api()
+
+    folder, settings = first_machine(tmp_path)
+    monkeypatch.setattr("ops.machine.etcd.program.version_of", lambda _: "3.6.18")
+    store: Any = Store(SystemClock())
+    here = agent.Agent(folder, settings, store, b"")
+    put_etcd_data(folder, "all keys")
+    assert not asyncio.run(here._keep_member(own, {"m1": own}))
+    shutil.rmtree(folder.etcd_data / "member")
+    monkeypatch.setattr(machine_folder, "missing_mount", lambda _: "/etcd")
+    with pytest.raises(Refused, match="/etcd is not mounted"):
+        asyncio.run(here._keep_member(own, {"m1": own}))
+    assert "etcd" not in MachineSupervisor(folder, settings, lambda _: None)._wanted()
+    assert "/etcd is not mounted" in capsys.readouterr().err
+    assert not changes
+    monkeypatch.setattr(machine_folder, "missing_mount", lambda _: None)
+    assert asyncio.run(here._keep_member(own, {"m1": own}))
+    assert changes == ["remove 1", "add https://127.0.0.1:9105"]
+    assert here._has_member()  # the new one, that has not run yet

@@ -1,0 +1,324 @@
+"""How a machine joins a cluster: tokens, certificates, and the exchange in which both sides prove themselves."""
+
+import asyncio
+import shutil
+import ssl
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from cryptography import x509
+
+from gateway.metadata import keys
+from gateway.metadata.records import MapCurrent
+from gateway.metadata.records import encode as encode_record
+from ops.machine import agent, certificates, tokens
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.joining import Answer, Ask, Door, NotYet, ask_to_join
+from ops.machine.set_up import ask_for_members, found_cluster, new_token
+from ops.machine.tokens import Token, TokenRefused
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.errors import OutcomeUnknown
+from placement.ids import DriveId, Epoch, Slot
+from placement.membership.records import MachineRecord, encode
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.schemes import Scheme
+from tests.support.local_cluster import free_ports
+
+HOUR_NS = 3600 * 10**9
+
+
+def first_machine(path: Path) -> tuple[MachineFolder, MachineSettings]:
+    (path / "drive").mkdir(parents=True)
+    settings = MachineSettings(
+        name="m1",
+        address="127.0.0.1",
+        bind="127.0.0.1",
+        drives=[str(path / "drive")],
+        cluster_port=free_ports(1)[0] - 1,
+        machines=3,
+    )
+    folder = MachineFolder(path / "state")
+    folder.make()
+    found_cluster(folder, settings, None)
+    return folder, settings
+
+
+async def anybody(ask: Ask) -> None:
+    if ask.name == "late":
+        raise NotYet("etcd does not answer")
+    if ask.name == "taken":
+        raise TokenRefused("choose another --name")
+
+
+def asked(folder: MachineFolder, settings: MachineSettings, token: Token, name: str) -> Answer:
+    """The answer of a door that is open for one question."""
+
+    async def exchange() -> Answer:
+        door = Door(folder, SystemClock(), anybody)
+        await door.open("127.0.0.1", settings.inner_port("join"))
+        try:
+            return await asyncio.to_thread(ask_to_join, token, Ask(name=name, address="10.0.0.2"))
+        finally:
+            await door.close()
+
+    return asyncio.run(exchange())
+
+
+def test_a_token_lets_one_machine_in_and_that_again(tmp_path: Path) -> None:
+    folder, settings = first_machine(tmp_path)
+    token = Token.parse(str(new_token(folder, settings)))
+    with pytest.raises(NotYet, match="etcd does not answer"):
+        asked(folder, settings, new_token(folder, settings), "late")
+    answer = asked(folder, settings, token, "m2")
+    assert answer.cluster_key == folder.cluster_key.read_bytes()
+    assert answer.authority_key == folder.authority_key.read_bytes()
+    assert answer.endpoints == [settings.etcd_url()]
+    assert asked(folder, settings, token, "m2") == answer
+    with pytest.raises(TokenRefused, match="has let m2"):
+        asked(folder, settings, token, "m3")
+
+
+def test_a_machine_that_missed_all_changes_of_etcds_members_learns_them_from_a_token(
+    tmp_path: Path,
+) -> None:
+    folder, settings = first_machine(tmp_path)
+    away = MachineFolder(tmp_path / "away")
+    away.make()
+    shutil.copy(folder.authority, away.authority)
+    away.write_endpoints(["https://gone:9104"])
+    known = MachineSettings(name="m2", address="10.0.0.2", drives=[])
+    said: list[str] = []
+
+    async def exchange(token: str) -> list[str]:
+        door = Door(folder, SystemClock(), anybody)
+        await door.open("127.0.0.1", settings.inner_port("join"))
+        try:
+            await asyncio.to_thread(ask_for_members, away, known, token, said.append)
+        finally:
+            await door.close()
+        return away.endpoints.read_text().split()
+
+    other, _ = first_machine(tmp_path / "other")
+    for useless in ("", str(new_token(other, settings))):  # such as an old one in a script
+        assert asyncio.run(exchange(useless)) == ["https://gone:9104"]
+        assert "goes on with what it knows" in said.pop()
+    assert asyncio.run(exchange(str(new_token(folder, settings)))) == [settings.etcd_url()]
+
+
+def test_a_machine_that_was_not_let_in_leaves_the_token_to_another(tmp_path: Path) -> None:
+    folder, settings = first_machine(tmp_path)
+    token = new_token(folder, settings)
+    with pytest.raises(TokenRefused, match="choose another --name"):
+        asked(folder, settings, token, "taken")
+    with pytest.raises(NotYet):
+        asked(folder, settings, token, "late")
+    assert asked(folder, settings, token, "m2").cluster_key
+    with pytest.raises(TokenRefused, match="has let m2"):
+        asked(folder, settings, token, "taken")
+
+
+def test_nothing_is_told_to_a_stranger_nor_believed_of_one(tmp_path: Path) -> None:
+    folder, settings = first_machine(tmp_path / "ours")
+    other, _ = first_machine(tmp_path / "other")
+    token = new_token(folder, settings)
+    with pytest.raises(TokenRefused, match="is not the cluster of this token"):
+        asked(other, settings, token, "m2")
+    guess = Token(token.version, token.host, token.port, token.fingerprint, bytes(16))
+    with pytest.raises(TokenRefused, match="not known here"):
+        asked(folder, settings, guess, "m2")
+
+
+@pytest.mark.parametrize(("hours", "direction"), [(2, "behind"), (-2, "ahead of")])
+def test_joining_with_a_wrong_clock_names_the_clock(tmp_path, monkeypatch, hours, direction):
+    class OtherClock(SystemClock):
+        def now_ns(self):
+            return super().now_ns() + hours * HOUR_NS
+
+    folder, settings = first_machine(tmp_path)
+    token = new_token(folder, settings)
+    with monkeypatch.context() as patch:
+        patch.setitem(globals(), "SystemClock", OtherClock)  # the clock of the inviting machine
+        with pytest.raises(NotYet, match=f"this machine's clock is 120 minutes {direction}"):
+            asked(folder, settings, token, "m2")
+    assert asked(folder, settings, token, "m2").cluster_key
+
+
+def test_a_token_ends_after_an_hour(tmp_path: Path) -> None:
+    token = tokens.invite(tmp_path, "m1", 9101, bytes(32), 0, SystemRandomness())
+    tokens.admit(tmp_path, token.secret, "m2", HOUR_NS)
+    with pytest.raises(TokenRefused, match="older than an hour"):
+        tokens.admit(tmp_path, token.secret, "m2", HOUR_NS + 1)
+    tokens.invite(tmp_path, "m1", 9101, bytes(32), 2 * HOUR_NS, SystemRandomness())
+    assert len(list(tmp_path.iterdir())) == 1
+
+
+@pytest.mark.parametrize("text", ["", "m1:9101", "AAAA", "%%%"])
+def test_what_is_no_token_is_told_so(text: str) -> None:
+    with pytest.raises(TokenRefused, match="no whole token"):
+        Token.parse(text)
+
+
+def test_a_token_shows_no_secret_where_it_is_printed_by_chance() -> None:
+    assert repr(Token(1, "m1", 9101, bytes(32), b"secret")) == "Token(m1:9101)"
+
+
+@contextmanager
+def strictly_trusting(authority: Path) -> Iterator[ssl.SSLContext]:
+    context = ssl.create_default_context(cafile=str(authority))
+    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
+    yield context
+
+
+def test_certificates_satisfy_the_strictest_client(tmp_path: Path) -> None:
+    folder, _ = first_machine(tmp_path)
+    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    server.load_cert_chain(folder.certificate, folder.key)
+    with strictly_trusting(folder.authority) as client:
+        to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+        dialling = client.wrap_bio(to_client, to_server, server_hostname="127.0.0.1")
+        listening = server.wrap_bio(to_server, to_client, server_side=True)
+        for side in (dialling, listening, dialling, listening):
+            try:
+                side.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+    assert dialling.version() == "TLSv1.3"
+
+
+def test_a_certificate_is_renewed_after_a_third_of_its_life() -> None:
+    key = certificates.new_key()
+    authority = certificates.new_authority(key)
+    made = certificates.new_certificate(authority, key, certificates.new_key(), "m1", "m1", 0)
+    day_ns = 24 * HOUR_NS
+    assert [certificates.is_due(made, day * day_ns) for day in (0, 29, 31, 100)] == [
+        False,
+        False,
+        True,
+        True,
+    ]
+
+
+def test_the_authority_is_good_whatever_the_clock_of_the_first_machine_said(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(SystemClock, "now_ns", lambda _: 100 * 365 * 24 * HOUR_NS)
+    folder, _ = first_machine(tmp_path)
+    authority = x509.load_pem_x509_certificate(folder.authority.read_bytes())
+    assert authority.not_valid_before_utc.year < 2000
+    assert authority.not_valid_after_utc.year > 2200
+
+
+def test_a_certificate_that_was_made_while_the_clock_was_ahead_is_renewed() -> None:
+    key = certificates.new_key()
+    authority = certificates.new_authority(key)
+    made = certificates.new_certificate(
+        authority, key, certificates.new_key(), "m1", "m1", 8 * HOUR_NS
+    )
+    assert certificates.is_due(made, 0)
+    assert not certificates.is_due(made, 7 * HOUR_NS)
+
+
+def test_a_certificate_is_renewed_while_etcd_is_waited_for(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, settings = first_machine(tmp_path)
+    tries = 0
+
+    async def open_cluster(*_: object, **__: object) -> bool:
+        nonlocal tries
+        tries += 1
+        if tries == 1:
+            folder.certificate.unlink()
+            await asyncio.sleep(5)
+        return folder.certificate.exists()
+
+    monkeypatch.setattr(agent, "open_cluster", open_cluster)
+    monkeypatch.setattr(agent, "REACH_SECONDS", 0.01)
+    assert asyncio.run(agent._reach_cluster(folder, settings, SystemClock()))
+
+
+def test_a_machine_that_was_to_leave_may_join_anew(tmp_path: Path) -> None:
+    folder, settings = first_machine(tmp_path)
+
+    async def scene() -> None:
+        metastore: Any = MemoryMetastore(SystemClock())
+        here = agent.Agent(folder, settings, metastore, b"")
+        known = MachineRecord(name="m2", address="10.0.0.2", drives=1, etcd_peer_url="")
+        for leaving in (False, True):
+            record = encode(msgspec.structs.replace(known, leaving=leaving))
+            await metastore.txn(Txn((), (Put(agent.machine_key("m2"), record),)))
+            with pytest.raises(TokenRefused, match="choose another --name"):
+                await here.check_machine(Ask(name="m2", address="10.0.0.3"))
+            await here.check_machine(Ask(name="m2", address="10.0.0.2"))
+            assert bool(await agent.machines_of(metastore)) is not leaving
+
+    asyncio.run(scene())
+
+
+def test_a_start_takes_back_a_machine_whose_leave_was_broken_off(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, settings = first_machine(tmp_path)
+
+    async def nothing(*_: object) -> bool:
+        return False
+
+    async def scene() -> None:
+        metastore: Any = MemoryMetastore(SystemClock())
+        key = agent.machine_key("m1")
+        record = MachineRecord(name="m1", address="127.0.0.1", drives=1, etcd_peer_url="")
+
+        async def is_leaving(here: agent.Agent) -> bool:
+            leaving = encode(msgspec.structs.replace(record, leaving=True))
+            await metastore.txn(Txn((), (Put(key, leaving),)))
+            for duty in ("_keep_member", "_place_drives", "_tell_ready"):
+                monkeypatch.setattr(here, duty, nothing)
+            await here._look()
+            return (await agent.machines_of(metastore))["m1"].leaving
+
+        here = agent.Agent(folder, settings, metastore, b"")
+        assert not await is_leaving(here)
+        assert await is_leaving(here)  # `leave` has begun since
+        folder.leave()
+        assert await is_leaving(agent.Agent(folder, settings, metastore, b""))
+
+    asyncio.run(scene())
+
+
+def test_drives_are_placed_while_etcd_refuses_a_member(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder, settings = first_machine(tmp_path)
+    drive = MapDrive(Slot(0), DriveId(bytes(16)), "m2:9100", "m2", "default")
+    cluster = ClusterMap(Epoch(1), (drive,), Scheme(1, 0))
+
+    async def refused(*_: object) -> bool:
+        raise OutcomeUnknown("unhealthy cluster")
+
+    async def fine(*_: object) -> bool:
+        return False
+
+    async def ready(_: MachineSettings) -> str:
+        return "http://127.0.0.1:9000"
+
+    async def scene() -> None:
+        metastore: Any = MemoryMetastore(SystemClock())
+        current = encode_record(MapCurrent(epoch=cluster.epoch))
+        puts = Put(keys.map_epoch(cluster.epoch), cluster.encode()), Put(keys.MAP_CURRENT, current)
+        await metastore.txn(Txn((), puts))
+        here = agent.Agent(folder, settings, metastore, b"")
+        monkeypatch.setattr(here, "_keep_member", refused)
+        with pytest.raises(OutcomeUnknown):
+            await here._look()
+        assert folder.state().mapped
+        monkeypatch.setattr(here, "_keep_member", fine)
+        monkeypatch.setattr(agent, "find_ready_url", ready)
+        assert not await here._look()  # though a drive is missing: it may be so for days
+
+    asyncio.run(scene())

@@ -1,0 +1,71 @@
+"""Whether the other machines of a cluster live, which is asked before one goes on without them."""
+
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from ops.errors import Refused
+from ops.machine.directory import PORTS
+from ops.machine.peers import Absences, addresses_of, demand_gone
+from placement.membership.records import MachineRecord
+from placement.runtime.clock import SystemClock
+from tests.support.local_cluster import free_ports
+
+
+@pytest.fixture
+def listening() -> Iterator[int]:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield server.getsockname()[1]
+
+
+def test_the_others_are_known_by_the_first_of_their_ports() -> None:
+    def machine(name: str, url: str) -> MachineRecord:
+        return MachineRecord(name=name, address="any", drives=1, etcd_peer_url=url)
+
+    machines = [
+        machine("m3", "https://[fd00::3]:9205"),
+        machine("m1", "https://10.0.0.1:9105"),
+        machine("m2", "https://m2.example:9105"),
+    ]
+    known = addresses_of(machines, but="m1")
+    assert known == {"m2": "m2.example:9100", "m3": "[fd00::3]:9200"}
+
+
+def test_a_machine_is_lost_when_nobody_has_seen_it_for_the_grace_time() -> None:
+    now = 100.0
+    clock = SystemClock()
+    clock.monotonic = lambda: now
+    absences = Absences(clock, 10)
+    assert absences.lost(["m1", "m2"], ["m1"]) == set()
+    now += 11
+    assert absences.lost(["m1", "m2", "m3"], []) == {"m1", "m2"}
+    assert absences.lost(["m1", "m2", "m3"], ["m2"]) == {"m1"}
+
+
+def test_no_machine_is_lost_for_the_time_in_which_nobody_could_look() -> None:
+    now = 100.0
+    clock = SystemClock()
+    clock.monotonic = lambda: now
+    absences = Absences(clock, 10)
+    assert absences.lost(["m1", "m2"], ["m1", "m2"]) == set()
+    now += 1000
+    assert absences.lost(["m1", "m2"], ["m1"]) == set()
+    now += 11
+    assert absences.lost(["m1", "m2"], ["m1"]) == {"m2"}
+
+
+def test_a_machine_lives_while_any_of_its_ports_answers(listening: int) -> None:
+    (free,) = free_ports(1)
+    for place in (0, len(PORTS) - 1):
+        machines = {"m2": f"127.0.0.2:{free}", "m3": f"127.0.0.1:{listening - place}"}
+        with pytest.raises(Refused) as refused:
+            demand_gone(machines, "start this one")
+        assert str(refused.value) == f"m3 ({machines['m3']}) still runs: start this one"
+    demand_gone({"m2": f"127.0.0.2:{free}"}, "")
+
+
+def test_many_that_live_are_told_in_one_line(listening: int) -> None:
+    address = f"127.0.0.1:{listening}"
+    with pytest.raises(Refused, match=r"m5 \(\S+\) and 2 more still run: stop them"):
+        demand_gone({f"m{number}": address for number in range(1, 8)}, "stop them")

@@ -1,0 +1,395 @@
+"""What is done to drives before the metadata is open leaves its log there."""
+
+import asyncio
+import os
+import sqlite3
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ops.config.process_settings import DriveEntry, ProcessSettings
+from ops.config.serve_config import drive_settings, numbered
+from ops.errors import Refused
+from ops.processes.storage.metadata_opening import _bring_log, _open
+from ops.processes.storage.metadata_recovery import identities, node_of, read_drives_log
+from ops.processes.storage.process import _have_repaired
+from ops.processes.storage.store_drives import next_map
+from ops.rebuild import migration
+from ops.store.directory import Directory
+from placement.errors import MetastoreFull
+from placement.ids import DriveId, Slot
+from placement.metastore.commit_log import LogRecord, Place
+from placement.metastore.interface import KeyValue, Put, Txn
+from placement.metastore.sqlite import commits as sqlite_commits
+from placement.metastore.sqlite.checkpoints import checkpoint
+from placement.metastore.sqlite.log_use import Position, position_of
+from placement.metastore.sqlite.reserve import SpaceReserve
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive.supervisor import DriveConfig, NodeConfig
+from storage_node.io.files import RealFiles
+from storage_node.metadata_log import recovery as log_recovery
+from storage_node.metadata_log.log import MetadataLog, secret_of
+from storage_node.metadata_log.recovery import DrivesLog
+from storage_node.node import Node
+from tests.contract.test_node import body_of, copies
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.node_calls import put_shards
+
+CLUSTER, KEY = b"c" * 16, b"k" * 32
+
+
+class Store:
+    """Of some drives, and a folder."""
+
+    def __init__(self, folder: Path, drives: int = 1) -> None:
+        self.roots = [str(folder / f"d{number}") for number in range(drives)]
+        self.path = str(folder / "metadata" / "metadata.sqlite")
+        os.mkdir(folder / "metadata")
+        self.settings = ProcessSettings(
+            role="storage",
+            directory=str(folder),
+            run=str(folder),
+            cluster_id=CLUSTER,
+            cluster_key=KEY,
+            drives=[DriveEntry(root, False, slot) for slot, root in enumerate(self.roots)],
+        )
+
+    @asynccontextmanager
+    async def served(self) -> AsyncIterator[MetadataLog]:
+        """The drives that are there take the log."""
+        ids = {path: identity.drive for path, identity in identities(self.settings)}
+        node = await Node.open(
+            NodeConfig(
+                CLUSTER,
+                1,
+                tuple(
+                    DriveConfig(Slot(slot), root, may_adopt=False, expected=ids.get(root))
+                    for slot, root in enumerate(self.roots)
+                    if root in ids or not ids
+                ),
+                segment_size_bytes=32 << 10,
+                prewrite_size_bytes=8 << 10,
+            ),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            tended=False,
+            keeps_log=True,
+        )
+        yield MetadataLog(node, secret_of(KEY), len(self.roots), len(self.roots))
+        await node.close()
+
+    def saved(self) -> list[bytes]:
+        """The file, and its own log."""
+        return [Path(self.path + end).read_bytes() for end in ("", "-wal")]
+
+    def put_back(self, *files: bytes) -> None:
+        """As a crash leaves them."""
+        for end, data in zip(("", "-wal"), files, strict=False):
+            Path(self.path + end).write_bytes(data)
+
+    def revisions(self) -> list[int]:
+        """What the log tells from the beginning."""
+        found = read_drives_log(self.settings, Position(0, Place(1, 0))).follow(0, Place(1, 0))
+        assert not found.is_broken
+        return [record.after for record in found.records]
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Store:
+    return Store(tmp_path)
+
+
+def test_drives_that_are_read_to_write_the_metadata_anew_keep_its_log(store: Store) -> None:
+    async def scene() -> None:
+        async with store.served() as log:
+            for number in range(8):
+                told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                put = KeyValue(b"k%d" % number, os.urandom(10_000), number + 1, number + 1, 1)
+                log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), told.set_result)
+                assert await told
+        assert store.revisions() == list(range(1, 9))
+        async with node_of(store.settings, identities(store.settings), RealFiles()) as (served, _):
+            for _ in range(3):
+                await served.tend()
+        assert store.revisions() == list(range(1, 9))
+
+    asyncio.run(scene())
+
+
+def test_a_place_that_cannot_be_read_keeps_no_store_from_its_last_batch(store: Store) -> None:
+    """To see whether the batch is whole, more is read than to find it. No start went beyond that."""
+    blob = os.urandom(16)
+
+    async def scene() -> None:
+        async with store.served() as log:
+            for number in range(10):
+                told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                put = KeyValue(b"k%d" % number, os.urandom(9_000), number + 1, number + 1, 1)
+                needs = [blob] if number == 9 else []
+                if needs:
+                    body = body_of(b"x")
+                    drives = [report.drive for report in log._node.reports()]
+                    await put_shards(log._node, copies(drives, blob, body, 1), [body])
+                record = LogRecord(1, 5, number, number + 1, 1, [put], needs=needs)
+                log.append(record, (), told.set_result)
+                assert await told
+
+    asyncio.run(scene())
+    files, (root,) = FaultyFiles(), store.roots
+    *_, before, _ = sorted(Path(root, "segments").iterdir())
+    files.unreadable[str(before)] = range(4096, 8192)
+    since = Position(9, Place(1, 5))
+    found = log_recovery.read_log(files, store.roots, store.roots, secret_of(KEY), since)
+    assert not found.away
+    assert [record.after for record in found.follow(9, Place(1, 5)).records] == [10]
+
+
+def test_a_place_that_cannot_be_read_hides_no_other_records(store: Store) -> None:
+    """A power cut may leave such a place beside what was flushed last. The only drive then seemed to have no log."""
+
+    async def scene() -> None:
+        async with store.served() as log:
+            for number in range(11):
+                told: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+                put = KeyValue(b"k%d" % number, os.urandom(9_000), number + 1, number + 1, 1)
+                log.append(LogRecord(1, 5, number, number + 1, 1, [put]), (), told.set_result)
+                assert await told
+
+    asyncio.run(scene())
+    files, (root,) = FaultyFiles(), store.roots
+    *_, last = sorted(Path(root, "segments").iterdir())
+    files.unreadable[str(last)] = range(4096, 8192)
+    since = Position(10, Place(1, 5))
+    found = log_recovery.read_log(files, store.roots, store.roots, secret_of(KEY), since)
+    assert [record.after for record in found.follow(10, Place(1, 5)).records] == [11]
+    assert found.partly == {root}
+    assert not found.lacks_too_many
+
+
+def test_what_a_place_hides_that_cannot_be_read_may_be_on_drives_that_are_away() -> None:
+    since = Position(0, Place(1, 0))
+    last = LogRecord(1, 5, 0, 1, copies=2, drives=3)
+
+    def lacks(here: str, partly: str) -> int:
+        return DrivesLog(RealFiles(), list(here), b"", since, [last], (), partly).lacks_too_many
+
+    assert [lacks("ab", ""), lacks("a", "")] == [0, 1]
+    assert [lacks("ab", "a"), lacks("abc", "abc")] == [1, 0]
+
+
+def test_metadata_that_a_full_disk_keeps_from_its_log_is_not_served(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reserve = SpaceReserve(store.path)
+    apply = log_recovery.apply_records  # type: ignore[attr-defined]
+
+    def apply_with_room(*args: Any) -> None:
+        if reserve.held:
+            error = sqlite3.OperationalError("database or disk is full")
+            error.sqlite_errorcode = sqlite3.SQLITE_FULL
+            raise error
+        apply(*args)
+
+    async def scene() -> None:
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            before, _ = store.saved()
+            await owner.txn(Txn((), (Put(b"acknowledged", b""),)))
+            await owner.close()
+        store.put_back(before)
+        monkeypatch.setattr(log_recovery, "apply_records", apply_with_room)
+        monkeypatch.setattr(SpaceReserve, "release", lambda self: None)
+        with pytest.raises(Refused, match="disk is full"):
+            _bring_log(store.settings, store.path)
+        monkeypatch.undo()
+        monkeypatch.setattr(log_recovery, "apply_records", apply_with_room)
+        assert _bring_log(store.settings, store.path) is None
+        owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+        assert await owner.get_many([b"acknowledged"]) != (None,)
+        await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_an_older_file_is_not_moved_to_a_cluster(store: Store) -> None:
+    async def scene() -> None:
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            before, _ = store.saved()
+            await owner.txn(Txn((), (Put(b"acknowledged", b""),)))
+            await owner.close()
+        drives = drive_settings(Path(), None, tuple(store.roots))
+        folder = Path(store.settings.directory)
+        directory = Directory(folder, CLUSTER, KEY, False, numbered(drives), -1)
+        await migration._owner(directory, SystemClock()).close()
+        store.put_back(before)
+        with pytest.raises(Refused, match="did not stop in order"):
+            migration._owner(directory, SystemClock())
+
+    asyncio.run(scene())
+
+
+def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
+    async def scene() -> None:
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            before = len(store.saved()[0])
+            for number in range(20):
+                await owner.txn(Txn((), (Put(b"k%d" % number, bytes(4000)),)))
+            checkpoint(owner._connection)
+            main, own_log = store.saved()
+            revision = owner.revision
+            await owner.close()
+        store.put_back(main[:before], own_log)
+        assert position_of(store.path) == Position(revision, Place(1, 5))
+
+    asyncio.run(scene())
+
+
+def test_one_of_two_drives_may_be_away_at_several_starts(tmp_path: Path) -> None:
+    store = Store(tmp_path, drives=2)
+
+    async def scene() -> None:
+        for start in range(4):
+            if start == 1:
+                os.rename(store.roots[1], store.roots[1] + ".away")
+            if start:
+                assert _bring_log(store.settings, store.path) is None
+            async with store.served() as log:
+                owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+                await owner.use_log(log, Place(1, 5))
+                if start != 2:
+                    await owner.txn(Txn((), (Put(b"k%d" % start, b""),)))
+                await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_a_start_on_a_full_disk_writes_what_it_must(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Such as which blobs a crash may have left without some of their shards."""
+    clock, randomness = SystemClock(), SystemRandomness()
+    now = next_map(None, {Slot(0): DriveId(b"d" * 16)})
+    assert now is not None
+    put = Txn((), (Put(b"k", b""),))
+
+    async def scene() -> None:
+        opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
+        await opened.owner.close()
+        monkeypatch.setattr(SpaceReserve, "free_bytes", lambda self: 0)
+        opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
+        await _have_repaired(opened.owner, now, {b"b" * 16})
+        async with store.served() as log:
+            await opened.owner.use_log(log, Place(1, 5))
+            with pytest.raises(MetastoreFull):
+                await opened.owner.txn(put)
+            await opened.owner.close()
+
+    asyncio.run(scene())
+
+
+def test_drives_may_go_one_after_the_other_with_each_start(tmp_path: Path) -> None:
+    """Of three copies two may be lost, also where the second drive goes while the log waits for the first."""
+    store = Store(tmp_path, drives=3)
+
+    async def scene() -> None:
+        for start in range(3):
+            if start:
+                os.rename(store.roots[start], store.roots[start] + ".away")
+                assert _bring_log(store.settings, store.path) is None
+            async with store.served() as log:
+                owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+                await owner.use_log(log, Place(1, 5))
+                await owner.txn(Txn((), (Put(b"k%d" % start, b""),)))
+                await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) -> None:
+    store = Store(tmp_path, drives=2)
+
+    async def scene() -> None:
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            await owner.close()
+        os.rename(store.roots[1], store.roots[1] + ".away")
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            for number in range(300):
+                await owner.txn(Txn((), (Put(b"k%d" % number, b""),)))
+            await owner.cover(250)
+            kept = list(owner._use.kept())
+            assert (kept[0].before, kept[-1].after) == (250, 301)
+            await owner.close()
+        os.rename(store.roots[1] + ".away", store.roots[1])
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            assert not list(owner._use.kept())
+            await owner.close()
+        os.rename(store.roots[0], store.roots[0] + ".away")
+        place = Place(1, 0)
+        end = read_drives_log(store.settings, Position(250, place)).follow(250, place)
+        assert end.is_begun
+        assert end.records[-1].after == 301
+
+    asyncio.run(scene())
+
+
+def test_nobody_waits_for_a_commit_while_it_is_looked_what_a_copy_has(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = Store(tmp_path, drives=2)
+
+    def slowly(connection: sqlite3.Connection) -> None:
+        """As where the disk of DIR takes long."""
+        connection.create_function("rest", 0, lambda: time.sleep(0.5))
+        connection.execute("SELECT rest()").fetchone()
+        connection.commit()
+
+    async def scene() -> None:
+        async with store.served():
+            pass
+        os.rename(store.roots[1], store.roots[1] + ".away")
+        async with store.served() as log:
+            owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
+            await owner.use_log(log, Place(1, 5))
+            with monkeypatch.context() as patch:
+                patch.setattr(sqlite_commits, "_commit", slowly)
+                written = owner.submit(Txn((), (Put(b"k", b""),)))
+                await asyncio.sleep(0.1)
+                began = time.monotonic()
+                looked = asyncio.ensure_future(owner.cover(250))
+                await asyncio.sleep(0)
+                assert time.monotonic() - began < 0.2
+                await written
+                await looked
+            await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_only_members_of_the_log_count_as_missing_or_as_present():
+    slots = {name: slot for slot, name in enumerate("abcdefg")}
+    last = LogRecord(1, 5, 4, 5, copies=3, drives=7, members=range(6))
+
+    def lacks(here, revision=4):
+        since = Position(revision, Place(1, 5))
+        return DrivesLog(RealFiles(), list(here), b"", since, [last], slots=slots).lacks_too_many
+
+    assert lacks("cdef") == 0
+    assert lacks("defg") == 1, "g is present, but has none of the records"
+    assert lacks("cdef", revision=2) == 1, "g may have the records that are missing"

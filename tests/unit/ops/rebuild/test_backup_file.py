@@ -1,0 +1,164 @@
+"""Backups of the metadata: written whole, restored, and refused when they are damaged."""
+
+import asyncio
+import dataclasses
+import os
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from gateway.metadata import keys
+from gateway.metadata.records import BlobRef, MapCurrent, encode
+from gateway.metadata.snapshots import PAGES, SnapshotPart, digest_of, encode_changes
+from ops.cli.admin.backup import write_tried
+from ops.cli.admin.main import admin
+from ops.errors import Refused
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.rebuild.backup_file import KEY_NAME, About, BackupFile, Part, write_backup
+from ops.rebuild.from_backup import put_backup
+from ops.store.directory import open_directory, write_marker
+from placement.ids import Epoch
+from placement.map_changes import first_map
+from placement.membership.records import CLUSTER, cluster_record
+from placement.membership.records import encode as encode_membership
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.schemes import Scheme
+from tests.unit.ops.store.test_drive_matching import format_drive
+from tests.unit.placement.test_map_changes import record
+
+KEY, CLUSTER_ID = b"k" * 32, b"c" * 16
+
+
+def written(folder: Path) -> Path:
+    """A backup of a store with one more key."""
+    new = first_map([record(n) for n in range(3)], Scheme(2, 1), 4096)
+    data = encode_changes(
+        [
+            (CLUSTER, encode_membership(cluster_record(CLUSTER_ID, 4, KEY))),
+            (keys.map_epoch(Epoch(1)), new.encode()),
+            (keys.MAP_CURRENT, encode(MapCurrent(epoch=Epoch(1)))),
+            (b"b/bucket", b"its record"),
+        ]
+    )
+    ref = BlobRef(blob=b"b" * 16, k=2, m=1, size_bytes=len(data), stripe_size_bytes=1 << 20)
+    part = SnapshotPart(
+        cluster_id=CLUSTER_ID, incarnation=4, chain=b"x", number=7, part=0, kind=PAGES,
+        first_revision=1, last_revision=9, whole=True, as_of_ms=5, keys=4, digest=digest_of(data),
+        before=b"", changes_before=b"", data=ref,
+    )  # fmt: skip
+    named = Part(7, 0, digest_of(data).hex(), encode(part).hex())
+    about = About(cluster_id=CLUSTER_ID.hex(), incarnation=4, revision=9, as_of_ms=5, parts=[named])
+    file = folder / "backup.tar"
+    with pytest.raises(Refused, match="came damaged"):
+        write_backup(file, about, [data + b"x"], {KEY_NAME: KEY})
+    assert list(folder.iterdir()) == [], "whole, or not at all"
+    write_backup(file, about, [data], {KEY_NAME: KEY})
+    return file
+
+
+def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) -> None:
+    async def scene() -> None:
+        metastore = MemoryMetastore(SystemClock())
+        backup = BackupFile(written(tmp_path))
+        await put_backup(backup, metastore, KEY)
+        found = await metastore.get_many(
+            [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part(7, 0), CLUSTER]
+        )
+        assert all(found)
+        with pytest.raises(Refused, match="metadata already"):
+            await put_backup(backup, metastore, KEY)
+        backup.close()
+
+    asyncio.run(scene())
+
+
+def test_a_backup_that_would_not_open_is_refused(tmp_path: Path) -> None:
+    file = written(tmp_path)
+    target = str(tmp_path / "metadata.sqlite")
+    backup = BackupFile(file)
+    assert backup.restore(target, KEY, keep=False) == 5
+    with pytest.raises(Refused, match="cluster key is not the one"):
+        backup.restore(target, b"o" * 32, keep=False)
+    backup.close()
+    assert [path.name for path in tmp_path.iterdir()] == ["backup.tar"]
+    content = bytearray(file.read_bytes())
+    content[content.index(b"\x78\x01", 1500) + 20] ^= 1  # within the compressed part
+    file.write_bytes(content)
+    backup = BackupFile(file)
+    with pytest.raises(Refused, match="damaged"):
+        backup.restore(target, KEY, keep=True)
+    backup.close()
+    file.write_bytes(b"no archive")
+    with pytest.raises(Refused, match=r"no backup[^\n]+$"):
+        BackupFile(file)
+
+
+def test_a_backup_that_cannot_be_restored_does_not_stay(tmp_path: Path) -> None:
+    backup = BackupFile(written(tmp_path))
+    about, parts = backup.about, [backup.read("parts/0")]
+    backup.close()
+    file = tmp_path / "new.tar"
+    with pytest.raises(Refused, match="cluster key is not the one"):
+        write_tried(file, about, parts, {KEY_NAME: b"o" * 32})
+    assert not file.exists()
+    assert write_tried(file, about, parts, {KEY_NAME: KEY}) == 5
+    assert file.exists()
+
+
+def restore(file, directory):
+    return CliRunner().invoke(admin, ["backup", "restore", str(file), str(directory)])
+
+
+def store_without_key(path, cluster_id=CLUSTER_ID):
+    made = open_directory(path, (), SystemRandomness())
+    os.close(made.lock)
+    write_marker(dataclasses.replace(made, cluster_id=cluster_id))
+    (path / "cluster.key").unlink()
+    (path / "metadata" / "metadata.sqlite").write_bytes(b"newer")
+    return path
+
+
+def test_a_lost_or_damaged_key_is_restored_and_the_metadata_stays(tmp_path):
+    file, store = written(tmp_path), store_without_key(tmp_path / "store")
+    for number, damaged in enumerate((None, b"short", b"j" + KEY[1:])):
+        if damaged:
+            (store / "cluster.key").write_bytes(damaged)
+        done = restore(file, store)
+        assert done.exit_code == 0, done.output
+        assert (store / "cluster.key").read_bytes() == KEY
+        assert (store / "cluster.key").stat().st_mode & 0o777 == 0o600
+        assert (store / "metadata" / "metadata.sqlite").read_bytes() == b"newer"
+        if damaged:
+            assert f"cluster.key.replaced-{number}" in done.output
+            assert (store / f"cluster.key.replaced-{number}").read_bytes() == damaged
+
+
+def test_a_key_that_may_be_another_stores_is_not_overwritten(tmp_path):
+    file, store = written(tmp_path), store_without_key(tmp_path / "store", b"o" * 16)
+    (store / "cluster.key").write_bytes(b"o" * 32)
+    assert "another store than that of the backup" in restore(file, store).stderr
+    (store / "ostraka.json").unlink()
+    assert "move it away" in restore(file, store).stderr
+    assert (store / "cluster.key").read_bytes() == b"o" * 32
+
+
+def test_a_key_that_was_damaged_in_the_backup_is_not_restored(tmp_path):
+    file, store = written(tmp_path), store_without_key(tmp_path / "store")
+    file.write_bytes(file.read_bytes().replace(KEY, b"j" + KEY[1:]))
+    assert "cluster key is not the one" in restore(file, store).stderr
+    assert not (store / "cluster.key").exists()
+
+
+def test_a_machine_of_a_cluster_gets_only_its_key_back(tmp_path):
+    file, folder, drive = written(tmp_path), MachineFolder(tmp_path / "machine"), tmp_path / "drive"
+    folder.make()
+    folder.write_settings(MachineSettings(name="m", address="127.0.0.1", drives=[str(drive)]))
+    format_drive(drive, b"o" * 16, 0)
+    assert "another store" in restore(file, folder.path).stderr
+    format_drive(drive, CLUSTER_ID, 0)
+    assert "start `ostraka up" in restore(file, folder.path).stdout
+    assert folder.cluster_key.read_bytes() == KEY
+    assert "up --restore" in restore(file, folder.path).stderr
+    assert not (folder.path / "metadata").exists()

@@ -1,0 +1,58 @@
+"""A rebuild waits until all drives can be read, and is a later life than any that they have seen."""
+
+import asyncio
+from pathlib import Path
+
+import msgspec
+
+from ops.rebuild.targets import gathered, identity_after
+from placement.ids import DriveId, Slot
+from storage_node.formats.identity import create_identity
+from storage_node.formats.metadata_mark import MARK_NAME, MetadataMark, encode_mark
+from storage_node.interface import DriveCondition, DriveReport
+from storage_node.io.files import RealFiles
+from tests.support.doubles.memory_node import MemoryNode
+from tests.support.doubles.metadata_doubles import SeededRandomness
+from tests.support.waiting import eventually_async
+
+DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 4)]
+
+
+class Starting(MemoryNode):
+    """A node one of whose drives is not in order yet."""
+
+    last = DriveCondition.FAILED
+
+    async def reports(self) -> tuple[DriveReport, ...]:
+        *others, last = await super().reports()
+        return (*others, msgspec.structs.replace(last, path="/d3", condition=self.last))
+
+
+def test_a_drive_that_failed_or_does_not_know_all_yet_is_waited_for() -> None:
+    async def main() -> None:
+        node, said = Starting(DRIVES), list[str]()
+        waiting = asyncio.create_task(gathered({"n": node}, 3, said.append))
+        await eventually_async(lambda: "2 of 3 drives can be read: start the nodes" in said)
+        node.last = DriveCondition.RECOVERING
+        await eventually_async(lambda: "waiting for /d3" in said)
+        assert not waiting.done()
+        node.last = DriveCondition.FULL
+        await asyncio.wait_for(waiting, 5)
+
+    asyncio.run(main())
+
+
+def test_a_life_that_began_while_the_nodes_ran_is_over_with_a_rebuild(tmp_path: Path) -> None:
+    """An older etcd took the place of theirs: parts of the copy tell of that life already."""
+    create_identity(
+        RealFiles(),
+        SeededRandomness(1),
+        str(tmp_path),
+        cluster_id=b"c" * 16,
+        slot=Slot(0),
+        incarnation=1,
+        adopted_by_drives_flag=False,
+    )
+    assert identity_after(tmp_path, b"k" * 32).incarnation == 2
+    (tmp_path / MARK_NAME).write_bytes(encode_mark(MetadataMark(b"c" * 16, 2, 900, 3, 4)))
+    assert identity_after(tmp_path, b"k" * 32).incarnation == 3

@@ -1,0 +1,51 @@
+"""`serve --scheme` on a store that is there, and what `drive replace` says that it moves."""
+
+import asyncio
+import dataclasses
+
+import pytest
+
+from ops.admin.cluster import plan_of, stored_bytes_of
+from ops.errors import Refused
+from ops.store.map_store import MapStore
+from ops.store.requested_scheme import apply_scheme
+from placement.map_changes import first_map, replace
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+from placement.schemes import Scheme
+from tests.unit.ops.admin.test_drive_out import views
+from tests.unit.placement.test_map_changes import record
+
+
+def test_less_protection_is_not_given_without_a_word() -> None:
+    async def scene() -> None:
+        maps = MapStore(MemoryMetastore(SystemClock()))
+        await maps.replace(first_map([record(n) for n in range(6)], Scheme(3, 2), 4096), 0)
+        with pytest.raises(Refused, match=r"--scheme 2\+1 only of 1 drive.*--less-redundancy"):
+            await apply_scheme(maps, Scheme(2, 1), less_redundancy=False)
+        now, _ = await maps.current()
+        assert now is not None
+        assert now.scheme == Scheme(3, 2)
+        await apply_scheme(maps, Scheme(4, 2), less_redundancy=False)
+        await apply_scheme(maps, Scheme(2, 1), less_redundancy=True)
+        now, _ = await maps.current()
+        assert now is not None
+        assert now.scheme == Scheme(2, 1)
+
+    asyncio.run(scene())
+
+
+def test_others_files_on_the_drives_are_not_said_to_move() -> None:
+    now = first_map([record(n) for n in range(6)], Scheme(4, 2), 4096)
+    drives = [
+        dataclasses.replace(view, capacity_bytes=10**12, free_bytes=9 * 10**11, shards=3)
+        for view in views(now, {2: "away"})
+    ]
+    new = replace(now, now.drives[2].drive_id, record(9))
+    counted = {"repair": {"stored": {"by_tolerance": {"2": {"blobs": 9, "bytes": 40 * 10**6}}}}}
+    stored = stored_bytes_of(now.scheme, counted)
+    assert stored == 60 * 10**6
+    plan = plan_of(now, new, drives, stored)
+    assert 9 * 10**6 < plan.moved_bytes < 11 * 10**6
+    assert not plan.is_upper_bound
+    assert plan_of(now, new, drives, stored_bytes_of(now.scheme, {})).is_upper_bound

@@ -1,0 +1,46 @@
+"""Map changes with lost answers are applied exactly once."""
+
+import asyncio
+
+from ops.store.map_store import MapStore
+from placement.cluster_map import PARTITIONS_DEFAULT
+from placement.errors import OutcomeUnknown
+from placement.ids import DriveId
+from placement.map_changes import add_drives, first_map
+from placement.metastore.interface import Txn, TxnResult
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock
+from tests.unit.placement.membership.test_membership import drive
+
+
+class Late(MemoryMetastore):
+    """Forgets the answer to the next transaction, which arrives only with the one after it."""
+
+    def __init__(self) -> None:
+        super().__init__(SystemClock())
+        self.forgets = False
+        self._late: Txn | None = None
+
+    async def txn(self, txn: Txn) -> TxnResult:
+        if self.forgets:
+            self.forgets, self._late = False, txn
+            raise OutcomeUnknown("no answer")
+        if self._late is not None:
+            late, self._late = self._late, None
+            await super().txn(late)
+        return await super().txn(txn)
+
+
+def test_a_change_whose_answer_was_late_took_place() -> None:
+    async def scene() -> None:
+        metastore = Late()
+        maps = MapStore(metastore)
+        one, other = drive(), drive(drive_id=DriveId(b"e" * 16))
+        assert await maps.replace(first_map([one], None, PARTITIONS_DEFAULT), 0)
+        metastore.forgets = True
+        changed = await maps.change(lambda now: add_drives(now, [one, other]))
+        assert len(changed.drives) == 2
+        now, _ = await maps.current()
+        assert now == changed
+
+    asyncio.run(scene())

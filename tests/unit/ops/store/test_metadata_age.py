@@ -1,0 +1,165 @@
+"""Drives remember how new the metadata was that they served; what is older deletes nothing."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import decode, encode
+from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
+from ops.store.metadata_age import hold, hold_if_older, present
+from placement.ids import DriveId, Slot
+from placement.membership.records import CLUSTER, cluster_record
+from placement.membership.records import encode as encode_membership
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.formats.identity import create_identity
+from storage_node.formats.metadata_mark import (
+    MARK_NAME,
+    MetadataMark,
+    MetadataMemory,
+    decode_marks,
+    encode_mark,
+    newest_mark,
+)
+from storage_node.io.files import RealFiles
+
+CLUSTER_ID = b"c" * 16
+KEY = bytes(32)
+MARK = MetadataMark(CLUSTER_ID, 1, 40, 3, 7)
+
+
+def drive_in(folder: Path) -> DriveId:
+    folder.mkdir()
+    return create_identity(
+        RealFiles(),
+        SystemRandomness(),
+        str(folder),
+        cluster_id=CLUSTER_ID,
+        slot=Slot(0),
+        incarnation=1,
+        adopted_by_drives_flag=True,
+    ).drive
+
+
+def test_the_form_of_a_mark() -> None:
+    stored = bytes.fromhex(
+        "4f6d644d0100000063636363636363636363636363636363010000000000000028000000000000000300000000000000"
+        "0700000000000000508aa3089a1e7ed5"
+    )
+    assert decode_marks(stored) == [MARK]
+    assert encode_mark(MARK) == stored
+    for at in range(len(stored)):
+        assert decode_marks(stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :]) == []
+        assert decode_marks(stored[:at]) == []
+
+
+def test_the_newest_whole_mark_of_any_drive_counts(tmp_path: Path) -> None:
+    folders = [tmp_path / name for name in "abc"]
+    drives = {str(folder): drive_in(folder) for folder in folders}
+    assert newest_mark(RealFiles(), drives, CLUSTER_ID) is None  # as before there were marks
+    memory = MetadataMemory(RealFiles())
+    for revision in (40, 41, 42):
+        memory.finish(MARK._replace(revision=revision), drives)
+    newest = MARK._replace(revision=42)
+    assert newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
+    assert newest_mark(RealFiles(), drives, b"x" * 16) is None
+    (folders[0] / MARK_NAME).write_bytes(b"\x00" * 5000)
+    (folders[1] / MARK_NAME).unlink()
+    assert newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
+    data = bytearray((folders[2] / MARK_NAME).read_bytes())
+    data[0] ^= 1  # of two marks in turn the one before remains
+    (folders[2] / MARK_NAME).write_bytes(data)
+    kept = newest_mark(RealFiles(), drives, CLUSTER_ID)
+    assert kept is not None
+    assert kept.revision in (41, 42)
+
+
+def test_nothing_is_written_where_the_drive_is_not(tmp_path: Path) -> None:
+    """Its mount may have gone: a folder that is not empty would be refused later."""
+    drive = drive_in(tmp_path / "a")
+    (tmp_path / "empty").mkdir()
+    other = {str(tmp_path / "empty"): drive, str(tmp_path / "a"): DriveId(bytes(16))}
+    MetadataMemory(RealFiles()).finish(MARK, other)
+    assert list((tmp_path / "empty").iterdir()) == []
+    assert not (tmp_path / "a" / MARK_NAME).exists()
+
+
+def run(scenario: Callable[[MemoryMetastore], Awaitable[None]]) -> None:
+    async def main() -> None:
+        store = MemoryMetastore(SystemClock())
+        cluster = encode_membership(cluster_record(CLUSTER_ID, 1, KEY))
+        state = SnapshotState(chain=b"", number=3, parts=7, started_ms=1, logged=1, logged_ms=9)
+        await store.txn(Txn((), (Put(CLUSTER, cluster), Put(keys.SNAPSHOT, encode(state)))))
+        await scenario(store)
+
+    asyncio.run(main())
+
+
+async def mark_of(store: MemoryMetastore) -> MetadataMark:
+    now = await present(store)
+    assert now is not None
+    return now.mark
+
+
+@pytest.mark.parametrize(
+    "change",
+    [{"revision": 1000}, {"snapshot": 4, "part": 0}, {"part": 8}],
+    ids=["revision", "snapshot", "part"],
+)
+def test_older_metadata_is_held_and_gets_an_incarnation_of_its_own(change: dict[str, Any]) -> None:
+    async def scenario(store: MemoryMetastore) -> None:
+        before = await mark_of(store)
+        remembered = before._replace(**change)
+        assert await hold_if_older(store, remembered)
+        (held,) = await store.get_many([keys.REBUILT])
+        assert held is not None
+        record = decode(RebuiltRecord, held.value)
+        assert (record.behind, record.running, record.as_of_ms) == (True, False, 9)
+        assert (record.revision, record.incarnation) == (before.revision, 2)
+        assert (await mark_of(store)).incarnation == 2
+        # From now on it is the newest that there is: confirmed once, it is not held again.
+        assert not await hold_if_older(store, remembered)
+
+    run(scenario)
+
+
+def test_metadata_that_is_as_new_or_of_another_cluster_is_not_held() -> None:
+    async def scenario(store: MemoryMetastore) -> None:
+        mark = await mark_of(store)
+        others = (None, mark, mark._replace(revision=1), mark._replace(cluster_id=b"", revision=99))
+        for remembered in others:
+            assert not await hold_if_older(store, remembered)
+        assert (await store.get_many([keys.REBUILT])) == (None,)
+
+    run(scenario)
+
+
+def test_metadata_that_others_may_have_known_better_is_held() -> None:
+    async def scenario(store: MemoryMetastore) -> None:
+        await hold(store)
+        (held,) = await store.get_many([keys.REBUILT])
+        assert held is not None
+        assert decode(RebuiltRecord, held.value).behind
+        assert (await mark_of(store)).incarnation == 2
+
+    run(scenario)
+
+
+def test_metadata_whose_log_is_known_to_be_cut_is_held() -> None:
+    async def scenario(store: MemoryMetastore) -> None:
+        assert await hold_if_older(store, None, is_cut=True)
+        assert (await mark_of(store)).incarnation == 2
+
+    run(scenario)
+
+
+def test_the_record_of_a_rebuild_before_there_were_marks_reads_as_it_did() -> None:
+    stored = b"\x01" + msgspec.msgpack.encode([False, 2, 3, 40, 50])
+    record = RebuiltRecord(running=False, incarnation=2, number=3, revision=40, as_of_ms=50)
+    assert decode(RebuiltRecord, stored) == record

@@ -1,0 +1,27 @@
+"""Socket folders of gateways are removed, also after a kill."""
+
+import os
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+
+from ops.store.run_directory import run_folder
+
+
+def test_what_a_killed_gateway_left_is_cleared_away_and_nothing_else(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    left, young = tmp_path / "ostraka-gateway-left", tmp_path / "ostraka-gateway-young"
+    for folder in (left, young):
+        folder.mkdir()
+        (folder / "worker-0.sock").touch()
+    hour_ago = time.time() - 3600
+    os.utime(left, (hour_ago, hour_ago))
+    with run_folder() as first:
+        os.utime(first, (hour_ago, hour_ago))
+        with run_folder() as second:
+            assert sorted(tmp_path.iterdir()) == sorted([young, Path(first), Path(second)])
+    assert list(tmp_path.iterdir()) == [young]

@@ -1,0 +1,39 @@
+"""What commands on the same machine learn of a running store's ports."""
+
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from ops.cli.admin import client
+from ops.config.serve_config import Credentials, Secret
+from ops.store.running_store import RunningStore, read_ports, write_ports
+
+STORE = RunningStore(s3_url="http://127.0.0.1:9000", admin_url="http://127.0.0.1:9001")
+
+
+def test_no_flipped_bit_sends_commands_elsewhere(tmp_path: Path) -> None:
+    run = tmp_path / "run"
+    run.mkdir()
+    write_ports(run, STORE)
+    written = msgspec.structs.replace(STORE, run_inode=run.stat().st_ino)
+    assert read_ports(tmp_path) == written
+    file = run / "ports.json"
+    data = file.read_bytes()
+    for bit in range(len(data) * 8):
+        flipped = bytearray(data)
+        flipped[bit // 8] ^= 1 << bit % 8
+        file.write_bytes(flipped)
+        assert read_ports(tmp_path) in (None, written), bit
+    file.write_bytes(b'{"s3_url":"http://a:1","admin_url":"http://a:2"}')  # of an earlier version
+    assert read_ports(tmp_path) == RunningStore(s3_url="http://a:1", admin_url="http://a:2")
+
+
+def test_a_running_store_whose_ports_are_not_known_is_not_called_stopped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    address = client.AdminAddress("http://a:1", Credentials("a", Secret("b")), store=tmp_path)
+    monkeypatch.setattr(client, "running_stores", list)
+    assert "does not run, start it" in client._why_refused(address)
+    monkeypatch.setattr(client, "running_stores", lambda: [tmp_path])
+    assert "ports.json, which tells the ports, is damaged or gone" in client._why_refused(address)

@@ -1,0 +1,143 @@
+"""The folder of `serve` and the drives that it names."""
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ops.config.serve_config import ConfigError, DriveSetting
+from ops.store.directory import (
+    DirectoryRefused,
+    keep_secrets_on_drives,
+    load_directory,
+    open_directory,
+    write_marker,
+)
+from ops.store.lost_directory import SECRETS_NAME, drop_secrets
+from ops.store.root_credentials import credentials_shown, load_credentials, root_credentials
+from placement.ids import DriveId, Slot
+from placement.runtime.clock import SystemRandomness
+from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity
+from storage_node.io.files import RealFiles
+
+CLUSTER = b"\x01" * 16
+IDENTITY = DriveIdentity(CLUSTER, DriveId(bytes(range(16))), Slot(0), 1, False)
+
+
+def test_the_key_on_another_stores_drive_is_left_there(tmp_path: Path) -> None:
+    drives = []
+    for number, cluster in enumerate((CLUSTER, b"\x02" * 16)):
+        drive = tmp_path / f"drive{number}"
+        drive.mkdir()
+        (drive / IDENTITY_NAME).write_bytes(replace(IDENTITY, cluster_id=cluster).encode())
+        (drive / SECRETS_NAME).touch()
+        drives.append(DriveSetting(str(drive), may_adopt=False))
+    assert drop_secrets(drives, CLUSTER) == []
+    assert [Path(drive.path, SECRETS_NAME).exists() for drive in drives] == [False, True]
+
+
+def test_roots_new_key_is_to_be_shown_until_a_start_has_shown_it(tmp_path: Path) -> None:
+    directory = open_directory(tmp_path / "store", (), SystemRandomness())
+    made, fresh = root_credentials(directory, None, SystemRandomness())
+    assert fresh
+    assert root_credentials(directory, None, SystemRandomness()) == (made, True)
+    credentials_shown(directory)
+    assert root_credentials(directory, None, SystemRandomness()) == (made, False)
+
+
+def flip_digit(file: Path, name: str) -> None:
+    """One bit in the value of that field."""
+    data = bytearray(file.read_bytes())
+    data[data.index(b":", data.index(name.encode())) + 5] ^= 1
+    file.write_bytes(data)
+
+
+def test_a_damaged_marker_is_written_anew_as_the_drives_tell(tmp_path: Path) -> None:
+    path = tmp_path / "store"
+    made = open_directory(path, (), SystemRandomness())
+    write_marker(made)
+    os.close(made.lock)
+    flip_digit(path / "ostraka.json", "cluster_id")
+    with pytest.raises(DirectoryRefused, match=r"ostraka\.json is damaged"):
+        load_directory(path)
+    for slot, drive in enumerate(made.drives):
+        identity = replace(
+            IDENTITY, cluster_id=made.cluster_id, slot=Slot(slot), adopted_by_drives_flag=True
+        )
+        Path(drive.path, IDENTITY_NAME).write_bytes(identity.encode())
+    again = open_directory(path, (), SystemRandomness())
+    assert (again.cluster_id, again.drives) == (made.cluster_id, made.drives)
+    assert not again.is_new
+    assert not again.is_recorded
+
+
+def test_a_flipped_bit_gives_root_no_other_key(tmp_path: Path) -> None:
+    directory = open_directory(tmp_path / "store", (), SystemRandomness())
+    root_credentials(directory, None, SystemRandomness())
+    flip_digit(directory.path / "credentials.json", "secret_key")
+    with pytest.raises(DirectoryRefused, match=r"credentials\.json is damaged"):
+        root_credentials(directory, None, SystemRandomness())
+    with pytest.raises(ConfigError, match=r"credentials\.json holds no credentials"):
+        load_credentials(directory.path)
+
+
+def test_keys_of_an_earlier_version_get_a_checksum(tmp_path: Path) -> None:
+    directory = open_directory(tmp_path / "store", (), SystemRandomness())
+    file = directory.path / "credentials.json"
+    file.write_text('{"access_key": "ROOTKEY", "secret_key": "long-enough", "chdcksum": "1"}')
+    stored, _ = root_credentials(directory, None, SystemRandomness())
+    assert (stored.access_key, str(stored.secret_key)) == ("ROOTKEY", "long-enough")
+    flip_digit(file, "checksum")
+    with pytest.raises(DirectoryRefused, match=r"credentials\.json is damaged"):
+        root_credentials(directory, None, SystemRandomness())
+
+
+def test_who_has_no_cluster_key_is_told_to_put_it_back(tmp_path: Path) -> None:
+    made = open_directory(tmp_path / "store", (), SystemRandomness())
+    write_marker(made)
+    key = made.path / "cluster.key"
+    key.write_bytes(made.cluster_key[:20])
+    with pytest.raises(DirectoryRefused, match=r"cluster\.key is damaged.*put your copy"):
+        load_directory(made.path)
+    key.unlink()
+    with pytest.raises(DirectoryRefused, match=r"cluster\.key is gone: put your copy"):
+        load_directory(made.path)
+
+
+def test_damaged_keys_are_written_anew_from_the_drives_copies(tmp_path: Path) -> None:
+    path = tmp_path / "store"
+    made = open_directory(path, (), SystemRandomness())
+    root, _ = root_credentials(made, None, SystemRandomness())
+    write_marker(made)
+    for slot, drive in enumerate(made.drives):
+        identity = replace(IDENTITY, cluster_id=made.cluster_id, slot=Slot(slot))
+        Path(drive.path, IDENTITY_NAME).write_bytes(identity.encode())
+    assert keep_secrets_on_drives(made, wanted=True) == []
+    os.close(made.lock)
+    key, credentials = path / "cluster.key", path / "credentials.json"
+    for damaged in (b"", bytes([made.cluster_key[0] ^ 1]) + made.cluster_key[1:]):
+        key.write_bytes(damaged)
+        flip_digit(credentials, "secret_key")
+        (Path(made.drives[0].path) / SECRETS_NAME).write_bytes(damaged)
+        again = open_directory(path, (), SystemRandomness())
+        assert again.cluster_key == key.read_bytes() == made.cluster_key
+        assert root_credentials(again, None, SystemRandomness())[0] == root
+        os.close(again.lock)
+    credentials.unlink()  # by who wants another key pair
+    again = open_directory(path, (), SystemRandomness())
+    assert root_credentials(again, None, SystemRandomness())[0] != root
+    os.close(again.lock)
+
+
+def test_drives_of_a_running_store_are_said_to_be_in_use(tmp_path: Path) -> None:
+    drive = tmp_path / "drive"
+    drive.mkdir()
+    (drive / IDENTITY_NAME).write_bytes(IDENTITY.encode())
+    drives, files = (DriveSetting(str(drive), may_adopt=False),), RealFiles()
+    lock = files.lock(str(drive / IDENTITY_NAME))
+    with pytest.raises(DirectoryRefused, match=f"{drive} is in use by another ostraka process"):
+        open_directory(tmp_path / "store", drives, SystemRandomness())
+    files.close(lock)
+    with pytest.raises(DirectoryRefused, match="whose folder is lost"):
+        open_directory(tmp_path / "other", drives, SystemRandomness())

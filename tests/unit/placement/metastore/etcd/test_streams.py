@@ -1,0 +1,186 @@
+"""Answers of etcd that are hard to come by: streams that the library ends by itself, an etcd that is full."""
+
+import asyncio
+import signal
+import subprocess
+import sys
+from collections.abc import Awaitable
+from typing import Any
+
+import grpc.aio
+import pytest
+
+from placement.errors import MetastoreUnavailable, OutcomeUnknown
+from placement.metastore.etcd import EtcdMetastore, EtcdOptions
+from placement.metastore.etcd import members as members_module
+from placement.metastore.etcd.members import Members, NoSpace, Stream, Unary
+from placement.metastore.etcd.stubs import rpc_pb2 as pb
+from placement.metastore.etcd.watch import Changes, watch
+from placement.metastore.interface import DeleteRange, Txn, TxnResult
+from placement.runtime.clock import SystemClock, SystemRandomness
+
+
+class BreaksOff:
+    """A stream that ends in a CancelledError though nobody cancelled anything."""
+
+    def __init__(self, **_: Any) -> None:
+        """As the library makes one."""
+
+    async def write(self, _: bytes) -> None:
+        raise asyncio.CancelledError
+
+    def cancel(self) -> None:
+        pass
+
+
+class Answers(BreaksOff):
+    """One that renews every lease."""
+
+    async def write(self, _: bytes) -> None:
+        pass
+
+    async def read(self) -> Any:
+        return pb.LeaseKeepAliveResponse(ID=1, TTL=10)
+
+
+class FakeChannel:
+    """All of its streams are of one kind."""
+
+    def __init__(self, kind: type[BreaksOff]) -> None:
+        self.kind = kind
+
+    def stream(self, _: Stream) -> type[BreaksOff]:
+        return self.kind
+
+    async def close(self) -> None:
+        pass
+
+
+_SERVE = """
+import asyncio, sys
+import grpc.aio
+async def main():
+    options = [("grpc.http2.min_ping_interval_without_data_ms", 10), ("grpc.http2.max_ping_strikes", 0)]
+    server = grpc.aio.server(options=options)
+    async def watch(request, context):
+        yield b""
+        await asyncio.Event().wait()
+    handlers = {"Watch": grpc.stream_stream_rpc_method_handler(watch)}
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("etcdserverpb.Watch", handlers)])
+    print(server.add_insecure_port("127.0.0.1:0"), flush=True)
+    await server.start()
+    await asyncio.Event().wait()
+asyncio.run(main())
+"""
+
+
+def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After long silence, too: pings go on though a watch sends nothing. A hundred times as fast."""
+    quick = [
+        (name, value // 100 if name.endswith(("keepalive_time_ms", "_timeout_ms")) else value)
+        for name, value in members_module._CHANNEL_OPTIONS
+    ]
+    monkeypatch.setattr(members_module, "_CHANNEL_OPTIONS", quick)
+    peer = subprocess.Popen([sys.executable, "-c", _SERVE], stdout=subprocess.PIPE)
+    assert peer.stdout is not None
+
+    async def scene(port: int) -> None:
+        options = EtcdOptions((f"http://127.0.0.1:{port}",))
+        alone = Members(options, clock=SystemClock(), randomness=SystemRandomness())
+        stream = alone.preferred.channel.stream(Stream.WATCH)()
+        await stream.read()
+        await asyncio.sleep(0.5)  # more pings than grpcio sends by itself
+        peer.send_signal(signal.SIGSTOP)
+        with pytest.raises(grpc.aio.AioRpcError):
+            async with asyncio.timeout(20):
+                await stream.read()
+        await alone.close()
+
+    try:
+        asyncio.run(scene(int(peer.stdout.readline())))
+    finally:
+        peer.kill()
+        peer.wait()
+        peer.stdout.close()
+
+
+def members(*streams: type[BreaksOff]) -> Members:
+    """One member for each kind of stream; the first is asked first."""
+    urls = tuple(f"http://127.0.0.1:{port}" for port in range(1, len(streams) + 1))
+    options = EtcdOptions(urls, timeout_seconds=0.3)
+    made = Members(options, clock=SystemClock(), randomness=SystemRandomness())
+    made._members = [
+        member._replace(channel=FakeChannel(kind))  # type: ignore[arg-type]
+        for member, kind in zip(made._members, streams, strict=True)
+    ]
+    made._preferred = 0
+    return made
+
+
+def test_a_call_that_breaks_off_is_tried_at_another_member() -> None:
+    async def scene() -> None:
+        both = members(BreaksOff, Answers)
+        assert (await both.stream_once(Stream.KEEP_ALIVE, b"")).TTL == 10
+        alone = members(BreaksOff)
+        with pytest.raises(MetastoreUnavailable, match="broke off"):
+            await alone.stream_once(Stream.KEEP_ALIVE, b"")
+        for one in (both, alone):
+            await one.close()
+
+    asyncio.run(scene())
+
+
+def test_a_watch_that_breaks_off_says_so() -> None:
+    async def scene() -> None:
+        alone = members(BreaksOff)
+        options = EtcdOptions(("http://127.0.0.1:1",), watch_resume_seconds=0.2)
+        with pytest.raises(MetastoreUnavailable, match="broke off"):
+            async for _ in watch(alone, options, SystemClock(), Changes(b"a"), 1):
+                pass
+        await alone.close()
+
+    asyncio.run(scene())
+
+
+def test_who_gives_up_himself_is_let_go() -> None:
+    class Hangs(BreaksOff):
+        async def write(self, _: bytes) -> None:
+            await asyncio.sleep(60)
+
+    async def scene() -> None:
+        alone = members(Hangs)
+        asking = asyncio.create_task(alone.stream_once(Stream.KEEP_ALIVE, b""))
+        await asyncio.sleep(0.01)
+        asking.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await asking
+        await alone.close()
+
+    asyncio.run(scene())
+
+
+def test_what_only_deletes_is_sent_alone_while_etcd_is_full(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def write(_: Unary, message: bytes) -> pb.TxnResponse:
+        """As an etcd that is full: `costTxn` in its server/storage/quota.go."""
+        asked = pb.TxnRequest.FromString(message)
+        if any(one.HasField("request_put") for one in (*asked.success, *asked.failure)):
+            raise NoSpace("database space exceeded")
+        deleted = pb.ResponseOp(response_delete_range=pb.DeleteRangeResponse(deleted=1))
+        return pb.TxnResponse(succeeded=True, responses=[deleted])
+
+    async def scene() -> None:
+        options = EtcdOptions(("http://127.0.0.1:1",))
+        store = EtcdMetastore(options, clock=SystemClock(), randomness=SystemRandomness())
+        monkeypatch.setattr(store._members, "write", write)
+
+        def deletions() -> list[Awaitable[TxnResult]]:
+            return [store.txn(Txn((), (DeleteRange(b"%d" % number),))) for number in range(3)]
+
+        with pytest.raises(OutcomeUnknown, match="out of space"):
+            await asyncio.gather(*deletions())
+        assert all(done.succeeded for done in await asyncio.gather(*deletions()))
+        await store.close()
+
+    asyncio.run(scene())

@@ -1,0 +1,71 @@
+"""Warnings about faulty etcd versions."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from ops.store.clients import _warn_of_etcd
+from placement.metastore.etcd.versions import fault_of, forgets_when_killed
+from tests.support.local_cluster import read_the_log_again
+
+
+@pytest.mark.parametrize(
+    ("version", "forgets"),
+    [("3.4.23", False), ("3.5.0", True), ("3.5.2", True), ("3.5.3", False), ("3.5.21", False), ("3.6.1", False)],
+)  # fmt: skip
+def test_those_before_the_mend_forget(version: str, forgets: bool) -> None:
+    assert forgets_when_killed(version) is forgets
+
+
+@pytest.mark.parametrize(
+    ("first_good", "fault"),
+    [
+        ("3.5.3", "lose acknowledged writes"), ("3.5.7", "panic"), ("3.5.13", "watch"),
+        ("3.5.17", "in part"), ("3.5.28", "outdated"), ("3.6.9", "outdated"),
+    ],
+)  # fmt: skip
+def test_each_fault_is_told_until_the_version_that_mends_it(first_good: str, fault: str) -> None:
+    head, _, patch = first_good.rpartition(".")
+    assert fault in fault_of(f"{head}.{int(patch) - 1}")
+    assert fault not in fault_of(first_good)
+
+
+def test_nothing_is_said_of_what_is_good_or_unknown() -> None:
+    for version in ("3.5.28", "3.6.9", "3.6.14", "3.7.0", "4.0.0", "", "3.6", "3.x.1"):
+        assert fault_of(version) == ""
+    assert fault_of("3.6.0-rc.1"), "a release before the first"
+
+
+def test_a_log_that_was_cut_short_is_not_read_again(tmp_path: Path) -> None:
+    folder = tmp_path / "member" / "snap"
+    folder.mkdir(parents=True)
+    database = folder / "db"
+    database.touch()
+    snapshot = folder / "0000000000000002-00000000000186a1.snap"
+    snapshot.touch()
+    read_the_log_again(tmp_path)
+    assert database.exists()
+    snapshot.unlink()
+    read_the_log_again(tmp_path)
+    assert not database.exists()
+    read_the_log_again(tmp_path / "new")
+
+
+def test_a_keeper_says_so(caplog: pytest.LogCaptureFixture) -> None:
+    async def told(version: str) -> str:
+        caplog.clear()
+
+        async def status() -> Any:
+            return SimpleNamespace(version=version)
+
+        await _warn_of_etcd(SimpleNamespace(status=status))  # type: ignore[arg-type]
+        return caplog.text
+
+    assert asyncio.run(told("3.5.28")) == ""
+    assert "etcd 3.6.5 may answer with outdated data" in asyncio.run(told("3.6.5"))
+    assert "use 3.5.28, 3.6.9 or newer" in asyncio.run(told("3.6.5"))
+    assert "etcd 3.5.1 may lose acknowledged writes" in asyncio.run(told("3.5.1"))
+    assert "etcd 3.5.6 may end in a panic" in asyncio.run(told("3.5.6"))

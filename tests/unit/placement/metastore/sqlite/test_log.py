@@ -1,0 +1,105 @@
+"""One flipped bit in the write-ahead log is mended; a torn end is left alone."""
+
+import random
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from placement.metastore.sqlite.log import HEADER_SIZE_BYTES, LogHealth, mend_log
+
+FRAME = 24 + 4096
+
+
+class Written(NamedTuple):
+    """A database and its log."""
+
+    database: bytes
+    log: bytes
+
+
+@pytest.fixture(scope="module")
+def written(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Written]:
+    """Sixty transactions in the log."""
+    path = tmp_path_factory.mktemp("log") / "db"
+    connection = sqlite3.connect(path, isolation_level=None)
+    connection.execute("PRAGMA journal_mode=WAL")
+    connection.execute("PRAGMA wal_autocheckpoint=0")
+    connection.execute("CREATE TABLE t(a BLOB PRIMARY KEY, b) WITHOUT ROWID")
+    chance = random.Random(1)
+    for _ in range(60):
+        row = (chance.randbytes(9), chance.randbytes(700))
+        connection.execute("INSERT INTO t VALUES (?, ?)", row)
+    yield Written(path.read_bytes(), Path(f"{path}-wal").read_bytes())
+    connection.close()
+
+
+def rows_in(folder: Path, written: Written) -> list[tuple[bytes, bytes]]:
+    """What SQLite reads of them."""
+    (folder / "read").write_bytes(written.database)
+    (folder / "read-wal").write_bytes(written.log)
+    with closing(sqlite3.connect(folder / "read")) as connection:
+        assert connection.execute("PRAGMA integrity_check").fetchone() == ("ok",)
+        return connection.execute("SELECT a, b FROM t ORDER BY a").fetchall()
+
+
+def mended(folder: Path, written: Written) -> tuple[LogHealth, bytes]:
+    (folder / "db").write_bytes(written.database)
+    path = folder / "db-wal"
+    path.write_bytes(written.log)
+    health = mend_log(str(folder / "db"))
+    return health, path.read_bytes()
+
+
+def flipped(written: Written, at: int, bit: int = 0) -> Written:
+    log = bytearray(written.log)
+    log[at] ^= 1 << bit
+    return written._replace(log=bytes(log))
+
+
+def test_a_sound_log_stays_as_it_is(tmp_path: Path, written: Written) -> None:
+    assert mended(tmp_path, written) == (LogHealth(), written.log)
+    assert mended(tmp_path, written._replace(log=b"")) == (LogHealth(), b"")
+    assert mend_log(str(tmp_path / "none")) == LogHealth()
+
+
+def test_one_flipped_bit_costs_no_row(tmp_path: Path, written: Written) -> None:
+    """Hardly ever several bits may be it, and no other copy of the page tells which."""
+    rows, chance, cut = rows_in(tmp_path, written), random.Random(7), 0
+    assert len(rows) == 60
+    second, end = HEADER_SIZE_BYTES + 2 * FRAME, len(written.log)
+    heads = [*range(HEADER_SIZE_BYTES), *range(second, second + 24), second + 24 + 4095]
+    for at in [*heads, *(chance.randrange(HEADER_SIZE_BYTES, end) for _ in range(30))]:
+        health, log = mended(tmp_path, flipped(written, at, chance.randrange(8)))
+        if health.mended:
+            assert rows_in(tmp_path, written._replace(log=log)) == rows, at
+        cut += not health.mended
+    assert cut <= 5
+
+
+def test_several_frames_may_have_one_each(tmp_path: Path, written: Written) -> None:
+    damaged = written
+    for number in (1, 2, 3, 9, 20):
+        damaged = flipped(damaged, HEADER_SIZE_BYTES + number * FRAME + 500 + 4 * number)
+    assert mended(tmp_path, damaged) == (LogHealth(mended=5), written.log)
+
+
+def test_more_damage_is_told_where_commits_stand_behind_it(
+    tmp_path: Path, written: Written
+) -> None:
+    at = HEADER_SIZE_BYTES + 5 * FRAME + 1000
+    damaged = written.log[:at] + b"damaged!" * 64 + written.log[at + 512 :]
+    assert mended(tmp_path, written._replace(log=damaged)) == (LogHealth(is_cut=True), damaged)
+
+
+def test_a_torn_end_is_no_damage(tmp_path: Path, written: Written) -> None:
+    whole = written.log
+    ends = [whole[: len(whole) - cut] for cut in (100, FRAME)]
+    ends.append(whole[: -FRAME + 600] + b"nothing!" * ((FRAME - 600) // 8))
+    # What an earlier round of the log left behind has other salts.
+    ends.append(whole + whole[HEADER_SIZE_BYTES:].replace(whole[16:24], b"earlier."))
+    for log in ends:
+        assert mended(tmp_path, written._replace(log=log)) == (LogHealth(), log)

@@ -1,0 +1,255 @@
+"""What the records of the metadata's log say after a crash."""
+
+import asyncio
+import sqlite3
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from placement.errors import MetastoreUnavailable
+from placement.metastore.commit_log import (
+    Cargo,
+    LogDamaged,
+    LogRecord,
+    Place,
+    decode_record,
+    encode_record,
+    follow,
+    is_overtaken,
+    to_send_again,
+)
+from placement.metastore.interface import DeleteRange, KeyValue, Put, Txn
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import SystemClock
+
+NOWHERE = Place(1, 0)
+
+
+def record(term: int, before: int, after: int, incarnation: int = 1) -> LogRecord:
+    return LogRecord(incarnation, term, before, after, 3)
+
+
+def revisions(found: list[LogRecord], since: int, place: Place = NOWHERE) -> list[int]:
+    """The last one of each record that counts."""
+    end = follow(found, since, place)
+    assert not end.is_broken
+    return [one.after for one in end.records]
+
+
+def test_a_log_of_many_batches_is_followed_at_once() -> None:
+    """It has thousands when the drives' copy of the metadata is an hour old."""
+    batches = [record(number // 1000, number, number + 1) for number in range(20_000)]
+    began = time.process_time()
+    assert revisions(batches, 0)[-1] == 20_000
+    assert time.process_time() - began < 2
+
+
+def test_the_form_of_a_record() -> None:
+    put = KeyValue(b"k", b"v", 5, 7, 2)
+    whole = LogRecord(1, 9, 6, 7, 3, [put], [b"gone"], [(4, 60), (3, 0)], [b"b" * 16], 6, 8, True)
+    stored = bytes.fromhex(
+        "019c01090607039196c4016bc401760507020091c404676f6e65929204"
+        "3c92030091c410626262626262626262626262626262620608c3"
+    )
+    newest = msgspec.structs.replace(whole, members=[0, 2], flushed={2: 5}, run=b"r")
+    assert encode_record(newest) == b"\x01\x9f" + stored[2:] + bytes.fromhex("920002810205c40172")
+    assert decode_record(stored) == whole
+    shorter = b"\x01\x9a" + stored[2:-2]
+    assert decode_record(shorter) == msgspec.structs.replace(whole, follows=0, is_short=False)
+    for damaged in (b"", b"\x02" + stored[1:], stored[:-1]):
+        with pytest.raises(LogDamaged):
+            decode_record(damaged)
+
+
+def test_records_are_followed_from_any_revision_once_each() -> None:
+    log = [record(5, 10, 10), record(5, 10, 12), record(5, 12, 13), record(5, 13, 20)]
+    assert revisions([*log[::-1], *log], 10) == [12, 13, 20]
+    assert revisions(log, 13) == [20]
+    assert revisions(log, 15) == [20]  # a copy may end amid a batch
+    assert revisions(log, 20) == []
+
+
+def test_what_a_later_term_began_without_never_happened() -> None:
+    log = [record(5, 10, 12), record(5, 12, 40)]
+    assert revisions(log, 10) == [12, 40]
+    began = [*log, record(7, 12, 12)]
+    assert revisions(began, 10) == [12]
+    assert revisions([*began, record(7, 12, 13), record(7, 13, 45)], 10) == [12, 13, 45]
+    # The file's own term says the same, when no drive does.
+    assert revisions(log, 12, Place(1, 7)) == []
+    assert is_overtaken(began, 40, Place(1, 5))
+    assert not is_overtaken(began, 12, Place(1, 5))
+
+
+def test_a_term_that_nobody_went_on_from_is_passed_over() -> None:
+    """It took back what the one before wrote last, on a drive that was away when the next began."""
+    log = [record(5, 10, 20), record(5, 20, 28), record(6, 20, 20)]
+    assert revisions(log, 10) == [20]
+    log += [msgspec.structs.replace(record(7, 28, 28), follows=5), record(7, 28, 30)]
+    assert revisions(log, 10) == [20, 28, 30]
+    log += [record(9, 30, 30)]  # what it goes on from need not be known
+    assert revisions(log, 10) == [20, 28, 30]
+
+
+def test_what_too_few_drives_may_have_is_sent_again() -> None:
+    written_short = msgspec.structs.replace(record(5, 12, 13), is_short=True)
+    log = [
+        record(5, 10, 12),
+        written_short,
+        record(5, 13, 14),
+        record(7, 14, 15),
+        record(7, 15, 16),
+    ]
+    assert [one.after for one in to_send_again(log)] == [13, 14, 16]
+    assert to_send_again([]) == []
+    # It was sent again already, but perhaps not to all.
+    sent_again = msgspec.structs.replace(written_short, is_short=False)
+    for found in ([written_short, sent_again], [sent_again, written_short]):
+        assert to_send_again(follow([*found, *log[2:]], 12, NOWHERE).records)[0].is_short
+
+
+def test_a_gap_and_another_life_of_the_metadata_are_noticed() -> None:
+    log = [record(5, 10, 12), record(5, 13, 14)]
+    end = follow(log, 10, NOWHERE)
+    assert end.is_broken
+    assert [one.after for one in end.records] == [12]
+    assert not follow(log, 9, NOWHERE).is_begun
+    assert revisions([record(5, 10, 12), record(9, 12, 13, incarnation=2)], 10) == [12]
+
+
+def test_the_last_batch_counts_only_with_its_blobs() -> None:
+    log = [record(5, 10, 12), record(5, 12, 14)]
+    end = follow(log, 10, NOWHERE, lambda last: last.after != 14)
+    assert [one.after for one in end.records] == [12]
+
+
+class Drives:
+    """A log that tells what it was given."""
+
+    copies = drives = 1
+
+    def __init__(self) -> None:
+        self.records: list[LogRecord] = []
+
+    def append(
+        self,
+        record: LogRecord | None,
+        cargo: Sequence[Cargo],
+        done: Callable[[bool], None],
+        *,
+        everywhere: bool = False,
+        is_late: bool = False,
+    ) -> None:
+        if record is not None and self.drives:
+            self.records.append(record)
+        done(bool(self.drives))
+
+
+def test_a_lease_that_began_while_drives_were_away_is_in_the_log(tmp_path: Path) -> None:
+    """Else what it holds would stay for ever once an older DIR was put back."""
+
+    async def scene() -> None:
+        log = Drives()
+        owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
+        await owner.use_log(log, Place(1, 5))
+        log.drives = 0
+        await owner.txn(Txn((), (Put(b"k", b""),)))
+        lease = await owner.lease_grant(60)
+        log.drives = 1
+        await owner.txn(Txn((), (Put(b"leased", b"", lease),)))
+        assert [record.leases for record in log.records if record.leases] == [[(lease, 60)]]
+        await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_path: Path) -> None:
+    """Those beside a full one would fill with it."""
+
+    class Refusing(Drives):
+        def append(
+            self,
+            record: LogRecord | None,
+            cargo: Sequence[Cargo],
+            done: Callable[[bool], None],
+            **_: bool,
+        ) -> None:
+            super().append(record, cargo, lambda _: done(False))
+
+    async def scene() -> None:
+        log = Drives()
+        owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
+        await owner.use_log(log, Place(1, 5))
+        log.drives = 0
+        for number in range(20):
+            await owner.txn(Txn((), (Put(b"%d" % number, b""),)))
+        owner._log = full = Refusing()
+        await owner.txn(Txn((), (Put(b"more", b""),)))
+        again, new = full.records
+        assert again.after < new.before
+        owner._log, owner._log_rests_until = log, 0.0
+        log.drives, log.records = 1, []
+        await owner.txn(Txn((), (Put(b"last", b""),)))
+        assert revisions(log.records, again.before) == list(range(again.after, owner.revision + 1))
+        await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_a_file_that_cannot_tell_what_the_drives_lack_is_given_up(tmp_path: Path) -> None:
+    async def scene() -> None:
+        log = Drives()
+        owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
+        await owner.use_log(log, Place(1, 5))
+        log.drives = 0
+        await owner.txn(Txn((), (Put(b"k", b""),)))
+        owner._connection.execute("UPDATE unlogged SET record = x'00'")
+        log.drives = 1
+        with pytest.raises(MetastoreUnavailable):
+            await asyncio.wait_for(owner.txn(Txn((), (Put(b"l", b""),))), 5)
+        assert owner.broken.is_set()
+        await owner.close()
+        with pytest.raises(MetastoreUnavailable, match="fails its checksum"):
+            SqliteOwner(str(tmp_path / "m"), SystemClock())
+
+    asyncio.run(scene())
+
+
+def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None:
+    class Full:
+        """Has no room to forget what the drives got."""
+
+        def __init__(self, real: sqlite3.Connection) -> None:
+            self.real = real
+
+        def execute(self, sql: str, *arguments: Any) -> sqlite3.Cursor:
+            if sql.startswith("DELETE FROM unlogged"):
+                error = sqlite3.OperationalError("database or disk is full")
+                error.sqlite_errorcode = sqlite3.SQLITE_FULL
+                raise error
+            return self.real.execute(sql, *arguments)
+
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self.real, name)
+
+    async def scene() -> None:
+        log = Drives()
+        owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
+        await owner.use_log(log, Place(1, 5))
+        log.drives = 0
+        await owner.txn(Txn((), (Put(b"k", b""),)))
+        log.drives = 1
+        real = owner._use._connection
+        owner._use._connection = Full(real)  # type: ignore[assignment]
+        await owner.txn(Txn((), (DeleteRange(b"k"),)))
+        assert list(owner._use.kept())
+        owner._use._connection, owner._log_rests_until = real, 0.0
+        await owner.txn(Txn((), (DeleteRange(b"l"), Put(b"m", b""))))
+        assert not list(owner._use.kept())
+        await owner.close()
+
+    asyncio.run(scene())

@@ -1,0 +1,240 @@
+"""Batches wait for as many writers as before, and never for long."""
+
+import asyncio
+import subprocess
+import sys
+from collections.abc import Coroutine, Sequence
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from placement.ids import DriveId
+from placement.metastore.coalesce import Coalescer, WaitingWrite, take_writes
+from placement.metastore.commit_log import Place
+from placement.metastore.interface import Put, Txn
+from placement.metastore.remote import EmbeddedMetastore
+from placement.metastore.sqlite.batches import DUTIES_MIN
+from placement.runtime import batch_delay, cpu_pressure
+from placement.runtime.batch_delay import BatchDelay, batch_delay_seconds, expected_next
+from placement.runtime.cpu_pressure import RunQueueDelay
+from storage_node.metadata_log.log import MetadataLog
+from storage_node.node import Node
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.waiting import eventually_async
+from tests.unit.storage_node.rpc.test_put_and_commit import Scene
+from tests.unit.storage_node.rpc.test_put_and_commit import play as play_owner
+from tests.unit.storage_node.test_node_faults import play, put
+
+
+def run(scene: Coroutine[Any, Any, None]) -> None:
+    asyncio.run(asyncio.wait_for(scene, 10))
+
+
+@pytest.fixture
+def endless_patience(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(batch_delay, "BATCH_DELAY_SECONDS", 60)  # however slow the machine is
+
+
+class Groups:
+    """Sets out whenever it is told to, with all who are there."""
+
+    def __init__(self) -> None:
+        self.waiting = 0
+        self.sizes: list[int] = []
+        self.delay = BatchDelay(self.start)
+
+    def start(self) -> None:
+        self.sizes.append(self.waiting)
+        self.delay.sent(self.waiting)
+        self.waiting = 0
+
+    def come(self, count: int = 1) -> None:
+        for _ in range(count):
+            self.waiting += 1
+            self.delay.waiting(self.waiting)
+
+    def come_together(self, count: int) -> None:
+        """While another group is under way, say."""
+        self.waiting += count
+        self.delay.waiting(self.waiting)
+
+
+def test_who_is_alone_or_one_of_two_waits_for_nobody() -> None:
+    async def scene() -> None:
+        groups = Groups()
+        groups.come(3)
+        groups.come_together(2)
+        groups.come(2)
+        assert groups.sizes == [1, 1, 1, 2, 1, 1]
+
+    run(scene())
+
+
+@pytest.mark.usefixtures("endless_patience")
+def test_a_group_waits_until_as_many_are_there_as_before() -> None:
+    async def scene() -> None:
+        groups = Groups()
+        groups.come_together(4)
+        groups.come(3)
+        assert groups.sizes == [4]
+        groups.come(5)
+        assert groups.sizes == [4, 4, 4]
+
+    run(scene())
+
+
+def test_those_who_do_not_come_are_waited_for_briefly_and_ever_less() -> None:
+    async def scene() -> None:
+        groups = Groups()
+        groups.come_together(16)
+        for _ in range(3):
+            groups.come()
+            assert groups.waiting == 1
+            await eventually_async(lambda: groups.waiting == 0)
+        groups.come()
+        assert groups.sizes == [16, 1, 1, 1, 1]
+
+    run(scene())
+
+
+def test_what_is_expected_follows_growth_at_once_and_decline_by_halves() -> None:
+    assert expected_next(4, 9) == 9
+    assert [expected_next(16, 1), expected_next(8, 1), expected_next(3, 1)] == [8, 4, 2]
+    assert expected_next(1, 1) == 1
+
+
+def test_the_scarcer_processors_are_the_longer_a_group_waits() -> None:
+    assert batch_delay_seconds(0) == batch_delay_seconds(0.05) == 0.003
+    assert batch_delay_seconds(0.25) == 0.01
+    assert batch_delay_seconds(0.5) == 0.02
+
+    async def scene() -> None:
+        started = asyncio.Event()
+        patient = BatchDelay(started.set, lambda: 1000.0)
+        patient.sent(8)
+        patient.waiting(1)
+        await asyncio.sleep(0.1)
+        assert not started.is_set()
+        patient.waiting(8)
+        assert started.is_set()
+
+    run(scene())
+
+
+def test_cpu_pressure_is_what_a_thread_waited_of_its_time_with_work(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cpu_pressure, "LOOK_SECONDS", 0)
+    account = tmp_path / "schedstat"
+    account.write_text("1000 1000 7")
+    share = RunQueueDelay(account)
+    assert share() == 0  # no work since
+    for look in range(1, 40):
+        account.write_text(f"{1000 + 300 * look} {1000 + 100 * look} 9")
+        share()
+    assert share() == pytest.approx(0.25, rel=0.001)
+    assert RunQueueDelay(tmp_path / "untold")() == 0
+
+
+def test_a_thread_that_shares_its_processor_finds_it_scarce() -> None:
+    program = """if True:
+        import os, time
+        from placement.runtime.cpu_pressure import RunQueueDelay
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+        share, end = RunQueueDelay(), time.monotonic() + 20
+        if os.fork() == 0:
+            while os.getppid() != 1 and time.monotonic() < end: pass
+            os._exit(0)
+        while share() < 0.25 and time.monotonic() < end: pass
+        print(share() >= 0.25)
+    """
+    done = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=True
+    )
+    assert done.stdout == "True\n"
+
+
+@pytest.mark.usefixtures("endless_patience")
+def test_shards_of_callers_who_write_together_share_a_flush(tmp_path: Path) -> None:
+    async def scene(node: Node, drives: list[DriveId], _files: FaultyFiles) -> None:
+        await asyncio.gather(*[put(node, drives) for _ in range(4)])
+        before = node.stats()["groups"]
+        three = [asyncio.create_task(put(node, drives)) for _ in range(3)]
+        await asyncio.sleep(0.05)
+        assert not any(task.done() for task in three)
+        await put(node, drives)
+        await asyncio.gather(*three)
+        assert node.stats()["groups"] == before + 1
+
+    play(tmp_path, scene)
+
+
+@pytest.mark.usefixtures("endless_patience")
+def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
+    """It deletes many objects together, and does not come again when it has its answers."""
+
+    async def scene(one: Scene) -> None:
+        log = MetadataLog(one.node, bytes(32), 2, 3)
+        await one.owner.use_log(log, Place(1, 1))
+        keeper, client = (EmbeddedMetastore(str(tmp_path / "metadata"), one.rpc) for _ in range(2))
+        keeper.is_for_duties = True
+
+        def write(store: EmbeddedMetastore, number: int) -> asyncio.Task[Any]:
+            return asyncio.create_task(store.txn(Txn(success=(Put(b"%d" % number, b""),))))
+
+        batches = one.owner.batches
+        duties = [write(keeper, number) for number in range(5 * DUTIES_MIN)]
+        await asyncio.wait(duties, return_when=asyncio.FIRST_COMPLETED)
+        async with asyncio.timeout(30):
+            await write(client, -1)
+            assert not all(duty.done() for duty in duties), "it goes with the next batch"
+            await asyncio.gather(*duties)
+            await write(client, -1)
+        assert one.owner.batches - batches >= 5, "each is short"
+        for store in (keeper, client):
+            await store.close()
+
+    play_owner(tmp_path, scene)
+
+
+@pytest.mark.usefixtures("endless_patience")
+def test_transactions_wait_for_more_writers_where_they_are_told_to() -> None:
+    async def scene() -> None:
+        sent: list[int] = []
+
+        async def send(batch: list[WaitingWrite]) -> Sequence[str]:
+            sent.append(len(batch))
+            return ["done"] * len(batch)
+
+        shared = Coalescer[WaitingWrite](take_writes, send, in_flight_max=1, batch_delay=True)
+
+        def ask(number: int) -> asyncio.Future[Any]:
+            return shared.ask(WaitingWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
+
+        await asyncio.gather(*[ask(number) for number in range(3)])
+        two = [ask(number) for number in range(2)]
+        await asyncio.sleep(0.05)
+        assert sent == [3]
+        await asyncio.gather(*two, ask(2))
+        assert sent == [3, 3]
+
+    run(scene())
+
+
+def test_nobody_waits_for_ever_after_one_who_gave_up() -> None:
+    async def scene() -> None:
+        async def send(batch: list[WaitingWrite]) -> Sequence[str]:
+            return ["done"] * len(batch)
+
+        shared = Coalescer[WaitingWrite](take_writes, send, in_flight_max=1, batch_delay=True)
+
+        def ask(number: int) -> asyncio.Future[Any]:
+            return shared.ask(WaitingWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
+
+        await asyncio.gather(*[ask(number) for number in range(8)])
+        ask(0).cancel()
+        await asyncio.sleep(2 * batch_delay.BATCH_DELAY_SECONDS)
+        await ask(1)
+
+    run(scene())

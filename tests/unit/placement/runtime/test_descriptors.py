@@ -1,0 +1,17 @@
+"""A process takes all descriptors that it may have, and tells how many those are."""
+
+import resource
+
+from placement.runtime.descriptors import LIMIT_MAX, raise_descriptor_limit
+
+
+def test_the_limit_on_descriptors_is_raised_to_what_the_system_allows() -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 512), hard))
+    try:
+        allowed = raise_descriptor_limit()
+        assert allowed == resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+        assert allowed == (LIMIT_MAX if hard == resource.RLIM_INFINITY else min(hard, LIMIT_MAX))
+        assert raise_descriptor_limit() == allowed
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

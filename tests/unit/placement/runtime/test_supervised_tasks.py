@@ -1,0 +1,144 @@
+"""Supervised tasks log unexpected errors and restart."""
+
+import asyncio
+import logging
+from pathlib import Path
+
+import pytest
+
+from gateway.metadata.watch import Watcher
+from gateway.metadata.watched_cache import WatchedCache
+from placement.membership.records import node_key
+from placement.membership.registrar import Registrar
+from placement.membership.view import LiveView
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.supervised_tasks import end, gather_all, supervised
+from tests.support.waiting import eventually_async
+from tests.unit.gateway.objects.test_objects import Fixture, one_node
+from tests.unit.gateway.objects.test_objects import run as run_store
+from tests.unit.placement.membership.test_membership import drive, node
+
+
+class Faulty:
+    """Fails the first time that it is called with something in hand."""
+
+    def __init__(self) -> None:
+        self.calls = 0
+
+    def __call__(self, *_: object) -> None:
+        self.calls += 1
+        if self.calls == 1:
+            raise KeyError("nobody expected this")
+
+
+async def put(metastore: MemoryMetastore, key: bytes) -> None:
+    await metastore.txn(Txn((), (Put(key, b""),)))
+
+
+def test_work_that_a_fault_ends_is_told_and_begins_anew(caplog: pytest.LogCaptureFixture) -> None:
+    async def scene() -> None:
+        fault, hangs = Faulty(), asyncio.Event()
+
+        async def work() -> None:
+            fault()
+            await hangs.wait()
+
+        task = supervised(work, SystemClock(), "some work")
+        await eventually_async(lambda: fault.calls == 2)
+        await end(task)
+        assert task.cancelled()
+
+    asyncio.run(scene())
+    ((_, level, words),) = caplog.record_tuples
+    assert (level, words) == (logging.ERROR, "some work: a fault of ours; it begins anew")
+
+
+def test_what_follows_the_metadata_outlives_a_fault() -> None:
+    async def scene() -> None:
+        clock, randomness = SystemClock(), SystemRandomness()
+        metastore = MemoryMetastore(clock)
+        told, lost, seen = Faulty(), Faulty(), Faulty()
+        mirror = WatchedCache(metastore, b"a/", clock=clock, randomness=randomness, changed=told)
+        watcher = Watcher(
+            metastore, (b"a/",), clock=clock, randomness=randomness, changed=lost, lost=lost
+        )
+        view = LiveView(metastore, clock)
+        await view.start()
+        view.changed.append(seen)
+        mirror.start()
+        watcher.start()
+        await put(metastore, b"a/1")
+        registrar = Registrar(metastore, node(), clock)
+        await registrar.start([drive()])
+        await eventually_async(lambda: told.calls == 1 and seen.calls > 1 and lost.calls > 1)
+        await put(metastore, b"a/2")
+        await eventually_async(lambda: told.calls > 1)
+        for one in (registrar, view, mirror, watcher):
+            await one.close()
+
+    asyncio.run(scene())
+
+
+def test_drives_are_asked_again_after_a_fault(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("gateway.objects.topology.POLL_SECONDS", 0.01)
+
+    async def scenario(f: Fixture) -> None:
+        fault, poll = Faulty(), f.topology.poll
+
+        async def faulty() -> None:
+            fault()
+            await poll()
+
+        monkeypatch.setattr(f.topology, "poll", faulty)
+        await eventually_async(lambda: fault.calls > 2)
+
+    run_store(one_node(tmp_path), scenario)
+
+
+def test_a_node_whose_registration_broke_leaves_all_the_same() -> None:
+    class Breaks(MemoryMetastore):
+        breaks = False
+
+        async def lease_keep_alive(self, lease: int) -> int:
+            if self.breaks:
+                raise KeyError("nobody expected this")
+            return await super().lease_keep_alive(lease)
+
+    async def scene() -> None:
+        metastore = Breaks(SystemClock())
+        registrar = Registrar(metastore, node(), SystemClock())
+        await registrar.start([drive()])
+        metastore.breaks = True
+        registrar.update([])
+        await eventually_async(registrar.failed.done)
+        await registrar.close()
+        assert await metastore.get_many([node_key("n1:9100")]) == (None,)
+        with pytest.raises(KeyError):
+            registrar.failed.result()
+
+    asyncio.run(scene())
+
+
+def test_a_group_fails_only_when_all_have_ended() -> None:
+    async def scenario() -> None:
+        ended = []
+
+        async def work(turns: int, error: Exception | None) -> int:
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            ended.append(turns)
+            if error is not None:
+                raise error
+            return turns
+
+        assert await gather_all([work(2, None), work(1, None)]) == [2, 1]
+        ended.clear()
+        with pytest.raises(KeyError):
+            await gather_all([work(3, None), work(2, KeyError()), work(1, ValueError())])
+        assert ended == [1, 2, 3]
+
+    asyncio.run(scenario())

@@ -1,0 +1,226 @@
+"""Renewed certificate files take effect without a restart."""
+
+import asyncio
+import logging
+import shutil
+import socket
+import ssl
+import subprocess
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from gateway.http.server import serve_http
+from gateway.http.settings import HttpSettings
+from gateway.http_client.client import Place, connect
+from ops.admin.api.app import health_app
+from ops.admin.api.server import AdminPort
+from ops.processes.node.process import server_tls
+from placement.rpc.handshake import ClusterKey
+from placement.rpc.server import RpcServer
+from placement.runtime import tls
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.tls import TlsFiles, client_context, server_context, system_authorities
+from tests.support.doubles.certificates import documented_certificates
+from tests.support.etcd_operator import write_certificates
+
+Serving = Callable[[socket.socket, str, str], Any]
+
+
+def shown(port: int) -> bytes:
+    """The certificate that a new connection is shown."""
+    return ssl.PEM_cert_to_DER_cert(ssl.get_server_certificate(("127.0.0.1", port), timeout=5))
+
+
+def der(file: Path) -> bytes:
+    return ssl.PEM_cert_to_DER_cert(file.read_text())
+
+
+@asynccontextmanager
+async def s3_port(listener: socket.socket, certificate: str, key: str) -> AsyncIterator[None]:
+    shutdown, started = asyncio.Event(), asyncio.Event()
+    serving = asyncio.create_task(
+        serve_http(
+            listener,
+            None,  # type: ignore[arg-type]  # nothing is asked
+            tls_cert=certificate,
+            tls_key=key,
+            shutdown=shutdown,
+            drain_seconds=0.1,
+            settings=HttpSettings(),
+            clock=SystemClock(),
+            randomness=SystemRandomness(),
+            started=started,
+        )
+    )
+    await started.wait()
+    yield
+    shutdown.set()
+    await serving
+
+
+@asynccontextmanager
+async def admin_port(listener: socket.socket, certificate: str, key: str) -> AsyncIterator[None]:
+    port = AdminPort(listener, health_app(lambda: None, lambda: b""), certificate, key)  # type: ignore[arg-type,return-value]
+    await port.start()
+    yield
+    await port.stop()
+
+
+@asynccontextmanager
+async def node_port(listener: socket.socket, certificate: str, key: str) -> AsyncIterator[None]:
+    port = listener.getsockname()[1]
+    listener.close()
+    server = RpcServer({}, name="node")
+    files = server_tls(Path(certificate), Path(key))
+    await server.listen_tcp("127.0.0.1", port, ClusterKey(bytes(32)), files)
+    yield
+    await server.close()
+
+
+@pytest.mark.parametrize("serving", [s3_port, admin_port, node_port])
+def test_every_port_shows_a_renewed_certificate(tmp_path: Path, serving: Serving) -> None:
+    """Also while only one of the two files is replaced: then it is the former."""
+    write_certificates(tmp_path)
+    (tmp_path / "new").mkdir()
+    write_certificates(tmp_path / "new")
+    certificate, key = tmp_path / "server.pem", tmp_path / "server.key"
+    old, new = der(certificate), der(tmp_path / "new" / "server.pem")
+
+    async def scene() -> None:
+        listener = socket.create_server(("127.0.0.1", 0))
+        port = listener.getsockname()[1]
+        async with serving(listener, str(certificate), str(key)):
+            assert await asyncio.to_thread(shown, port) == old
+            (tmp_path / "new" / "server.pem").rename(certificate)
+            assert await asyncio.to_thread(shown, port) == old
+            (tmp_path / "new" / "server.key").rename(key)
+            assert await asyncio.to_thread(shown, port) == new
+
+    asyncio.run(scene())
+
+
+def test_files_that_cannot_be_used_are_told_once(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    write_certificates(tmp_path)
+    context = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
+    (tmp_path / "server.key").write_text("half a key")
+    with caplog.at_level(logging.WARNING):
+        for _ in range(3):
+            context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
+    assert len(caplog.records) == 1
+    assert "the former stay" in caplog.text
+    with pytest.raises(ssl.SSLError):
+        server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
+
+
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str = "localhost") -> None:
+    """Both sides in memory. Raises ssl.SSLError."""
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    sides = [
+        client.wrap_bio(down, up, server_hostname=name),
+        server.wrap_bio(up, down, server_side=True),
+    ]
+    for _ in range(4):
+        for side in sides:
+            try:
+                side.do_handshake()
+            except ssl.SSLWantReadError:
+                continue
+
+
+def test_a_client_trusts_renewed_authorities(tmp_path: Path) -> None:
+    write_certificates(tmp_path)
+    client = client_context(TlsFiles(str(tmp_path / "ca.pem")))
+    files = str(tmp_path / "server.pem"), str(tmp_path / "server.key")
+    handshake(client, server_context(*files))
+    shutil.copytree(tmp_path, tmp_path / "former")
+    write_certificates(tmp_path)
+    handshake(client, server_context(*files))
+    former = tmp_path / "former"
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(client, server_context(str(former / "server.pem"), str(former / "server.key")))
+
+
+@pytest.fixture
+def strict(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Contexts as Python 3.13 makes them."""
+    made = ssl.create_default_context
+
+    def create(*arguments: Any, **options: Any) -> ssl.SSLContext:
+        context = made(*arguments, **options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", create)
+
+
+@pytest.mark.usefixtures("strict")
+def test_private_authorities_without_newer_extensions_are_trusted(tmp_path: Path) -> None:
+    """Names are checked all the same, and certificates of others refused."""
+    write_certificates(tmp_path)
+    server = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
+    authorities = str(tmp_path / "ca.pem")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(ssl.create_default_context(cafile=authorities), server)
+    client = client_context(TlsFiles(authorities))
+    handshake(client, server)
+    with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+        handshake(client, server, "elsewhere")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(client_context(), server)
+
+
+def test_what_an_operator_trusts_need_not_be_a_root(tmp_path: Path) -> None:
+    """Files of authorities often hold the one that signs, and not who vouches for that."""
+    write_certificates(tmp_path)
+    server = server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
+    client = client_context(TlsFiles(str(tmp_path / "server.pem")))
+    handshake(client, server)
+    with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
+        handshake(client, server, "elsewhere")
+
+
+@pytest.mark.usefixtures("strict")
+def test_the_documented_authority_passes_the_strict_checks(tmp_path: Path) -> None:
+    documented_certificates(tmp_path)
+    server = server_context(str(tmp_path / "localhost.crt"), str(tmp_path / "localhost.key"))
+    handshake(ssl.create_default_context(cafile=str(tmp_path / "ca.crt")), server)
+
+
+@pytest.mark.usefixtures("strict")
+def test_a_certificate_may_vouch_for_itself(tmp_path: Path) -> None:
+    """As that of the store does to its console, under whatever name it is reached."""
+    write_certificates(tmp_path)
+    certificate, key = str(tmp_path / "server.pem"), str(tmp_path / "server.key")
+
+    async def scene() -> None:
+        listener = socket.create_server(("127.0.0.2", 0))
+        port = listener.getsockname()[1]
+        async with s3_port(listener, certificate, key):
+            connection = await connect(Place("https", "127.0.0.2", port), certificate)
+            connection.close()
+            with pytest.raises(ssl.SSLCertVerificationError):
+                await connect(Place("https", "127.0.0.2", port), str(tmp_path / "client.pem"))
+
+    asyncio.run(scene())
+
+
+def test_the_systems_authorities_are_found_in_file_and_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("file", "folder"):
+        (tmp_path / name).mkdir()
+        write_certificates(tmp_path / name)
+    in_file, in_folder = tmp_path / "file" / "ca.pem", tmp_path / "folder" / "ca.pem"
+    subprocess.run(["openssl", "rehash", str(in_folder.parent)], check=True, capture_output=True)
+    monkeypatch.setenv("SSL_CERT_FILE", str(in_file))
+    monkeypatch.setenv("SSL_CERT_DIR", str(in_folder.parent))
+    found = system_authorities()
+    for file in (in_file, in_folder):
+        assert found.count(file.read_bytes().strip()) == 1
+    assert tls.watched(TlsFiles())[0] == str(in_file)

@@ -1,0 +1,140 @@
+"""Duties rest between their steps while clients are served, and look things up beside the event loop."""
+
+import asyncio
+import os
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from ops.keeper.metadata_snapshots import Snapshot
+from placement.ids import BlobId
+from placement.metastore.interface import Range, RangeResult
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.yielding import CALLS_A_SECOND, REST_FACTOR, REST_SECONDS_MAX, Yielding
+from storage_node.interface import Outcome, ShardId
+from storage_node.io.files import RealFiles
+from storage_node.node import DELETES_AT_ONCE, Node
+from tests.contract.test_node import node_config
+from tests.support.doubles.metadata_doubles import SeededRandomness
+from tests.support.doubles.snapshot_store import Store, run
+from tests.unit.storage_node.test_node_faults import put
+
+STEP_SECONDS = 0.001
+
+
+class SleeplessClock(SystemClock):
+    """Tells how long somebody would have slept."""
+
+    def __init__(self) -> None:
+        self.at = 0.0
+        self.slept = 0.0
+
+    def monotonic(self) -> float:
+        return self.at
+
+    async def sleep(self, seconds: float) -> None:
+        self.slept += seconds
+
+
+@pytest.mark.parametrize(
+    ("calls_a_second", "pressure", "rests"),
+    [(0, 0.0, False), (CALLS_A_SECOND / 2, 0.0, False), (500, 0.0, True), (0, 0.9, True)],
+)
+def test_background_work_rests_only_while_clients_are_served(
+    calls_a_second: float, pressure: float, rests: bool
+) -> None:
+    clock = SleeplessClock()
+    yielding = Yielding(clock, lambda: pressure)
+    yielding.calls = lambda: int(calls_a_second * clock.at)
+
+    async def work(steps: int) -> float:
+        clock.slept = 0.0
+        for _ in range(steps):
+            began = clock.at
+            clock.at += STEP_SECONDS
+            await yielding.rest(began)
+        return clock.slept
+
+    asyncio.run(work(200))
+    slept = asyncio.run(work(100))
+    assert slept == pytest.approx(100 * STEP_SECONDS * REST_FACTOR if rests else 0.0)
+    clock.at += 60.0  # one long step: a disk that seeks
+    assert asyncio.run(work(1)) <= REST_SECONDS_MAX
+
+
+def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Path) -> None:
+    """Its statements would keep commits waiting."""
+
+    async def scene() -> None:
+        node = await Node.open(
+            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+        )
+        drives = [report.drive for report in node.reports()]
+        known = [(await put(node, drives))[0] for _ in range(5)]
+        for drive in node._care.drives.values():
+            await drive.write_back()
+        known.append((await put(node, drives))[0])  # not written back yet
+        statements: list[str] = []
+        for drive in node._care.drives.values():
+            drive.index._reader.set_trace_callback(statements.append)
+        absent = [BlobId(os.urandom(16)) for _ in range(300)]
+        found = await node.locate([*absent, *known])
+        await node.holders([*absent, *known])
+        assert statements == []
+        assert found[:300] == ((),) * 300
+        for blob, infos in zip(known, found[300:], strict=True):
+            assert {(info.drive, info.shard.blob) for info in infos} == {(d, blob) for d in drives}
+        await node.close()
+
+    asyncio.run(scene())
+
+
+def test_writes_go_between_the_deletes_of_many_shards(tmp_path: Path) -> None:
+    async def scene() -> None:
+        node = await Node.open(
+            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+        )
+        drives = [report.drive for report in node.reports()]
+        blobs = [(await put(node, drives))[0] for _ in range(6 * DELETES_AT_ONCE)]
+        shards = [(drive, ShardId(blob, n)) for blob in blobs for n, drive in enumerate(drives)]
+        deleting = asyncio.create_task(node.delete(shards))
+        await asyncio.sleep(0)
+        await put(node, drives)
+        assert not deleting.done()
+        assert set(await deleting) == {Outcome.DONE}
+        assert await node.locate(blobs) == ((),) * len(blobs)
+        await node.close()
+
+    asyncio.run(scene())
+
+
+def test_a_copy_rests_between_pages_while_processors_are_scarce(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def story(store: Store) -> None:
+        await store.fill(700)
+        await store.duty.work()
+        read = store.metastore.range
+
+        async def slow(request: Range) -> RangeResult:
+            store.clock.now += 0.001
+            return await read(request)
+
+        monkeypatch.setattr(store.metastore, "range", slow)
+        took = []
+        for pressure in (0.0, 0.9):
+            copying = Snapshot(
+                store.metastore,
+                store.objects,
+                store.clock,
+                SeededRandomness(2),
+                partial(float, pressure),
+            )
+            parts, began = (await store.state()).parts, store.clock.now
+            await copying.work()
+            assert (await store.state()).parts == parts + 1
+            took.append(store.clock.now - began)
+        assert took[1] > 5 * took[0]
+
+    run(story, monkeypatch)

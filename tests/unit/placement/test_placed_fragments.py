@@ -1,0 +1,27 @@
+"""When the checksums of stored fragments say where these belong."""
+
+import dataclasses
+
+import pytest
+
+from gateway.metadata import keys
+from placement.codec import CHECKSUM_SIZE_BYTES, checksum_bytes
+from placement.ids import Epoch
+from tests.unit.gateway.objects.test_objects import LARGE, STRIPE, Fixture, run, three_nodes
+
+
+@pytest.mark.parametrize("is_placed", [False, True])
+def test_under_a_map_that_version_0_1_0_reads_it_can_read_large_blobs_too(is_placed: bool) -> None:
+    fixture = three_nodes()
+    now = dataclasses.replace(fixture.map, balanced=True, fragments_placed=is_placed)
+    fixture.metastore.put(keys.map_epoch(Epoch(1)), now.encode())
+
+    async def scenario(f: Fixture) -> None:
+        await f.write(bytes(LARGE))
+        for node in f.nodes.values():
+            for drive in node.drives.values():
+                ((body, _),) = drive.shards.values()
+                fragment = bytes(body[CHECKSUM_SIZE_BYTES:][: STRIPE // 4])
+                assert (checksum_bytes(fragment) != body[:CHECKSUM_SIZE_BYTES]) is is_placed
+
+    run(fixture, scenario)

@@ -1,0 +1,184 @@
+"""Compaction leaves the event loop to others, and says what ails a drive."""
+
+import asyncio
+import contextlib
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from placement.ids import BlobId, DriveId
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive.segments import segment_name
+from storage_node.index.index import IndexDamaged
+from storage_node.interface import DriveCondition, ShardId
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from tests.contract.test_node import body_of, copies, node_config, until
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.node_calls import put_shards
+from tests.unit.storage_node.test_node_faults import commit_files, play, report_of
+
+
+async def fill_and_empty(node: Node, drive: DriveId) -> None:
+    """A segment that is to be compacted."""
+    body, blobs = body_of(b"x"), [os.urandom(16) for _ in range(8000)]
+    for at in range(0, len(blobs), 1000):
+        shards = [one for blob in blobs[at : at + 1000] for one in copies([drive], blob, body, 1)]
+        await put_shards(node, shards, [body])
+    await node.delete([(drive, ShardId(BlobId(blob), 0)) for blob in blobs[:-500]])
+
+
+def test_an_index_that_compaction_cannot_read_is_made_anew(tmp_path: Path) -> None:
+    """It broke off every second, and the drive went on as if it were well."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        await fill_and_empty(node, drives[0])
+
+        def damaged(key: bytes) -> bytes | None:
+            raise IndexDamaged("as told")
+
+        node._care.drives[drives[0]].index.find = damaged  # type: ignore[method-assign]
+        await node.tend()
+        assert report_of(node, 0).condition is DriveCondition.FAILED
+
+        async def is_back() -> bool:
+            await node.tend()
+            return report_of(node, 0).condition is DriveCondition.UP
+
+        await until(is_back)
+
+    play(tmp_path, scene)
+
+
+def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_path: Path) -> None:
+    """Where the index has no room for it: a process that was killed then lost the shard."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive = node._care.drives[drives[0]]
+        change = drive.index._writer.execute
+        await commit_files(node, drives[:1])
+        await drive.write_back()
+        (pages,) = change("PRAGMA page_count").fetchone()
+        change(f"PRAGMA max_page_count = {pages}")
+        blob, _ = await commit_files(node, drives[:1])
+        await fill_and_empty(node, drives[0])
+        for _ in range(2):
+            await node.tend()
+        shutil.copytree(tmp_path, tmp_path / "killed")
+        node = await Node.open(
+            node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
+        )
+
+        async def is_found() -> bool:  # the index may be made anew first
+            (found,) = await node.locate([blob])
+            return [info.drive for info in found] == drives[:1]
+
+        await until(is_found)
+        await node.close()
+
+    play(tmp_path, scene)
+
+
+def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
+    tmp_path: Path,
+) -> None:
+    """An index without room still has the older entry, and an earlier segment tells that this one ended."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive = node._care.drives[drives[0]]
+        change = drive.index._writer.execute
+        blob, _ = await commit_files(node, drives[:1])
+        await drive.write_back()
+        (pages,) = change("PRAGMA page_count").fetchone()
+        change(f"PRAGMA max_page_count = {pages}")
+        await node.delete([(drives[0], ShardId(blob, 0))])
+        assert drive.log.active is not None
+        first, body = drive.log.active.id, body_of(b"x" * 1000)
+        while drive.log.active.id == first:  # what lives on there keeps that segment
+            shards = [
+                one for _ in range(50) for one in copies(drives[:1], os.urandom(16), body, 1000)
+            ]
+            await put_shards(node, shards, [body])
+        await commit_files(node, drives[:1], blob=blob)
+        await fill_and_empty(node, drives[0])
+        for _ in range(2):
+            await node.tend()
+        shutil.copytree(tmp_path, tmp_path / "killed")
+        node = await Node.open(
+            node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
+        )
+
+        async def is_found() -> bool:  # the index may be made anew first
+            (found,) = await node.locate([blob])
+            return [info.drive for info in found] == drives[:1]
+
+        await until(is_found)
+        await node.close()
+
+    play(tmp_path, scene)
+
+
+@pytest.mark.parametrize("is_quota", [False, True])
+def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_quota: bool
+) -> None:
+    """It tried for ever to copy what lives of an earlier one."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive, body = node._care.drives[drives[0]], body_of(b"x" * 1000)
+        blobs: dict[int, list[bytes]] = {}
+        while len(blobs) < 3:
+            some = [os.urandom(16) for _ in range(50)]
+            await put_shards(
+                node, [c for b in some for c in copies(drives[:1], b, body, 1000)], [body]
+            )
+            assert drive.log.active is not None
+            blobs.setdefault(drive.log.active.id, []).extend(some)
+        (one, first), (_, second), (last, _) = blobs.items()
+        gone = [*first[: len(first) * 2 // 3], *second]
+        await node.delete([(drives[0], ShardId(BlobId(blob), 0)) for blob in gone])
+        files.folder(tmp_path / "drive1").full = True
+        if is_quota:
+            monkeypatch.setattr(files, "space", RealFiles().space)
+            drive.filled("as told")
+        for _ in range(2):
+            await node.tend()
+        left = sorted(os.listdir(tmp_path / "drive1/segments"))
+        assert left == [segment_name(one), segment_name(last)]
+
+    play(tmp_path, scene)
+
+
+def test_others_have_their_turn_while_a_segment_of_many_small_shards_is_compacted(
+    tmp_path: Path,
+) -> None:
+    """All its records were looked for in the index in one go: clients waited up to seconds."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        await fill_and_empty(node, drives[0])
+        index = node._care.drives[drives[0]].index
+        find, looked, most = index.find, 0, 0
+
+        def counted(key: bytes) -> bytes | None:
+            nonlocal looked, most
+            looked += 1
+            most = max(most, looked)
+            return find(key)
+
+        async def others() -> None:
+            nonlocal looked
+            while True:
+                await asyncio.sleep(0)
+                looked = 0
+
+        index.find = counted  # type: ignore[method-assign]
+        turns = asyncio.create_task(others())
+        await node.tend()
+        turns.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await turns
+        assert 0 < most <= 256
+
+    play(tmp_path, scene)

@@ -1,0 +1,248 @@
+"""What opening a drive reads does not grow with what it holds."""
+
+import asyncio
+import os
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+from typing import TypeVar
+
+from placement.metastore.interface import Put, Txn
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.formats.segment_record import shard_key
+from storage_node.index.index import Index
+from storage_node.interface import DriveCondition
+from storage_node.io.files import RealFiles
+from storage_node.io.offload import InlineOffload
+from storage_node.node import Node
+from tests.contract.test_node import node_config
+from tests.support.waiting import eventually_async
+from tests.unit.storage_node.test_node_faults import put
+
+T = TypeVar("T")
+
+
+def read_bytes() -> int:
+    """What this thread has read from files."""
+    return read_of_thread("rchar:")
+
+
+def read_of_thread(fact: str) -> int:
+    facts = Path("/proc/thread-self/io").read_text().split()
+    return int(facts[facts.index(fact) + 1])
+
+
+def index_of(path: Path, shards: int) -> None:
+    index = Index(str(path))
+    keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
+    index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
+    index.write_back(dict.fromkeys(keys[:7], b""), {}, {})
+    index.write_back(dict.fromkeys(keys[7:20], bytes(28)), {}, {})
+    index.close()
+
+
+def test_an_index_is_opened_without_reading_its_rows(tmp_path: Path) -> None:
+    cost = {}
+    for shards in (100, 50_000):
+        index_of(tmp_path / str(shards), shards)
+        before = read_bytes()
+        index = Index(str(tmp_path / str(shards)))
+        cost[shards] = read_bytes() - before
+        assert index.count == shards - 7
+        index.abandon()
+    assert cost[50_000] < cost[100] + 20_000
+
+
+def test_a_drive_is_opened_without_reading_what_it_holds(tmp_path: Path) -> None:
+    cost = {}
+
+    async def opened(folder: Path) -> Node:
+        return await Node.open(
+            node_config(folder, drives=1),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            offload=InlineOffload(),  # in this thread, whose reads are counted
+            tended=False,
+        )
+
+    async def scene(shards: int) -> None:
+        folder = tmp_path / str(shards)
+        folder.mkdir()
+        node = await opened(folder)
+        (drive,) = node._care.drives.values()
+        keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
+        drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
+        drive.index.reload()
+        await node.close()
+        before = read_bytes()
+        node = await opened(folder)
+        cost[shards] = read_bytes() - before
+        assert node.reports()[0].shards == shards
+        await node.close()
+
+    for shards in (100, 50_000):
+        asyncio.run(scene(shards))
+    assert cost[50_000] < cost[100] + 100_000
+
+
+def test_the_metadata_is_opened_without_reading_all_of_it(tmp_path: Path) -> None:
+    cost = {}
+
+    async def scene(count: int) -> None:
+        path = str(tmp_path / f"{count}.sqlite")
+        owner = SqliteOwner(path, SystemClock())
+        for start in range(0, count, 100):
+            puts = [Put(b"o/%08d" % n, bytes(200)) for n in range(start, start + 100)]
+            owner.submit(Txn((), tuple(puts)))
+        await owner.txn(Txn((), (Put(b"last", b""),)))
+        await owner.close()
+        before = read_bytes()
+        owner = SqliteOwner(path, SystemClock())
+        cost[count] = read_bytes() - before
+        assert await owner.get_many([b"last"]) != (None,)
+        await owner.close()
+
+    for count in (100, 20_000):
+        asyncio.run(scene(count))
+    assert cost[20_000] < cost[100] + 100_000
+
+
+class CountedFiles(RealFiles):
+    """Remembers which files were opened, and how often the disk was asked for names."""
+
+    def __init__(self) -> None:
+        self.opened: list[str] = []
+        self.looks = 0
+
+    def open(self, path: str, flags: int) -> int:
+        self.opened.append(path)
+        return super().open(path, flags)
+
+    def stat(self, path: str) -> os.stat_result:
+        self.looks += 1
+        return super().stat(path)
+
+    def listdir(self, path: str) -> list[str]:
+        self.looks += 1
+        return super().listdir(path)
+
+
+def test_after_a_stop_in_good_order_only_the_last_segment_is_opened(tmp_path: Path) -> None:
+    config = node_config(tmp_path, drives=1)
+
+    async def scene() -> None:
+        files = CountedFiles()
+        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        (drive,) = [report.drive for report in node.reports()]
+        while len(list((tmp_path / "drive1" / "segments").iterdir())) < 4:
+            await put(node, [drive], os.urandom(60_000))
+        held = node.reports()[0].shards
+        await node.close()
+        files.opened.clear()
+        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        assert len({path for path in files.opened if "/segments/" in path}) == 1
+        assert node.reports()[0].shards == held
+        await node.close()
+
+    asyncio.run(scene())
+
+
+SEEK_SECONDS = 0.008
+DISK_BYTES_PER_SECOND = 150e6
+
+
+class ApartOffload(InlineOffload):
+    """In this thread, whose reads are counted, but for what goes on beside the drive's work."""
+
+    def __call__(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+        if "ShardCount" in work.__qualname__:
+            return asyncio.get_running_loop().run_in_executor(None, work)
+        return super().__call__(work)
+
+
+async def seconds_to_open(folder: Path) -> float:
+    """After a power cut, were the drive a hard disk that seeks for all that it is asked."""
+    files = CountedFiles()
+    calls, size = read_of_thread("syscr:"), read_of_thread("rchar:")
+    node = await Node.open(
+        node_config(folder, drives=1),
+        files,
+        SystemClock(),
+        SystemRandomness(),
+        offload=ApartOffload(),
+        boot_id="the next one",
+        tended=False,
+    )
+    calls, size = read_of_thread("syscr:") - calls, read_of_thread("rchar:") - size
+    (report,) = node.reports()
+    await node.close()
+    assert report.condition is DriveCondition.RECOVERING
+    seeks = calls + len(files.opened) + files.looks
+    return seeks * SEEK_SECONDS + size / DISK_BYTES_PER_SECOND
+
+
+def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path) -> None:
+    async def cut(folder: Path, shards: int, segments: int) -> Path:
+        node = await Node.open(
+            node_config(folder / "before", drives=1),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            tended=False,
+        )
+        (drive,) = node._care.drives.values()
+        keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
+        drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
+        while len(os.listdir(f"{drive.root}/segments")) < segments:
+            await put(node, [drive.id], os.urandom(100_000))
+        await drive.write_back(durably=True)
+        # SQLite reads its log, of 32 MB at most, in one go: no call is a seek.
+        drive.index._run("PRAGMA wal_checkpoint(TRUNCATE)")
+        await put(node, [drive.id])
+        shutil.copytree(drive.root, folder / "after" / "drive1")
+        await node.close()
+        return folder / "after"
+
+    async def seconds(shards: int, segments: int) -> float:
+        folder = tmp_path / str(shards)
+        (folder / "before").mkdir(parents=True)
+        return await seconds_to_open(await cut(folder, shards, segments))
+
+    few, many = asyncio.run(seconds(100, 2)), asyncio.run(seconds(50_000, 12))
+    assert many < few + 0.1
+    assert many < 5
+
+
+def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
+    tmp_path: Path,
+) -> None:
+    """An earlier version wrote it."""
+    config = node_config(tmp_path, drives=1)
+
+    async def scene() -> None:
+        async def opened() -> Node:
+            return await Node.open(
+                config, RealFiles(), SystemClock(), SystemRandomness(), tended=False
+            )
+
+        node = await opened()
+        (drive,) = [report.drive for report in node.reports()]
+        for _ in range(9):
+            await put(node, [drive])
+        await node.close()
+        index = Index(str(tmp_path / "drive1" / "index.sqlite"))
+        index._run("DELETE FROM meta WHERE name = 'shards'")
+        index.abandon()
+        node = await opened()
+        assert node.reports()[0].shards > 0
+        await put(node, [drive])
+        await eventually_async(lambda: node.reports()[0].shards == 10, 10)
+        await node.close()
+        node = await opened()
+        assert node._care.drives[drive].index.is_counted
+        assert node.reports()[0].shards == 10
+        await node.close()
+
+    asyncio.run(scene())

@@ -1,0 +1,290 @@
+"""A drive's identity file: what is wrong in it costs at most that drive, and the segments mend it."""
+
+import asyncio
+import shutil
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from ops.config.process_settings import DriveEntry
+from ops.processes.storage.metadata_opening import never_used
+from placement.ids import DriveId, Slot
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive import supervisor as drive_supervisor
+from storage_node.drive.identification import DriveFolder, identify
+from storage_node.drive.segments import segment_name
+from storage_node.formats.identity import (
+    IDENTITY_NAME,
+    DriveIdentity,
+    DriveRefused,
+    IdentityDamaged,
+    decode_identity,
+    read_identity,
+)
+from storage_node.formats.layout import INDEX_NAME, SEGMENTS
+from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encode_segment_header
+from storage_node.interface import DriveCondition, DriveReport
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from tests.contract.test_node import CLUSTER, node_config
+from tests.support.waiting import eventually_async
+from tests.unit.storage_node.drive.test_shard_identity import store
+
+DRIVE = DriveId(bytes(range(16)))
+IDENTITY = DriveIdentity(CLUSTER, DRIVE, Slot(1), 1, True)
+OF_FORMAT_1 = f"""{{
+ "format_version": 1,
+ "min_reader_version": 1,
+ "cluster_id": "{CLUSTER.hex()}",
+ "drive_id": "{DRIVE.hex()}",
+ "slot": 1,
+ "incarnation": 1,
+ "adopted_by_drives_flag": true
+}}
+""".encode()
+"""As version 0.1.0 wrote it."""
+
+
+class UnflushedFiles(RealFiles):
+    def fdatasync(self, fd: int) -> None:
+        """Nothing is cut off here."""
+
+    def fsync(self, fd: int) -> None:
+        """Likewise."""
+
+
+def flips(data: bytes) -> list[bytes]:
+    """The bytes with each bit flipped in turn."""
+    number = int.from_bytes(data, "big")
+    return [(number ^ (1 << bit)).to_bytes(len(data), "big") for bit in range(8 * len(data))]
+
+
+def test_no_flipped_bit_makes_another_identity() -> None:
+    for damaged in flips(IDENTITY.encode()):
+        try:
+            identity = decode_identity(damaged, "/drive")
+        except IdentityDamaged:
+            continue
+        assert identity == IDENTITY
+
+
+@pytest.mark.parametrize("may_adopt", [True, False])
+def test_no_flipped_bit_in_a_file_of_format_1_refuses_the_store_or_makes_another_drive(
+    tmp_path: Path, may_adopt: bool
+) -> None:
+    files = UnflushedFiles()
+    (tmp_path / SEGMENTS).mkdir()
+    (tmp_path / SEGMENTS / segment_name(3)).write_bytes(encode_segment_header(DRIVE, 3))
+    folder = DriveFolder(str(tmp_path), Slot(1), CLUSTER, 1, DRIVE, may_adopt)
+    path = tmp_path / IDENTITY_NAME
+    out = 0
+    for damaged in [OF_FORMAT_1, *flips(OF_FORMAT_1)]:
+        path.write_bytes(damaged)
+        try:
+            identity = identify(files, SystemRandomness(), folder)
+        except IdentityDamaged:
+            out += 1  # it says that it has seen a later life of the metadata
+            continue
+        assert identity is not None
+        assert (identity.cluster_id, identity.drive, identity.slot) == (CLUSTER, DRIVE, 1)
+    assert out < 8
+
+
+def serve(folder: Path, expected: list[DriveId] | None = None) -> list[DriveReport]:
+    """Open three drives, use them once their indexes are whole, and close them; what the node said of them."""
+
+    async def main() -> list[DriveReport]:
+        node = await Node.open(
+            node_config(folder, expected=expected),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            tended=False,
+        )
+        try:
+            await eventually_async(
+                lambda: all(r.condition is not DriveCondition.RECOVERING for r in node.reports())
+            )
+            used = [r.drive for r in node.reports() if r.condition is DriveCondition.UP]
+            await store(node, used, b"x")
+            return list(node.reports())
+        finally:
+            await node.close()
+
+    return asyncio.run(main())
+
+
+DAMAGES: dict[str, Callable[[Path], object]] = {
+    "garbled": lambda path: path.write_bytes(b"\x00\xff{" + path.read_bytes()),
+    "empty": lambda path: path.write_bytes(b""),
+    "cut": lambda path: path.write_bytes(path.read_bytes()[:-30]),
+    "zeros": lambda path: path.write_bytes(bytes(path.stat().st_size)),
+    "gone": lambda path: path.unlink(),
+    "another drive's": lambda path: path.write_bytes(
+        (path.parent.parent / "drive1" / IDENTITY_NAME).read_bytes()
+    ),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+def test_a_damaged_identity_is_written_anew_from_what_the_segments_say(
+    tmp_path: Path, damage: str
+) -> None:
+    drives = [report.drive for report in serve(tmp_path)]
+    before = read_identity(RealFiles(), str(tmp_path / "drive2"))
+    DAMAGES[damage](tmp_path / "drive2" / IDENTITY_NAME)
+    reports = serve(tmp_path, drives)
+    assert [(report.drive, report.condition) for report in reports] == [
+        (drive, DriveCondition.UP) for drive in drives
+    ]
+    assert reports[1].shards == 2
+    assert [bool(report.mended) for report in reports] == [False, True, False]
+    assert "its identity file" in reports[1].mended
+    assert read_identity(RealFiles(), str(tmp_path / "drive2")) == before
+
+
+def test_the_segments_can_tell_whose_a_drive_is_also_after_one_of_them_was_struck(
+    tmp_path: Path,
+) -> None:
+    drives = [report.drive for report in serve(tmp_path)]
+    (segment,) = (tmp_path / "drive2" / SEGMENTS).iterdir()
+    segment.write_bytes(b"\xff" + segment.read_bytes()[1:])
+    assert "the header of a segment" in serve(tmp_path, drives)[1].mended
+    (tmp_path / "drive2" / IDENTITY_NAME).write_bytes(b"")
+    assert serve(tmp_path, drives)[1].condition is DriveCondition.UP
+
+
+@pytest.mark.parametrize("damage", ["empty", "cut", "zeros", "gone"])
+def test_an_index_that_is_made_anew_is_told_of(tmp_path: Path, damage: str) -> None:
+    drives = [report.drive for report in serve(tmp_path)]
+    DAMAGES[damage](tmp_path / "drive2" / INDEX_NAME)
+    reports = serve(tmp_path, drives)
+    assert ["its index" in report.mended for report in reports] == [False, True, False]
+    assert not any(report.mended for report in serve(tmp_path, drives))
+
+
+def test_a_drive_in_use_mends_what_says_whose_it_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(drive_supervisor, "NAMES_SECONDS", 0.0)
+
+    async def main() -> None:
+        node = await Node.open(
+            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+        )
+        try:
+            await store(node, [report.drive for report in node.reports()], b"x")
+            (segment,) = (tmp_path / "drive1" / SEGMENTS).iterdir()
+            identity = tmp_path / "drive1" / IDENTITY_NAME
+            names = [path.read_bytes()[:SEGMENT_HEADER_SIZE_BYTES] for path in (identity, segment)]
+            for path in (identity, segment):
+                with path.open("r+b") as file:
+                    file.write(b"\xff")
+            inode = identity.stat().st_ino
+            await node.tend()
+            assert names == [
+                path.read_bytes()[:SEGMENT_HEADER_SIZE_BYTES] for path in (identity, segment)
+            ]
+            assert identity.stat().st_ino == inode  # its lock is on that
+            report = node.reports()[0]
+            assert report.condition is DriveCondition.UP
+            assert "its identity file" in report.mended
+            assert "the header of a segment" in report.mended
+        finally:
+            await node.close()
+
+    asyncio.run(main())
+
+
+def test_metadata_is_given_up_only_where_every_drive_was_seen_empty(tmp_path: Path) -> None:
+    made_here, mount = (
+        DriveEntry(str(tmp_path / "a"), True, 0),
+        DriveEntry(str(tmp_path / "b"), False, 1),
+    )
+    (tmp_path / "a").mkdir()
+    (tmp_path / "b").mkdir()
+    seen = DriveReport(DRIVE, mount.path, DriveCondition.UP, 1, 1, 0, 0, 0)
+    assert never_used([made_here, mount], {mount.path: seen})
+    assert not never_used([made_here, mount], {mount.path: msgspec.structs.replace(seen, shards=1)})
+    assert not never_used([made_here, mount], {})  # it may not be mounted
+    (tmp_path / "a" / IDENTITY_NAME).write_bytes(b"damaged")
+    assert not never_used([made_here, mount], {mount.path: seen})
+
+
+def test_a_drive_that_cannot_tell_who_it_is_stays_out_alone(tmp_path: Path) -> None:
+    drives = [report.drive for report in serve(tmp_path)]
+    for segment in (tmp_path / "drive2" / SEGMENTS).iterdir():
+        segment.unlink()
+    (tmp_path / "drive2" / IDENTITY_NAME).write_bytes(b"{}")
+    reports = serve(tmp_path, drives)
+    assert [report.condition for report in reports] == [
+        DriveCondition.UP,
+        DriveCondition.FAILED,
+        DriveCondition.UP,
+    ]
+    assert "is damaged" in reports[1].reason
+    for number in (1, 3):
+        (tmp_path / f"drive{number}" / IDENTITY_NAME).write_bytes(b"{}")
+        for segment in (tmp_path / f"drive{number}" / SEGMENTS).iterdir():
+            segment.unlink()
+    with pytest.raises(DriveRefused, match="is damaged"):
+        serve(tmp_path, drives)
+
+
+FOREIGN: dict[str, Callable[[Path], object]] = {
+    "files of somebody else": lambda drive: (drive / "notes.txt").touch(),
+    "folders without files": lambda drive: (drive / SEGMENTS).mkdir(),
+    "a copy of another drive": lambda drive: shutil.copytree(
+        drive.parent / "drive1", drive, dirs_exist_ok=True
+    ),
+    "another store's drive": lambda drive: (drive / IDENTITY_NAME).write_bytes(
+        replace(IDENTITY, cluster_id=b"\xff" * 16).encode()
+    ),
+}
+
+
+@pytest.mark.parametrize("content", FOREIGN)
+def test_a_drive_in_whose_folder_something_else_lies_stays_out_alone(
+    tmp_path: Path, content: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    drives = [report.drive for report in serve(tmp_path)]
+    drive = tmp_path / "drive2"
+    shutil.rmtree(drive)
+    drive.mkdir()
+    FOREIGN[content](drive)
+    before = sorted(drive.rglob("*"))
+    reports = serve(tmp_path, drives)
+    assert [(report.drive, report.condition) for report in reports] == [
+        (drives[0], DriveCondition.UP),
+        (drives[1], DriveCondition.FAILED),
+        (drives[2], DriveCondition.UP),
+    ]
+    assert f"drive {drive} stays out: {reports[1].reason}" in caplog.text
+    assert sorted(drive.rglob("*")) == before
+
+
+def test_a_new_drive_in_whose_folder_something_else_lies_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "drive2").mkdir()
+    (tmp_path / "drive2" / "notes.txt").touch()
+    with pytest.raises(DriveRefused, match="drive2 is not empty"):
+        serve(tmp_path)
+
+
+def test_a_drive_that_is_missing_at_the_start_is_named(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    drives = [report.drive for report in serve(tmp_path)]
+    shutil.rmtree(tmp_path / "drive2")
+    assert serve(tmp_path, drives)[1].condition is DriveCondition.MISSING
+    assert f"drive {tmp_path / 'drive2'} is missing" in caplog.text
+
+
+def test_an_identity_of_format_1_gets_its_checksum(tmp_path: Path) -> None:
+    (tmp_path / "drive2").mkdir()
+    path = tmp_path / "drive2" / IDENTITY_NAME
+    path.write_bytes(OF_FORMAT_1)
+    assert serve(tmp_path)[1].drive == DRIVE
+    assert path.read_bytes() == IDENTITY.encode()

@@ -1,0 +1,75 @@
+"""A process changes nothing on a drive before it holds the drive's lock."""
+
+import asyncio
+import dataclasses
+import shutil
+from pathlib import Path
+
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.formats.identity import IDENTITY_NAME
+from storage_node.interface import DriveCondition
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from tests.contract.test_node import node_config
+
+
+async def open_node(folder, incarnation):
+    config = dataclasses.replace(node_config(folder), incarnation=incarnation)
+    return await Node.open(config, RealFiles(), SystemClock(), SystemRandomness(), tended=False)
+
+
+def conditions(node):
+    return {report.condition for report in node.reports()}
+
+
+def identity_files(folder):
+    return [Path(drive.path, IDENTITY_NAME) for drive in node_config(folder).drives]
+
+
+def test_a_later_incarnation_does_not_take_drives_from_a_running_node(tmp_path):
+    async def scene():
+        first = await open_node(tmp_path, 1)
+        before = [file.read_bytes() for file in identity_files(tmp_path)]
+        second = await open_node(tmp_path, 2)
+        try:
+            await first.tend()
+            assert conditions(first) == {DriveCondition.UP}
+            assert conditions(second) == {DriveCondition.FAILED}
+            assert [file.read_bytes() for file in identity_files(tmp_path)] == before
+        finally:
+            await second.close()
+            await first.close()
+
+    asyncio.run(scene())
+
+
+def test_the_lock_survives_replacing_the_identity_file(tmp_path):
+    async def scene():
+        first = await open_node(tmp_path, 1)
+        for file in identity_files(tmp_path):
+            shutil.copy(file, tmp_path / "copy")
+            (tmp_path / "copy").rename(file)
+        second = await open_node(tmp_path, 1)
+        try:
+            assert conditions(second) == {DriveCondition.FAILED}
+        finally:
+            await second.close()
+            await first.close()
+
+    asyncio.run(scene())
+
+
+def test_a_drive_that_an_earlier_release_has_locked_is_left_alone(tmp_path):
+    async def scene():
+        await (await open_node(tmp_path, 1)).close()
+        files, (file, *_) = RealFiles(), identity_files(tmp_path)
+        before, lock = file.read_bytes(), files.lock(str(file))
+        node = await open_node(tmp_path, 2)
+        try:
+            assert "another process uses it" in node.reports()[0].reason
+            assert file.read_bytes() == before
+        finally:
+            files.close(lock)
+            await node.close()
+
+    asyncio.run(scene())

@@ -1,0 +1,272 @@
+"""Bits flip anywhere in the files of one drive: every read is right, nothing is deleted, and repair mends all."""
+
+import asyncio
+import random
+from collections.abc import Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+import pytest
+
+from gateway.metadata import keys
+from gateway.metadata.records import BlobRef, MapCurrent, ObjectRecord, encode
+from gateway.objects.store import ObjectStore
+from gateway.objects.topology import Topology
+from gateway.s3.checksums import Digests
+from ops.keeper.repair.repair import Repair, View
+from ops.keeper.repair.shard_scan import find
+from placement.cluster_map import ClusterMap, MapDrive
+from placement.errors import PeerUnavailable
+from placement.ids import BucketId, DriveId, Epoch, Slot
+from placement.metastore.interface import Put, Txn
+from placement.metastore.memory import MemoryMetastore
+from placement.rpc.client import RpcClient
+from placement.rpc.server import RpcServer
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.schemes import Scheme
+from storage_node.formats.identity import IDENTITY_NAME
+from storage_node.formats.shard import decode_envelope, encode_envelope
+from storage_node.interface import (
+    CommitShard,
+    GetShard,
+    NodePort,
+    Outcome,
+    ShardId,
+    ShardInfo,
+    StagedShard,
+)
+from storage_node.node import Node
+from storage_node.rpc.local_node import LocalNodeClient
+from storage_node.rpc.server import serve_node
+from tests.contract.test_node import node_config, write
+from tests.support.doubles.sweeps import ImmediateSweep
+from tests.unit.gateway.objects.test_objects import BytesBody
+from tests.unit.storage_node.drive.test_drive_identity import UnflushedFiles
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+SCHEME = Scheme(4, 2, 64 << 10)
+SIZES = (900, 0, 5000, 70_000, 200_000, 600_000)
+"""Copies and coded shards, in segments and files of their own."""
+OBJECTS = 24
+FLIPS = 12
+KINDS = ("index.sqlite", "segments/*.seg", "files/*/*", IDENTITY_NAME)
+
+
+class Store:
+    """Six drives below a folder, and the metadata in memory."""
+
+    def __init__(self, folder: Path, seed: int) -> None:
+        self.folder = folder
+        self.random = random.Random(seed)
+        self.clock = SystemClock()
+        self.metastore = MemoryMetastore(self.clock)
+        self.drives: list[DriveId] = []
+        self.bodies: dict[bytes, bytes] = {}
+        self.refs: dict[bytes, BlobRef] = {}
+
+    @asynccontextmanager
+    async def opened(self) -> "AsyncIterator[Served]":
+        config = node_config(self.folder, 6, self.drives or None)
+        node = await Node.open(config, UnflushedFiles(), self.clock, SystemRandomness())
+        server = RpcServer(serve_node(node), name="node")
+        await server.listen_unix(str(self.folder / "s"))
+        client = LocalNodeClient(await RpcClient.connect(str(self.folder / "s"), name="test"))
+        self.drives = self.drives or [report.drive for report in node.reports()]
+        served = Served(self, client)
+        try:
+            await served.begin()
+            yield served
+        finally:
+            await served.close()
+            await client.close()
+            await server.close(drain_seconds=1)
+            await node.close()
+
+    def flip(self, kind: str) -> list[str]:
+        """Bits in files of that kind on one drive; where."""
+        drive = self.folder / f"drive{self.random.randint(1, 6)}"
+        paths = sorted(path for path in drive.glob(kind) if path.stat().st_size)
+        struck = []
+        for _ in range(FLIPS if paths else 0):
+            path = self.random.choice(paths)
+            data = path.read_bytes()
+            # Segments end in zeros that nobody has written to yet.
+            at = self.random.randrange(len(data.rstrip(b"\0")) or 1)
+            with path.open("r+b") as file:  # in place: the node may have it open
+                file.seek(at)
+                file.write(bytes([data[at] ^ 1 << self.random.randrange(8)]))
+            struck.append(f"{path.relative_to(self.folder)} {at}")
+        return struck
+
+
+class Served:
+    """The store while its node runs."""
+
+    def __init__(self, store: Store, client: NodePort) -> None:
+        self.store = store
+        self.nodes = {"local": client}
+        self.client = client
+        places = [MapDrive(Slot(n), d, "local", "h", "z") for n, d in enumerate(store.drives)]
+        self.map = ClusterMap(Epoch(1), tuple(places), SCHEME)
+        self.topology = Topology(self.nodes, store.metastore, store.clock)
+        self.objects = ObjectStore(
+            self.nodes, self.topology, store.clock, SystemRandomness(), buffers=2
+        )
+
+    async def begin(self) -> None:
+        puts = (
+            Put(keys.map_epoch(Epoch(1)), self.map.encode()),
+            Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=1))),
+        )
+        await self.store.metastore.txn(Txn((), puts))
+        await self.topology.start()
+
+    async def close(self) -> None:
+        await self.objects.close()
+        await self.topology.close()
+
+    async def write(self, number: int) -> None:
+        store = self.store
+        data = store.random.randbytes(SIZES[number % len(SIZES)])
+        key = keys.object_(BucketId(bytes(8)), b"object-%d" % number)
+        staged = await self.objects.stage(BytesBody(data), len(data), Digests())
+        record = ObjectRecord(
+            owner="1", group=staged.ref.blob, size_bytes=len(data), etag=b"", modified_ms=0,
+            commit_id=b"", data=staged.ref,
+        )  # fmt: skip
+        await self.objects.commit(staged, key, encode(record))
+        await store.metastore.txn(Txn((), (Put(key, encode(record)),)))
+        store.bodies[key], store.refs[key] = data, staged.ref
+
+    async def read(self, key: bytes) -> bytes:
+        ref = self.store.refs[key]
+        stream = await self.objects.read([(ref, 0, ref.size_bytes)])
+        return b"".join([bytes(part) async for group in stream.chunks() for part in group])
+
+    async def wrong(self) -> list[bytes]:
+        """Objects that read otherwise than they were written."""
+        return [key for key, body in self.store.bodies.items() if await self.read(key) != body]
+
+    async def bad_shards(self) -> list[tuple[DriveId, ShardId]]:
+        """Shards that are told of and are not whole, as the scrub finds them."""
+        places = []
+        for report in await self.client.reports():
+            after: ShardId | None = None
+            while page := await self.client.list(report.drive, after, 100):
+                places += [(info.drive, info.shard) for info in page]
+                after = page[-1].shard
+        found = await self.client.stat(places, verify=True)
+        return [
+            place
+            for place, told in zip(places, found, strict=True)
+            if not isinstance(told, ShardInfo)
+        ]
+
+    async def mend(self) -> ImmediateSweep:
+        """Scrub, repair and sweep, until there is nothing left to do."""
+        everything = View(self.topology.placement, frozenset(self.store.drives))
+        repair = Repair(
+            self.store.metastore, self.objects, self.nodes, lambda: everything, self.store.clock,
+            term=lambda: 1,
+        )  # fmt: skip
+        sweep = ImmediateSweep(self.store.metastore, self.nodes, self.store.clock)
+        rounds = 0
+        while rounds < 3:
+            try:
+                for drive, shard in await self.bad_shards():
+                    await self.client.report_damage(drive, shard)
+                await sweep.work()
+                repair.progress.due = True
+                await repair.work()
+                rounds += 1
+            except PeerUnavailable:  # a drive found its index damaged, and makes it anew
+                await settled(self.client)
+        return sweep
+
+
+async def settled(client: NodePort) -> Sequence[str]:
+    """Wait until no drive makes its index anew; what is wrong then."""
+    for _ in range(500):
+        reports = await client.reports()
+        if all(report.condition.value in ("up", "full") for report in reports):
+            break
+        await asyncio.sleep(0.02)
+    return [f"{report.path}: {report.reason}" for report in reports if report.reason]
+
+
+async def trial(folder: Path, seed: int, kinds: Sequence[str]) -> None:
+    """Write objects, then flip bits in one kind of file after the other, before a start and after it, and
+    look at everything."""
+    store = Store(folder, seed)
+    async with store.opened() as served:
+        for number in range(OBJECTS):
+            await served.write(number)
+        assert await served.wrong() == []
+    for kind in kinds:
+        struck = store.flip(kind)
+        assert struck
+        async with store.opened() as served:
+            await look(served, struck)
+            await look(served, store.flip(kind))
+
+
+async def look(served: Served, struck: list[str]) -> None:
+    """Every object is read, mended and read again."""
+    refs = list(served.store.refs.values())
+    assert not (wrong := await settled(served.client)), (wrong, struck)
+    assert await served.wrong() == [], struck
+    sweep = await served.mend()
+    assert sweep.progress.removed == 0, struck
+    assert not (wrong := await settled(served.client)), (wrong, struck)
+    assert await served.bad_shards() == [], struck
+    for found in await find(refs, served.nodes):
+        assert found.tolerance == found.ref.m, struck
+    assert await served.wrong() == [], struck
+
+
+def test_flipped_bits_of_one_drive_harm_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
+    asyncio.run(trial(tmp_path, 1, KINDS))
+
+
+def test_shards_that_name_another_owner_are_stored_anew_on_their_drives(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Copies, shards in segments, and files."""
+    monkeypatch.setattr("ops.keeper.gc.sweep.GRACE_SECONDS", -1.0)
+
+    async def main() -> None:
+        store = Store(tmp_path, 2)
+        async with store.opened() as served:
+            for number in range(len(SIZES)):
+                await served.write(number)
+            client = served.client
+            before = {}
+            for drive in store.drives[:1]:
+                for info in await client.list(drive, None, 100):
+                    (body,) = await client.get([GetShard(drive, info.shard, 0, info.length)])
+                    assert not isinstance(body, Outcome)
+                    before[info.shard] = info.envelope
+                    told = decode_envelope(info.envelope)
+                    wrong = encode_envelope(msgspec.structs.replace(told, owner_key=b"o/other"))
+                    (staged,) = await client.open([(drive, info.shard)])
+                    assert isinstance(staged, StagedShard)
+                    write(staged.path, bytes(body))
+                    commit = CommitShard(drive, staged.token, wrong, info.length)
+                    assert await client.commit([commit]) == (Outcome.STORED,)
+            assert len(before) >= 3
+            sweep = ImmediateSweep(store.metastore, served.nodes, store.clock)
+            await sweep.work()
+            assert (sweep.progress.removed, sweep.progress.corrected) == (0, len(before))
+            after = await client.list(store.drives[0], None, 100)
+            assert {info.shard: info.envelope for info in after} == before
+            assert await served.wrong() == []
+            assert await served.bad_shards() == []
+
+    asyncio.run(main())

@@ -1,0 +1,148 @@
+"""A place that a disk cannot read costs the shard that lies there, not the drive."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from placement.ids import BlobId, DriveId
+from storage_node.drive.segments import segment_name
+from storage_node.formats.layout import FILES, SEGMENTS, file_path
+from storage_node.formats.segment_record import shard_key
+from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId, ShardInfo
+from storage_node.node import Node
+from tests.contract.test_node import body_of, until, write
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.unit.storage_node.test_node_faults import commit_files, play, put, report_of
+
+DAMAGED = Outcome.DAMAGED
+
+
+def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> None:
+    """From now on the disk cannot read where that shard begins."""
+    drive = node._care.drives[drive_id]
+    entry = drive.find(shard_key(shard.blob, shard.index))
+    assert entry is not None
+    block = entry.offset // 4096 * 4096
+    files.unreadable[drive.path_of(shard, entry)] = range(block, block + 4096)
+
+
+async def rebuilt(node: Node, drive_id: DriveId) -> None:
+    """The drive went and came back: its index is made anew."""
+    node._care.drives[drive_id].vanished("as told")
+
+    async def is_back() -> bool:
+        await node.tend()
+        return report_of(node, 0).condition is DriveCondition.UP
+
+    await until(is_back)
+
+
+@pytest.mark.parametrize("is_large", [False, True])
+def test_a_shard_that_cannot_be_read_is_set_aside_and_its_drive_stays(
+    tmp_path: Path, is_large: bool
+) -> None:
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        other, _ = await put(node, drives, os.urandom(9000))
+        await put(node, drives, os.urandom(9000))  # neighbours in a block go together
+        blob, _ = await (commit_files(node, drives) if is_large else put(node, drives))
+        shard = ShardId(blob, 0)
+        spoil(node, files, drives[0], shard)
+        assert await node.get([GetShard(drives[0], shard, 0, 9)]) == (DAMAGED,)
+        assert await node.stat([(drives[0], shard)], verify=True) == (DAMAGED,)
+        if not is_large:
+            listed = await node.list(drives[0], None, 9)
+            assert [info.envelope for info in listed if info.shard == shard] == [b""]
+        await node.report_damage(drives[0], shard)
+        assert await node.damaged(9) == ((drives[0], shard),)
+        assert report_of(node, 0).condition is DriveCondition.UP
+        (info,) = await node.stat([(drives[0], ShardId(other, 0))], verify=True)
+        assert isinstance(info, ShardInfo)
+
+    play(tmp_path, scene)
+
+
+def test_an_index_is_made_anew_around_what_cannot_be_read(tmp_path: Path) -> None:
+    """The drive was given up at every try: one sector took all that it held."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        first, _ = await put(node, drives, os.urandom(9000))
+        await put(node, drives, os.urandom(9000))
+        blob, _ = await put(node, drives, os.urandom(9000))
+        last, _ = await put(node, drives)
+        large, _ = await commit_files(node, drives)
+        spoiled, _ = await commit_files(node, drives)
+        spoil(node, files, drives[0], ShardId(blob, 0))
+        path = file_path(str(tmp_path / "drive1"), ShardId(spoiled, 0))
+        files.unreadable[path] = range(200_008, 1 << 20)  # envelope and footer
+        await rebuilt(node, drives[0])
+        wanted = [(drives[0], ShardId(BlobId(one), 0)) for one in (first, last, large)]
+        assert all(isinstance(info, ShardInfo) for info in await node.stat(wanted, verify=True))
+        got = await node.get([GetShard(drives[0], ShardId(last, 0), 0, 9)])
+        assert got == (body_of(b"x"),)
+        assert (drives[0], ShardId(spoiled, 0)) in await node.damaged(9)
+
+    play(tmp_path, scene)
+
+
+def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) -> None:
+    """It was stored just before the process died. Nobody knew of it any more, nor removed it."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        blob, _ = await commit_files(node, drives)
+        shard = ShardId(blob, 0)
+        path = file_path(str(tmp_path / "drive1"), shard)
+        files.unreadable[path] = range(200_008, 1 << 20)
+        node._care.drives[drives[0]].fail("as told")
+
+        async def is_back() -> bool:
+            await node.tend()
+            return report_of(node, 0).condition is DriveCondition.UP
+
+        await until(is_back)
+        assert await node.damaged(9) == ((drives[0], shard),)
+        await node._care.drives[drives[0]].write_back()
+        assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
+
+    play(tmp_path, scene)
+
+
+def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
+    """It gave the drive up each time that it came to the place."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        large, drive = os.urandom(60_000), node._care.drives[drives[0]]
+        blob, _ = await put(node, drives, large)
+        whole, _ = await put(node, drives, large)
+        gone = [(await put(node, drives, large))[0] for _ in range(20)]
+        entry = drive.find(shard_key(blob, 0))
+        assert entry is not None
+        block = (entry.offset + 30_000) // 4096 * 4096
+        path = drive.path_of(ShardId(blob, 0), entry)
+        files.unreadable[path] = range(block, block + 4096)
+        await node.delete([(drives[0], ShardId(one, 0)) for one in gone])
+        await node.tend()
+        assert report_of(node, 0).condition is DriveCondition.UP
+        assert entry.segment not in drive.facts
+        wanted = [(drives[0], ShardId(one, 0)) for one in (blob, whole)]
+        damaged, info = await node.stat(wanted, verify=True)
+        assert damaged is DAMAGED
+        assert isinstance(info, ShardInfo)
+
+    play(tmp_path, scene)
+
+
+def test_a_damaged_shard_is_known_also_after_a_power_cut(tmp_path: Path) -> None:
+    """Its file was put aside for good, while what told of that was in memory only."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        blob, _ = await commit_files(node, drives)
+        drive, shard = node._care.drives[drives[0]], ShardId(blob, 0)
+        write(file_path(drive.root, shard), b"decayed")
+        assert drive.log.active is not None
+        path = f"{drive.root}/{SEGMENTS}/{segment_name(drive.log.active.id)}"
+        files.calls.clear()
+        await node.report_damage(drives[0], shard)
+        assert ("fdatasync", path) in files.calls
+
+    play(tmp_path, scene)

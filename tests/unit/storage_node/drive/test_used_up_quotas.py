@@ -1,0 +1,204 @@
+"""A quota that is used up (EDQUOT) means "full", never "damaged": reads and deletes go on.
+
+SQLite tells it as an I/O error like any other. Here one comes from a limit on the size of files, and the
+trial that finds out what it means is told of a quota.
+"""
+
+import asyncio
+import errno
+import os
+import resource
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from placement.errors import MetastoreFull, MetastoreUnavailable
+from placement.metastore.interface import DeleteRange, Put, Txn
+from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SpaceReserve
+from placement.metastore.sqlite.store import SqliteOwner
+from placement.runtime import sqlite_errors
+from placement.runtime.clock import SystemClock, SystemRandomness
+from placement.runtime.sqlite_errors import is_out_of_space
+from storage_node.drive.disk_reserve import RESERVE_NAME
+from storage_node.index.index import Index, IndexDamaged, IndexFull
+from storage_node.interface import Buffer, DriveCondition, GetShard, Outcome, ShardId
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from tests.contract.test_node import body_of, node_config
+from tests.unit.storage_node.test_node_faults import put
+
+
+@contextmanager
+def no_longer_than(path: Path) -> Iterator[None]:
+    """No file may grow beyond the present length of this one: SQLite sees SQLITE_IOERR_WRITE."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size, hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
+
+
+def entries(count: int) -> dict[bytes, bytes]:
+    return {os.urandom(17): bytes(28) for _ in range(count)}
+
+
+@pytest.mark.parametrize(("quota", "expected"), [(True, IndexFull), (False, IndexDamaged)])
+def test_an_index_that_a_quota_stops_is_full_and_any_other_failed_write_is_damage(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    quota: bool,
+    expected: type[Exception],
+) -> None:
+    monkeypatch.setattr(sqlite_errors, "_has_space", lambda folder: not quota)
+    index = Index(str(tmp_path / "index"))
+    index.write_back(entries(10), {}, {})
+    with no_longer_than(tmp_path / "index-wal"), pytest.raises(expected) as raised:
+        index.write_back(entries(5000), {}, {})
+    cause = raised.value.__cause__
+    assert isinstance(cause, sqlite3.Error)
+    assert cause.sqlite_errorcode == sqlite3.SQLITE_IOERR_WRITE
+    assert len(index.after(b"", 99)) == 10
+    index.write_back(entries(5000), {}, {})
+    assert index.written == 5010
+    index.abandon()
+
+
+@pytest.mark.parametrize("number", [errno.EDQUOT, errno.ENOSPC, errno.EIO])
+def test_a_trial_write_tells_what_an_error_of_sqlite_means(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR_WRITE
+    database = str(tmp_path / "database")
+    assert not is_out_of_space(error, database)
+
+    def refuse(descriptor: int) -> None:
+        raise OSError(number, "as told")
+
+    monkeypatch.setattr(os, "fsync", refuse)
+    assert is_out_of_space(error, database) == (number != errno.EIO)
+    assert os.listdir(tmp_path) == []
+
+
+def test_metadata_whose_quota_is_used_up_still_takes_deletes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, reserve = tmp_path / "m.sqlite", tmp_path / "m.sqlite.reserve"
+
+    async def scene() -> None:
+        owner = SqliteOwner(str(path), SystemClock())
+        await owner.txn(Txn((), (Put(b"a", b"1"),)))
+        monkeypatch.setattr(sqlite_errors, "_has_space", lambda folder: False)
+        monkeypatch.setattr(SpaceReserve, "has_plenty", lambda self: False)
+        with no_longer_than(tmp_path / "m.sqlite-wal"), pytest.raises(MetastoreUnavailable):
+            await owner.txn(Txn((), (Put(b"b", bytes(100_000)),)))
+        assert not owner.broken.is_set()
+        assert not reserve.exists()
+        for _ in range(3):
+            with pytest.raises(MetastoreUnavailable):
+                await owner.txn(Txn((), (Put(b"b", b""),)))
+            await owner.txn(Txn((), (DeleteRange(b"a"),)))
+            assert not reserve.exists(), "it is what deletes live on"
+        assert await owner.get_many([b"a", b"b"]) == (None, None)
+        await owner.close()
+
+    asyncio.run(scene())
+
+
+def test_metadata_whose_quota_is_used_up_is_opened_and_takes_deletes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, reserve = tmp_path / "m.sqlite", tmp_path / "m.sqlite.reserve"
+
+    def allocate(descriptor: int, start: int, size: int) -> None:
+        """What the reserve holds is all that is left."""
+        is_held = reserve.exists() and reserve.stat().st_size > 0
+        if is_held or size > RESERVE_SIZE_BYTES:
+            raise OSError(errno.EDQUOT, "Disk quota exceeded")
+        os.truncate(descriptor, start + size)
+
+    async def scene() -> None:
+        owner = SqliteOwner(str(path), SystemClock())
+        await owner.txn(Txn((), (Put(b"a", b"1"),)))
+        await owner.close()
+        assert reserve.exists()
+        monkeypatch.setattr(os, "posix_fallocate", allocate)
+        owner = SqliteOwner(str(path), SystemClock())
+        assert not reserve.exists()
+        with pytest.raises(MetastoreFull):
+            await owner.txn(Txn((), (Put(b"b", b""),)))
+        await owner.txn(Txn((), (DeleteRange(b"a"),)))
+        assert not reserve.exists(), "it is what deletes live on"
+        await owner.close()
+
+    asyncio.run(scene())
+
+
+class Quota(RealFiles):
+    """Drives that refuse what needs new space, though their disk has plenty."""
+
+    used_up = False
+
+    def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
+        if self.used_up and offset + sum(map(len, buffers)) > os.fstat(fd).st_size:
+            raise OSError(errno.EDQUOT, "Disk quota exceeded")
+        super().pwritev(fd, buffers, offset)
+
+
+def test_a_drive_whose_quota_is_used_up_is_full_and_gives_its_reserve_to_deletes(
+    tmp_path: Path,
+) -> None:
+    files, reserve = Quota(), tmp_path / "drive1" / RESERVE_NAME
+
+    async def scene() -> None:
+        node = await Node.open(
+            node_config(tmp_path, drives=1),
+            files,
+            SystemClock(),
+            SystemRandomness(),
+            tended=False,
+        )
+        (drive,) = [report.drive for report in node.reports()]
+        blob, _ = await put(node, [drive])
+        await node.tend()
+        assert reserve.exists()
+        files.used_up = True
+        node._care.drives[drive].filled("as a write would")
+        for _ in range(3):
+            await node.tend()
+            assert node.reports()[0].condition is DriveCondition.FULL
+            assert not reserve.exists()
+        assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
+        assert await node.delete([(drive, ShardId(blob, 0))]) == (Outcome.DONE,)
+        files.used_up = False
+        node._care._places[0].try_room_at = 0.0
+        await node.tend()
+        await node.tend()
+        assert node.reports()[0].condition is DriveCondition.UP
+        assert reserve.exists()
+        await node.close()
+
+    asyncio.run(scene())
+
+
+def test_a_drive_that_had_failed_is_read_again_though_its_quota_is_used_up(tmp_path: Path) -> None:
+    files = Quota()
+
+    async def scene() -> None:
+        config = node_config(tmp_path, drives=1)
+        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        (drive,) = [report.drive for report in node.reports()]
+        blob, _ = await put(node, [drive])
+        files.used_up = True
+        node._care.drives[drive].fail("as told")
+        await node.tend()
+        node._care._places[0].reopen_at = 0.0
+        await node.tend()
+        assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
+        await node.close()
+
+    asyncio.run(scene())

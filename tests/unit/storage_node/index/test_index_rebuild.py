@@ -1,0 +1,210 @@
+"""Rebuilding a drive's index during writes and deletes loses no shard."""
+
+import asyncio
+import sqlite3
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ops.errors import Refused
+from ops.processes.storage.process import _refuse_lost_metadata
+from placement.ids import DriveId
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive import supervisor as drive_supervisor
+from storage_node.drive.drive import Drive
+from storage_node.drive.recovery import rebuild_index
+from storage_node.formats.layout import INDEX_NAME
+from storage_node.index.trust import _is_same
+from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
+from storage_node.io.files import RealFiles, Space
+from storage_node.node import Node
+from tests.contract.test_node import body_of, node_config, until
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.waiting import eventually
+from tests.unit.storage_node.test_node_faults import play, put, report_of
+
+
+async def opened(folder: Path) -> Node:
+    config, files = node_config(folder), RealFiles()
+    return await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+
+
+def lose_indexes(folder: Path) -> None:
+    for path in folder.glob("drive*/index*"):
+        path.unlink()
+
+
+def test_a_delete_meanwhile_takes_no_segment_with_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The segment that the shard lay in was taken for one of which nothing had been read."""
+    goes_on = threading.Event()
+
+    def held(*arguments: Any) -> Any:
+        found = rebuild_index(*arguments)
+        goes_on.wait(10)
+        return found
+
+    async def scene() -> None:
+        node = await opened(tmp_path)
+        drives = [report.drive for report in node.reports()]
+        blobs = [(await put(node, drives))[0] for _ in range(5)]
+        await node.close()
+        lose_indexes(tmp_path)
+        monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
+        node = await opened(tmp_path)
+
+        async def found() -> bool:
+            return bool(node._care.drives[drives[0]].index.after(b"", 9))
+
+        async def served() -> bool:
+            return {report.condition for report in node.reports()} == {DriveCondition.UP}
+
+        await until(found)
+        deleted = ShardId(blobs.pop(), 0)
+        assert await node.delete([(drives[0], deleted)]) == (Outcome.DONE,)
+        goes_on.set()
+        await until(served)
+        await node.tend()
+        for blob in blobs:
+            read = GetShard(drives[0], ShardId(blob, 0), 0, 9)
+            assert await node.get([read]) == (body_of(b"x"),)
+        assert await node.stat([(drives[0], deleted)]) == (Outcome.MISSING,)
+        await node.close()
+
+    asyncio.run(scene())
+
+
+def test_a_store_whose_metadata_is_gone_does_not_begin_anew_before_drives_know_what_they_hold(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A power cut may take the disk of the metadata and leave the indexes of the others to be made anew.
+    The sweep of a new store would delete all that the drives hold."""
+    goes_on = threading.Event()
+
+    def held(*arguments: Any) -> Any:
+        goes_on.wait(10)
+        return rebuild_index(*arguments)
+
+    async def scene() -> None:
+        node = await opened(tmp_path)
+        _refuse_lost_metadata(None, node.reports())  # the first start of all
+        await put(node, [report.drive for report in node.reports()])
+        await node.close()
+        lose_indexes(tmp_path)
+        monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
+        node = await opened(tmp_path)
+        assert not any(report.shards for report in node.reports())
+        with pytest.raises(Refused, match="the drives hold data"):
+            _refuse_lost_metadata(None, node.reports())
+        goes_on.set()
+        await node.close()
+
+    asyncio.run(scene())
+
+
+def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What the old index had taken looked free. So a full drive without index never got another one."""
+    goes_on = threading.Event()
+
+    def held(*arguments: Any) -> Any:
+        goes_on.wait(10)
+        return rebuild_index(*arguments)
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        await put(node, drives)
+        await node._care.drives[drives[0]].write_back()
+        node._care.drives[drives[0]].vanished("as told")
+        await node._care._close_place(node._care._places[0])
+        with (tmp_path / "drive1" / INDEX_NAME).open("ab") as index:
+            index.truncate(4 << 20)
+        monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
+        monkeypatch.setattr(files, "space", lambda _: Space(1 << 30, 3 << 20))
+
+        async def is_back() -> bool:
+            await node.tend()
+            return report_of(node, 0).condition is not DriveCondition.FAILED
+
+        async def takes_shards() -> bool:
+            await node.tend()
+            return (await put(node, drives))[1] == (Outcome.STORED,) * 3
+
+        await until(is_back)
+        assert report_of(node, 0).condition is DriveCondition.RECOVERING
+        _, outcomes = await put(node, drives)
+        assert outcomes == (Outcome.DRIVE_FULL, Outcome.STORED, Outcome.STORED)
+        goes_on.set()
+        await until(takes_shards)
+
+    play(tmp_path, scene)
+
+
+def test_a_node_that_stops_meanwhile_fails_no_drive_and_the_next_start_finds_all(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def held(drive: Drive, segments: list[int], stopping: Callable[[], bool]) -> Any:
+        eventually(stopping, 10)
+        return rebuild_index(drive, segments, stopping)
+
+    async def scene() -> None:
+        node = await opened(tmp_path)
+        drives = [report.drive for report in node.reports()]
+        blobs = [(await put(node, drives))[0]]
+        await node.close()
+        lose_indexes(tmp_path)
+        with monkeypatch.context() as patch:
+            patch.setattr(drive_supervisor, "rebuild_index", held)
+            node = await opened(tmp_path)
+            blobs.append((await put(node, drives))[0])
+            await node.close()
+        assert [(report.errors, report.reason) for report in node.reports()] == [(0, "")] * 3
+        assert "failed" not in caplog.text
+        node = await opened(tmp_path)
+
+        async def served() -> bool:
+            return {report.condition for report in node.reports()} == {DriveCondition.UP}
+
+        await until(served)
+        for drive in drives:
+            assert {info.shard.blob for info in await node.list(drive, None, 9)} == set(blobs)
+        await node.close()
+
+    asyncio.run(scene())
+
+
+def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> None:
+    """The page cache of a disk that went is lost, and with it what the index was told last."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        blobs = [(await put(node, drives))[0] for _ in range(3)]
+        await node.list(drives[0], None, 1)  # which writes the index back
+        folder = tmp_path / "drive1"
+        folder.rename(tmp_path / "away")
+        await node.tend()
+        assert report_of(node, 0).condition is DriveCondition.FAILED
+        with sqlite3.connect(tmp_path / "away" / "index.sqlite") as index:
+            index.execute("DELETE FROM shards WHERE key > ?", (min(blobs) + b"\xff",))
+        index.close()
+        (tmp_path / "away").rename(folder)
+
+        async def is_back() -> bool:
+            await node.tend()
+            return report_of(node, 0).condition is DriveCondition.UP
+
+        await until(is_back)
+        assert {info.shard.blob for info in await node.list(drives[0], None, 9)} == set(blobs)
+
+    play(tmp_path, scene)
+
+
+def test_an_index_is_believed_after_a_kill_only_on_the_device_it_was_written_to() -> None:
+    assert _is_same("boot-a 7", "boot-a 7")
+    assert _is_same("boot-a", "boot-a 7")  # as version 0.1.0 wrote it
+    assert not _is_same("boot-a 7", "boot-a 8")
+    assert not _is_same("boot-a 7", "boot-b 7")
+    assert not _is_same("", "")

@@ -1,0 +1,109 @@
+"""A drive's index survives a full disk."""
+
+import asyncio
+import os
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from placement.ids import BlobId
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.formats.layout import INDEX_NAME
+from storage_node.index import index as index_module
+from storage_node.index.index import Index, IndexDamaged, IndexFull
+from storage_node.interface import DriveCondition, Outcome
+from storage_node.io.files import RealFiles
+from storage_node.io.flush import ThreadFlusher
+from storage_node.node import Node
+from tests.contract.test_node import body_of, copies, node_config
+from tests.support.node_calls import put_shards
+
+SHARDS = 600
+
+
+def killed_drive(folder: Path) -> Path:
+    """A drive as a killed process leaves it: many shards in the segment, none in the index yet."""
+    image, drive = folder / "image", folder / "drive1"
+
+    async def run() -> None:
+        files = RealFiles()
+        node = await Node.open(
+            node_config(folder, drives=1),
+            files,
+            SystemClock(),
+            SystemRandomness(),
+            flusher=ThreadFlusher(files),
+            tended=False,
+        )
+        try:
+            report = node.reports()[0]
+            for _ in range(SHARDS):
+                blob, body = os.urandom(16), body_of(b"x")
+                outcomes = await put_shards(
+                    node, copies([report.drive], BlobId(blob), body, 1), [body]
+                )
+                assert list(outcomes) == [Outcome.STORED]
+            shutil.copytree(report.path, image)
+        finally:
+            await node.close()
+
+    asyncio.run(run())
+    shutil.rmtree(drive)
+    return image.rename(drive)
+
+
+@contextmanager
+def no_space(monkeypatch: pytest.MonkeyPatch, pages: int) -> Iterator[None]:
+    """SQLite may not make the file longer than so many pages: as on a full disk."""
+    connect = index_module._connect
+
+    def limited(path: str) -> sqlite3.Connection:
+        connection = connect(path)
+        connection.execute(f"PRAGMA max_page_count={pages}")
+        return connection
+
+    with monkeypatch.context() as patch:
+        patch.setattr(index_module, "_connect", limited)
+        yield
+
+
+def test_an_index_that_cannot_be_brought_up_to_date_for_lack_of_space_is_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    root = killed_drive(tmp_path)
+    before = Index(str(root / INDEX_NAME))
+    assert before.count == 0
+    before.abandon()
+    inode = (root / INDEX_NAME).stat().st_ino
+
+    async def scene(expected: DriveCondition) -> None:
+        config = node_config(tmp_path, drives=1)
+        node = await Node.open(config, RealFiles(), SystemClock(), SystemRandomness(), tended=False)
+        (drive,) = node._care.drives.values()
+        await drive.write_back()
+        (report,) = node.reports()
+        assert (report.condition, report.shards) == (expected, SHARDS)
+        await node.close()
+
+    with no_space(monkeypatch, pages=6):
+        for _ in range(2):
+            asyncio.run(scene(DriveCondition.FULL))
+    assert (root / INDEX_NAME).stat().st_ino == inode
+    asyncio.run(scene(DriveCondition.UP))
+
+
+def test_making_an_index_without_space_says_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with no_space(monkeypatch, pages=1), pytest.raises(IndexFull):
+        Index(str(tmp_path / "new"))
+
+
+def test_a_file_that_is_no_index_is_damaged_not_full(tmp_path: Path) -> None:
+    (tmp_path / "bad").write_bytes(b"not a database, but long enough to be read as one" * 100)
+    with pytest.raises(IndexDamaged):
+        Index(str(tmp_path / "bad"))

@@ -1,0 +1,301 @@
+"""What the index of a drive is worth that was late, or dropped out, when the drive is back."""
+
+import asyncio
+import errno
+import os
+import shutil
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from placement.ids import BlobId, DriveId
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.drive import supervisor as drive_supervisor
+from storage_node.formats.layout import FILES, file_path
+from storage_node.index.index import Index, IndexDamaged
+from storage_node.index.shard_count import ShardCount
+from storage_node.interface import (
+    DriveCondition,
+    GetShard,
+    Outcome,
+    ShardId,
+    ShardInfo,
+)
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from tests.contract.test_node import body_of, node_config, until
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.unit.storage_node.test_node_faults import (
+    FAILED,
+    STORED,
+    commit_files,
+    play,
+    put,
+    report_of,
+)
+
+
+async def is_back(node: Node) -> bool:
+    await node.tend()
+    return report_of(node, 0).condition is DriveCondition.UP
+
+
+@pytest.mark.parametrize("by_write", [True, False])
+def test_a_drive_that_was_only_late_keeps_its_index(tmp_path: Path, by_write: bool) -> None:
+    """To make it anew takes a hard disk hours, and makes it late again."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        blob, _ = await put(node, drives)
+        late, faults = threading.Event(), files.folder(tmp_path / "drive1")
+        if by_write:
+            faults.stalled = late
+            _, outcomes = await put(node, drives)
+            assert outcomes == (FAILED, STORED, STORED)
+        else:
+            faults.stuck = late
+            with suppress(TimeoutError):
+                await asyncio.wait_for(node.tend(), 3)
+        assert "stalled" in report_of(node, 0).reason
+        faults.stalled = faults.stuck = None
+        late.set()
+        await until(lambda: is_back(node))
+        assert not report_of(node, 0).mended
+        (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
+        assert got == body_of(b"x")
+
+    play(tmp_path, scene)
+
+
+def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It would count as stored, and nobody would rebuild it. Four renames hang; the fifth is not tried."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive, late, rename = node._care.drives[drives[0]], threading.Event(), files.rename
+
+        def rename_late(source: str, target: str) -> None:
+            late.wait(10)
+            rename(source, target)
+
+        monkeypatch.setattr(files, "rename", rename_late)
+        storing = asyncio.gather(*[commit_files(node, drives[:1]) for _ in range(5)])
+
+        async def all_are_noted() -> bool:
+            return len(drive._claimed) == 5
+
+        await until(all_are_noted)
+        await drive.write_back()
+        stored = await storing
+        assert {outcomes for _, outcomes in stored} == {(FAILED,)}
+        late.set()
+        await until(lambda: is_back(node))
+        assert not report_of(node, 0).mended
+        held = [info.shard for found in await node.locate([b for b, _ in stored]) for info in found]
+        assert len(held) == 4
+        infos = await node.stat([(drives[0], shard) for shard in held])
+        assert all(isinstance(info, ShardInfo) for info in infos)
+
+    play(tmp_path, scene)
+
+
+def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_got_its_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The index had forgotten the shard by then, and nobody would ever have removed its file."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive, late, rename = node._care.drives[drives[0]], threading.Event(), files.rename
+
+        def rename_late(source: str, target: str) -> None:
+            late.wait(10)
+            rename(source, target)
+
+        monkeypatch.setattr(files, "rename", rename_late)
+        blob = BlobId(os.urandom(16))
+        storing = asyncio.ensure_future(commit_files(node, drives[:1], blob=blob))
+
+        async def is_noted() -> bool:
+            return bool(drive._claimed)
+
+        await until(is_noted)
+        assert await node.delete([(drives[0], ShardId(blob, 0))]) == (Outcome.DONE,)
+        await drive.write_back()
+        _, outcomes = await storing
+        assert outcomes == (FAILED,)
+        late.set()
+        await until(lambda: is_back(node))
+        await node._care.drives[drives[0]].write_back()
+        assert await node.locate([blob]) == ((),)
+        assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
+
+    play(tmp_path, scene)
+
+
+def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_index(
+    tmp_path: Path,
+) -> None:
+    """A folder may be flushed long after its file was renamed, and the index before it."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        await commit_files(node, drives[:1])
+        drive, blob, late = node._care.drives[drives[0]], BlobId(os.urandom(16)), threading.Event()
+        path = file_path(drive.root, ShardId(blob, 0))
+        files.folder(Path(path).parent).stalled = late
+        drive.file_folders._durable.add(os.path.dirname(path))
+        Path(path).parent.mkdir(exist_ok=True)
+        files.calls.clear()  # the first file may lie in the same folder
+        storing = asyncio.ensure_future(commit_files(node, drives[:1], blob=blob))
+
+        async def has_its_name() -> bool:
+            return ("fsync", os.path.dirname(path)) in files.calls
+
+        await until(has_its_name)
+        await drive.write_back(durably=True)
+        shutil.copytree(tmp_path, tmp_path / "cut")
+        (tmp_path / "cut" / Path(path).relative_to(tmp_path)).unlink()
+        late.set()
+        assert (await storing)[1] == (STORED,)
+        node = await Node.open(
+            node_config(tmp_path / "cut"), RealFiles(), SystemClock(), SystemRandomness()
+        )
+        found = await node.locate([blob])
+        await node.close()
+        assert found == ((),)
+
+    play(tmp_path, scene)
+
+
+def test_a_late_drive_that_has_not_stored_its_index_has_it_made_anew(tmp_path: Path) -> None:
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        await put(node, drives)
+        await node._care.drives[drives[0]].write_back()
+        late, faults = threading.Event(), files.folder(tmp_path / "drive1")
+        faults.stalled = late
+        await put(node, drives)
+        faults.errors["fdatasync"] = errno.EIO
+        late.set()
+        await node.tend()
+        faults.errors.clear()
+        faults.stalled = None
+        await until(lambda: is_back(node))
+        assert "index" in report_of(node, 0).mended
+
+    play(tmp_path, scene)
+
+
+@pytest.mark.parametrize("is_another", [True, False])
+def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_another: bool
+) -> None:
+    """Then nothing shows what the disk does not have."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive = node._care.drives[drives[0]]
+        first, _ = await put(node, drives)
+        await drive.write_back()
+        second, _ = await put(node, drives)
+        drive.vanished("as told")
+        if is_another:
+            monkeypatch.setattr(drive_supervisor, "name_boot", lambda *_: "boot 7")
+        await until(lambda: is_back(node))
+        assert bool(report_of(node, 0).mended) is not is_another
+        for blob in (first, second):
+            (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
+            assert got == body_of(b"x")
+
+    play(tmp_path, scene)
+
+
+@pytest.mark.parametrize("is_another", [True, False])
+def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_another: bool
+) -> None:
+    """Who meets a drive that failed often starts the node anew."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        await put(node, drives)
+        await node._care.drives[drives[0]].write_back()
+        node._care.drives[drives[0]].vanished("as told")
+        await node._care._close_place(node._care._places[0])
+        shutil.copytree(tmp_path, tmp_path / "next")
+        if is_another:
+            monkeypatch.setattr(drive_supervisor, "name_boot", lambda *_: "boot 7")
+        node = await Node.open(
+            node_config(tmp_path / "next"), RealFiles(), SystemClock(), SystemRandomness()
+        )
+        is_made_anew = "index" in report_of(node, 0).mended
+        await node.close()
+        assert is_made_anew is not is_another
+
+    play(tmp_path, scene)
+
+
+def test_a_disk_that_fails_soon_after_a_power_cut_has_its_index_made_anew(tmp_path: Path) -> None:
+    """While its entries are counted the index names the boot before."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive = node._care.drives[drives[0]]
+        await put(node, drives)
+        await drive.write_back()
+        drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
+        drive.vanished("as told")
+        await until(lambda: is_back(node))
+        assert "index" in report_of(node, 0).mended
+
+    play(tmp_path, scene)
+
+
+def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A disk that dies fails in several places at once."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive, answered = node._care.drives[drives[0]], threading.Event()
+
+        def fail_late(*_: object) -> None:
+            answered.wait(10)
+            raise IndexDamaged("as told")
+
+        monkeypatch.setattr(drive.index, "write_back", fail_late)
+        await put(node, drives)
+        writing = asyncio.ensure_future(drive.write_back())
+        await asyncio.sleep(0.05)
+        drive.fail("as told")
+        closing = asyncio.ensure_future(node.tend())
+        await asyncio.sleep(0.05)
+        answered.set()
+        await asyncio.gather(writing, closing)
+        await until(lambda: is_back(node))
+        assert "index" in report_of(node, 0).mended
+
+    play(tmp_path, scene)
+
+
+def test_an_index_whose_damage_shows_when_it_is_counted_is_made_anew(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The drive was opened again and again, and never came back."""
+    damaged = [True]
+
+    def read(index: Index) -> ShardCount:
+        if damaged:
+            damaged.clear()
+            raise IndexDamaged("as told")
+        return ShardCount(index)
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive = node._care.drives[drives[0]]
+        await put(node, drives)
+        await drive.write_back()
+        drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
+        monkeypatch.setattr("storage_node.drive.supervisor.ShardCount", read)
+        drive.fail("as told")
+        await until(lambda: is_back(node))
+        assert not damaged
+        assert "index" in report_of(node, 0).mended
+
+    play(tmp_path, scene)

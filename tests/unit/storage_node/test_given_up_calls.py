@@ -1,0 +1,96 @@
+"""Who gives up a call to a node leaves its drives in good order."""
+
+import asyncio
+import threading
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from placement.ids import DriveId, Slot
+from storage_node.formats.segment_record import shard_key
+from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
+from storage_node.node import Node
+from tests.contract.test_node import body_of, until
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.open_files import open_files
+from tests.unit.storage_node.test_node_faults import play, put, report_of
+
+
+def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The shards that were being written to the index were forgotten, or the index was taken for damaged."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        drive = node._care.drives[drives[0]]
+        write_back, begun, late = drive.index.write_back, threading.Event(), threading.Event()
+
+        def write_late(*news: Any) -> None:
+            begun.set()
+            late.wait(10)
+            write_back(*news)
+
+        monkeypatch.setattr(drive.index, "write_back", write_late)
+        blob, _ = await put(node, drives)
+        listing = asyncio.ensure_future(node.list(drives[0], None, 9))
+        await asyncio.to_thread(begun.wait, 10)
+        listing.cancel()
+        await asyncio.wait([listing])
+        assert drive.find(shard_key(blob, 0)) is not None
+        assert drive.is_writing_back
+        late.set()
+        assert [info.shard for info in await node.list(drives[0], None, 9)] == [ShardId(blob, 0)]
+        assert report_of(node, 0).condition is DriveCondition.UP
+
+    play(tmp_path, scene)
+
+
+def test_a_term_begins_only_after_deletes_that_their_sender_gave_up(tmp_path: Path) -> None:
+    """A keeper that ends leaves them behind. The next one then counted on a shard that was about to go."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        blob, _ = await put(node, drives[:1])
+        shards = [(drives[0], ShardId(blob, 0))]
+        late = files.folder(tmp_path / "drive2").stalled = threading.Event()
+        writing = asyncio.ensure_future(put(node, drives[1:2]))
+        await asyncio.sleep(0.05)
+        deleting = asyncio.ensure_future(node.delete_surplus(4, shards))
+        await asyncio.sleep(0.05)
+        deleting.cancel()
+        beginning = asyncio.ensure_future(node.begin_term(5))
+        asyncio.get_running_loop().call_later(0.05, late.set)
+        await beginning
+        assert await node.stat(shards) == (Outcome.MISSING,)
+        await writing
+
+    play(tmp_path, scene)
+
+
+def test_a_drive_that_was_released_is_kept_busy_by_nobody(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Who was reading from it kept files open, and its disk could not be unmounted."""
+
+    async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
+        blob, _ = await put(node, drives)
+        drive, late, pread = node._care.drives[drives[0]], threading.Event(), files.pread
+
+        def pread_late(fd: int, length: int, offset: int) -> bytes:
+            late.wait(10)
+            return pread(fd, length, offset)
+
+        monkeypatch.setattr(files, "pread", pread_late)
+        reading = asyncio.ensure_future(node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)]))
+        await asyncio.sleep(0.05)
+        await node.release(Slot(0))
+        late.set()
+        assert await reading == (body_of(b"x"),)
+        assert blob in await drive.lookup.find([blob])
+
+        async def is_free() -> bool:
+            return not open_files(tmp_path / "drive1")
+
+        await until(is_free)
+
+    play(tmp_path, scene)

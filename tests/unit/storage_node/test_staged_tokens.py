@@ -1,0 +1,52 @@
+"""A gateway that has not noticed a node's restart touches no staged shard of another blob."""
+
+import asyncio
+import os
+from pathlib import Path
+
+from placement.ids import BlobId
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.interface import CommitShard, Outcome, ShardId, StagedShard
+from storage_node.io.files import RealFiles
+from storage_node.node import Node
+from tests.contract.test_node import body_of, envelope_of, node_config
+
+SIZE = 200_000
+
+
+async def opened(folder: Path) -> Node:
+    return await Node.open(
+        node_config(folder), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+    )
+
+
+async def staged(node: Node) -> StagedShard:
+    drive = node.reports()[0].drive
+    (one,) = await node.open_shards([(drive, ShardId(BlobId(os.urandom(16)), 0))])
+    assert isinstance(one, StagedShard)
+    return one
+
+
+def commit_of(one: StagedShard) -> CommitShard:
+    envelope = envelope_of(one.shard.blob, 0, SIZE)
+    return CommitShard(one.drive, one.token, envelope, len(body_of(bytes(SIZE))))
+
+
+def test_shards_staged_before_a_restart_are_missing_after_it(tmp_path: Path) -> None:
+    async def scenario() -> None:
+        node = await opened(tmp_path)
+        before = await staged(node)
+        await node.close()
+        node = await opened(tmp_path)
+        try:
+            after = await staged(node)
+            assert after.path != before.path
+            assert await node.append(before.token, memoryview(b"x")) is Outcome.MISSING
+            assert await node.append(after.token, memoryview(body_of(bytes(SIZE)))) is Outcome.DONE
+            assert await node.commit([commit_of(before)]) == (Outcome.MISSING,)
+            node.abort([before.token])
+            assert await node.commit([commit_of(after)]) == (Outcome.STORED,)
+        finally:
+            await node.close()
+
+    asyncio.run(scenario())
