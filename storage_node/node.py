@@ -50,7 +50,7 @@ from storage_node.io.flush import Flusher, open_flusher
 from storage_node.io.flush_deadlines import FlushWatch, Patience
 from storage_node.io.offload import Offload, ThreadOffload
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.node")
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from placement.metastore.interface import Metastore, prefix_end
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.supervised_tasks import end, supervised
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.metadata")
 RETRY_SECONDS_MIN = 0.05
 RETRY_SECONDS_MAX = 2.0
 

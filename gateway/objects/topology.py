@@ -41,7 +41,7 @@ from placement.runtime.supervised_tasks import end, supervised
 from placement.schemes import Scheme, widest_that_fits
 from storage_node.interface import LOST, READABLE, DriveCondition, NodePort, Outcome
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.topology")
 
 POLL_SECONDS = 1.0
 POLL_SECONDS_MAX = 3.0

@@ -43,7 +43,7 @@ from storage_node.formats.checked_fields import has_checksum, is_intact, with_ch
 from storage_node.formats.identity import EMPTY_NAMES, IDENTITY_NAME, DriveRefused, read_identity
 from storage_node.io.files import RealFiles
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.store")
 
 FORMAT_VERSION = 2
 MIN_READER_VERSION = 2

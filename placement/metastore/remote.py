@@ -24,7 +24,7 @@ from placement.rpc.frames import FRAME_SIZE_BYTES_MAX, AnswerLost, ErrorCode, No
 
 __all__ = ["EmbeddedMetastore", "serve_metastore", "txn_failure"]
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.metadata")
 
 _TIMEOUT_SECONDS = 30.0
 _VERIFY_SECONDS = 3600.0

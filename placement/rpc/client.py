@@ -25,7 +25,7 @@ from placement.rpc.handshake import Handshake, Role, TcpEndpoint
 from placement.rpc.sockets import watch_peer
 from placement.runtime.clock import Randomness, SystemRandomness
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.rpc")
 
 CALLS_MAX = 16384
 """Calls that may be open on one connection."""

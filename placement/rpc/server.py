@@ -27,7 +27,7 @@ from placement.rpc.frames import (
 )
 from placement.rpc.handshake import ClusterKey, Handshake, Role
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.rpc")
 
 REQUESTS_MAX = 4096
 """Requests a connection may have open; beyond, nothing more is read from it until some are answered."""

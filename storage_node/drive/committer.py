@@ -24,7 +24,7 @@ from storage_node.interface import Buffer, Outcome
 from storage_node.io.flush import Flusher
 from storage_node.io.flush_deadlines import FlushWatch
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 _TOMBSTONE = RecordKind.TOMBSTONE  # a member of an Enum is slow to look up
 

@@ -28,7 +28,7 @@ from storage_node.index.index import Index, IndexDamaged, decode_entry
 from storage_node.interface import Outcome
 from storage_node.io.offload import Offload
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 RECORDS_AT_ONCE = 128
 """Each is looked for in the index by the loop's thread, and clients wait for that."""

@@ -53,7 +53,7 @@ from storage_node.io.files import FileLayer, FileStatus
 from storage_node.io.flush import FlushLate
 from storage_node.io.offload import Offload
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 T = TypeVar("T")
 

@@ -34,7 +34,7 @@ from storage_node.formats.segment_record import (
 )
 from storage_node.io.files import FileLayer, fsync_directory
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 SEGMENTS_ASKED = 16
 """So many headers are read at most to learn whose a folder is."""

@@ -45,7 +45,7 @@ from storage_node.index.trust import Trust, trust, trust_of
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 _BATCH_COUNT = 5000
 """Shards written at once. Each may change a page of its own, and the log of all must fit on a full disk."""

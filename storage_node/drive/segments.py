@@ -19,7 +19,7 @@ from storage_node.interface import Buffer
 from storage_node.io.files import FileLayer, fsync_directory
 from storage_node.io.offload import Offload
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 SEGMENT_SIZE_BYTES = 64 << 20
 PREWRITE_SIZE_BYTES = 4 << 20

@@ -58,7 +58,7 @@ from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import FileLayer, fsync_directory
 from storage_node.io.offload import Offload
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 WRITE_BACK_TICK_SECONDS = 0.1
 TEND_TICKS = 10

@@ -8,7 +8,7 @@ from placement.ids import BlobId
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, fsync_directory
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 SEGMENTS = "segments"
 FILES = "files"

@@ -26,7 +26,7 @@ FLUSH_SECONDS = 4.0
 _ROW = "boot"
 DOUBTFUL = "!"
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 
 class Trust(Enum):

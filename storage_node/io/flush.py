@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from storage_node.io.files import FileLayer
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.drive")
 
 _AIO_DEPTH = 512
 _ERRNO_MAX = 4095

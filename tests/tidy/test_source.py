@@ -171,6 +171,17 @@ def test_nothing_is_left_for_later() -> None:
     assert found == []
 
 
+def test_every_logger_is_named_under_ostraka() -> None:
+    """`--log-level` applies only to the loggers under "ostraka"."""
+    misnamed = [
+        f"{path}: {name}"
+        for path in FILES
+        for name in re.findall(r'getLogger\((__name__|"[^"]*")', text_of(path))
+        if not re.fullmatch(r'"ostraka(\.[\w.-]+)?"', name)
+    ]
+    assert misnamed == []
+
+
 def test_no_source_directory_is_crowded() -> None:
     counts = Counter(path.parent for path in FILES if path.name != "__init__.py")
     assert {directory: count for directory, count in counts.items() if count > MODULES_MAX} == {}

@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 T = TypeVar("T")
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.metadata")
 _encode = msgspec.msgpack.Encoder().encode
 
 

@@ -16,7 +16,7 @@ from gateway.domain.policy.errors import MalformedPolicy
 from gateway.metadata.records import PolicyPrincipal
 
 _SIZE_BYTES_MAX = 1 << 20
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.metadata")
 
 
 def pack_policy(text: bytes) -> bytes:

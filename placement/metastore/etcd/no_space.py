@@ -14,7 +14,7 @@ from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.etcd")
 
 ASK_SECONDS = 1.0
 """How often etcd is asked, when there is something to write."""

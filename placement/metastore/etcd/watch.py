@@ -30,7 +30,7 @@ from placement.metastore.interface import Event, WatchBatch
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import is_given_up
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.etcd")
 
 _PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 1.0

@@ -22,7 +22,7 @@ _FULL_CHECK_SECONDS: Final = 1.0
 _STATUS_TIMEOUT_SECONDS: Final = 1.0
 _GROWTH_BYTES_PER_SECOND: Final = 20 << 20
 """Upper estimate of how fast etcd can fill. It determines how often its size is checked."""
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.etcd")
 
 
 def reserve_bytes(quota_bytes: int) -> int:

@@ -45,7 +45,7 @@ from placement.runtime.clock import Clock, Randomness, SystemRandomness
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from placement.runtime.sqlite_errors import is_out_of_space
 
-_logger = logging.getLogger(__name__)
+_logger = logging.getLogger("ostraka.metadata")
 
 WAITING_MAX = 16_384
 RECORD_SIZE_BYTES_MAX = 4 << 20

@@ -22,7 +22,7 @@ _DAMAGE = (
     sqlite3.SQLITE_READONLY,  # the file says that it is of a later version, or is not there any more
 )
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.metadata")
 
 
 def is_damage(error: BaseException | None) -> bool:

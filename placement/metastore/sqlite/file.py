@@ -14,7 +14,7 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import TxnResult
 from placement.metastore.sqlite.rows import read_names
 
-_logger = logging.getLogger(__name__)
+_logger = logging.getLogger("ostraka.metadata")
 
 
 class Promise(Protocol):

@@ -35,7 +35,7 @@ MENDS_MAX = 100
 Sums = tuple[int, int]
 Words = NDArray[np.uint32]
 
-log = logging.getLogger(__name__)
+log = logging.getLogger("ostraka.metadata")
 
 
 class LogHealth(NamedTuple):

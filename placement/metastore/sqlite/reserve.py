@@ -15,7 +15,7 @@ from collections.abc import Callable
 from placement.errors import NO_SPACE
 from placement.metastore.interface import DeleteRange, Txn
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("ostraka.metadata")
 
 RESERVE_SIZE_BYTES = 4 << 20
 SCARCE_SIZE_BYTES = 1 << 20

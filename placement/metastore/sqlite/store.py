@@ -32,7 +32,7 @@ from placement.metastore.sqlite.tables import delete_lease, put_lease
 from placement.metastore.transactions import check_revision, check_txn, end_lease
 from placement.runtime.clock import Clock, Randomness
 
-_logger = logging.getLogger(__name__)
+_logger = logging.getLogger("ostraka.metadata")
 
 
 class SqliteOwner(GroupCommit):
