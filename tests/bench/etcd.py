@@ -17,7 +17,7 @@ import uvloop
 
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.metastore.interface import Put, Range, Txn, absent, exists, unchanged
-from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.support.etcd_process import EtcdCluster
 
 CALLS = {1: 1500, 16: 12_000, 64: 20_000}
 """Concurrency → calls."""
@@ -133,8 +133,6 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--json", action="store_true")
     parser.parse_args()
-    if etcd_binary() is None:
-        raise SystemExit("no etcd: install the test dependencies, or name one in TEST_ETCD")
     rows: list[Row] = []
     cluster = EtcdCluster(fsync=True)
     try:

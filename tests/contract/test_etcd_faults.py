@@ -35,11 +35,7 @@ from placement.metastore.interface import (
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.tls import TlsFiles
 from tests.support.etcd_operator import enable_users, make_room, write_certificates
-from tests.support.etcd_process import EtcdCluster, EtcdMember, etcd_binary
-
-pytestmark = pytest.mark.skipif(
-    etcd_binary() is None, reason="no etcd: install the test dependencies, or name one in TEST_ETCD"
-)
+from tests.support.etcd_process import EtcdCluster, EtcdMember
 
 
 def run(scene: Coroutine[Any, Any, None]) -> None:

@@ -10,9 +10,8 @@ from placement.metastore.etcd import AlarmKind, EtcdOptions, open_etcd
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.runtime.tls import TlsFiles
 from tests.support.etcd_operator import write_certificates
-from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.support.etcd_process import EtcdCluster
 
-pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="no etcd")
 QUOTA = 1 << 20
 FAST = ("--heartbeat-interval=20", "--election-timeout=200")
 

@@ -9,10 +9,8 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd import EtcdOptions, open_etcd
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
-from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.support.etcd_process import EtcdCluster
 from tests.support.local_cluster import free_ports
-
-pytestmark = pytest.mark.skipif(etcd_binary() is None, reason="no etcd")
 
 
 def test_members_are_added_as_learners_and_removed(etcd_cluster: EtcdCluster) -> None:

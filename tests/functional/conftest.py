@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -78,7 +79,8 @@ def console(store: StoreProcess) -> Iterator[str]:
 def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
     """A running browser."""
     if None in (CHROMIUM, CHROMEDRIVER):
-        pytest.skip("needs chromium and chromedriver")
+        skip_or_fail = pytest.fail if os.environ.get("CI") else pytest.skip
+        skip_or_fail("Install chromium and chromedriver to run the browser tests.")
     with Browser(tmp_path_factory.mktemp("chromium")) as browser:
         browser.size(1100, 800)
         yield browser

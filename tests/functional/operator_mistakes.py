@@ -28,6 +28,7 @@ from tests.functional.store_states import (
     paused,
 )
 from tests.support import warm_start
+from tests.support.health_oracle import check_health
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
@@ -205,6 +206,7 @@ class Scene:
         assert later.keys() == seen.keys(), f"the listing changed: {later.keys() ^ seen.keys()}"
         lost = [key for key, body in seen.items() if body not in (None, later[key])]
         assert not lost, f"the sweep or the restart cost these objects: {lost}"
+        check_health(self.store)
 
     def _err(self):
         for mistake in self.case.mistakes:

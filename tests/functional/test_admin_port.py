@@ -12,7 +12,6 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
 from tests.functional.conftest import PROXY
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.doubles.certificates import certificate_for_loopback
 from tests.support.local_cluster import LocalCluster
 from tests.support.machines import PORT, killed_at_the_end, new_machines
@@ -56,7 +55,6 @@ def test_the_audit_log_names_the_client_of_a_proxy_header_before_tls(tmp_path):
     assert [line["remote"] for line in audited(log)] == ["203.0.113.9"]
 
 
-@NEEDS_ETCD
 def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path):
     certificate, key = certificate_for_loopback(tmp_path)
     log = tmp_path / "audit.log"
@@ -95,7 +93,6 @@ def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path)
         cluster.stop()
 
 
-@NEEDS_ETCD
 @pytest.mark.soak
 def test_up_gives_its_keeper_the_certificate_and_the_audit_log(tmp_path):
     certificate, key = certificate_for_loopback(tmp_path)

@@ -38,7 +38,7 @@ from tests.functional.console_server import console_at
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.health_oracle import check_health
-from tests.support.local_cluster import ClusterFailed, LocalCluster, etcd_binary, free_ports
+from tests.support.local_cluster import ClusterFailed, LocalCluster, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
@@ -48,17 +48,7 @@ BUCKET = "cluster-bucket"
 SIZES = (0, 1, 1000, 16 << 10, (16 << 10) + 1, 200_000, 3 << 20)
 
 
-def _etcd_is_there() -> bool:
-    try:
-        etcd_binary()
-    except ClusterFailed:
-        return False
-    return True
-
-
-NEEDS_ETCD = pytest.mark.skipif(not _etcd_is_there(), reason="there is no etcd")
-
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module")

@@ -7,14 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_cluster import BUCKET, NEEDS_ETCD, SIZES, client_of
+from tests.functional.test_cluster import BUCKET, SIZES, client_of
 from tests.support.doubles.certificates import certificate_for_loopback, documented_certificates
 from tests.support.etcd_process import EtcdCluster
 from tests.support.local_cluster import LocalCluster
 
 pytestmark = [
     pytest.mark.slow,
-    NEEDS_ETCD,
 ]
 
 

@@ -12,11 +12,10 @@ from tests.functional.damaged_cluster import DamagedCluster
 from tests.functional.damaged_store import KILLED, RUNNING
 from tests.functional.machine_files import MACHINE_KINDS, machine_files
 from tests.functional.stored_files import cut, gone, zeroed
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture(scope="module")

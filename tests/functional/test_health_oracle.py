@@ -8,7 +8,7 @@ import pytest
 
 from ops.health.problems import Code
 from ops.health.result import State
-from tests.functional.test_cluster import NEEDS_ETCD, client_of
+from tests.functional.test_cluster import client_of
 from tests.support import health_oracle
 from tests.support.health_oracle import HealthOracle, taken_away
 from tests.support.local_cluster import LocalCluster
@@ -120,7 +120,6 @@ def test_advice_for_an_emptied_and_for_a_drained_drive_of_serve(start, tmp_path)
     assert oracle.check_tolerance(drives, restart_of(store), random.Random(1)) == 1
 
 
-@NEEDS_ETCD
 @pytest.mark.soak
 def test_the_tolerance_and_the_advice_of_a_cluster(tmp_path):
     cluster = LocalCluster(
@@ -151,7 +150,6 @@ def test_the_tolerance_and_the_advice_of_a_cluster(tmp_path):
         cluster.stop()
 
 
-@NEEDS_ETCD
 @pytest.mark.soak
 def test_the_tolerance_and_the_advice_of_up(tmp_path):
     with killed_at_the_end(new_machines(tmp_path, 3)) as machines:

@@ -9,7 +9,6 @@ import subprocess
 import pytest
 
 from tests.functional.store_states import DRIVES, drive_options
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.health_oracle import check_health
 from tests.support.local_cluster import LocalCluster
 from tests.support.store_process import StoreProcess
@@ -98,7 +97,6 @@ def test_serve_starts_without_a_frozen_filesystem(tmp_path):
 
 @pytest.mark.soak
 @pytest.mark.timeout(300)
-@NEEDS_ETCD
 def test_a_node_starts_without_a_drive_that_hangs(tmp_path):
     cluster = LocalCluster(tmp_path, etcd_members=1, nodes=2, drives_per_node=3, gateways=1)
 

@@ -21,7 +21,6 @@ from ops.store.cluster_settings import open_cluster_store
 from placement.membership.records import join_cluster
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support import warm_start
 from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
@@ -29,7 +28,7 @@ from tests.support.machines import PORT, Machine, killed_at_the_end, new_machine
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture

@@ -15,12 +15,11 @@ from ops.machine.directory import MachineFolder
 from ops.store.cluster_settings import open_cluster_store
 from placement.metastore.etcd import EtcdMember
 from placement.runtime.clock import SystemClock, SystemRandomness
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.health_oracle import HealthOracle
 from tests.support.machines import Machine, killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, NEEDS_ETCD]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

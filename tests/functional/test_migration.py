@@ -15,9 +15,7 @@ from tests.functional.test_cluster import admin
 from tests.support import warm_start
 from tests.support.local_cluster import (
     OSTRAKA,
-    ClusterFailed,
     LocalCluster,
-    etcd_binary,
     free_ports,
 )
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
@@ -56,10 +54,6 @@ def store(own_store: StoreProcess) -> StoreProcess:
 @pytest.fixture
 def cluster(tmp_path: Path, store: StoreProcess) -> Iterator[LocalCluster]:
     """An etcd, and nothing else yet; key and credentials are those of the store."""
-    try:
-        etcd_binary()
-    except ClusterFailed:
-        pytest.skip("there is no etcd")
     running = LocalCluster(
         tmp_path / "cluster",
         etcd_members=1,

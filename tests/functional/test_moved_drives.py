@@ -6,6 +6,7 @@ import shutil
 import pytest
 
 from tests.functional.test_drain import contents
+from tests.support.health_oracle import HealthOracle, check_health
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
@@ -45,6 +46,7 @@ def test_a_killed_store_starts_with_its_drives_moved_and_reordered(tmp_path):
         assert [(drive["path"], drive["condition"]) for drive in drives] == [
             (str(mount), "up") for mount in moved
         ]
+        check_health(store)
     finally:
         store.kill()
 
@@ -88,6 +90,7 @@ def test_a_drive_that_is_out_does_not_count_as_missing_at_a_restart(tmp_path, lo
         for lost in (*mounts[:2], *([store.directory / "metadata"] if loses_dir else [])):
             shutil.rmtree(lost)
         assert contents(store.start().client()) == stored
+        check_health(store)
     finally:
         store.kill()
 
@@ -114,3 +117,4 @@ def test_a_machine_of_a_cluster_finds_its_drives_swapped_and_moved(tmp_path):
 
         eventually(lambda: online() == expected, 60)
         assert contents(machine.client(credentials)) == {"key": b"object"}
+        HealthOracle.of_machine(machine, credentials).check()

@@ -21,7 +21,7 @@ from ops.config.serve_config import SNAPSHOT_SECONDS
 from tests.functional.every_kind import MIB, bytes_of, fill
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
-from tests.support.local_cluster import ClusterFailed, LocalCluster, etcd_binary
+from tests.support.local_cluster import LocalCluster
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.support.waiting import eventually
 
@@ -206,10 +206,6 @@ def test_a_rebuild_needs_a_store_that_does_not_run(store: StoreProcess, tmp_path
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    try:
-        etcd_binary()
-    except ClusterFailed:
-        pytest.skip("there is no etcd")
     running = LocalCluster(
         tmp_path / "cluster",
         etcd_members=1,

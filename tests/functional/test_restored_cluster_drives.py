@@ -8,12 +8,12 @@ from botocore.config import Config
 
 from ops.config.serve_config import SNAPSHOT_SECONDS
 from tests.functional.store_states import copy_part
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.aws_session import SESSION
+from tests.support.health_oracle import check_health
 from tests.support.local_cluster import ClusterFailed, LocalCluster
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(400), NEEDS_ETCD]
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(400)]
 
 NODES = ("node1", "node2", "node3")
 
@@ -89,5 +89,6 @@ def test_restored_drives_hold_deletion_and_the_cluster_can_go_back_to_them(tmp_p
         cluster.admin("rebuild", "cluster", "--drive", drive, "--drives", "6")
         assert s3.get_object(Bucket="pots", Key="key")["Body"].read() == b"old" * 20_000
         cluster.admin("rebuild", "confirm")
+        check_health(cluster)
     finally:
         cluster.stop()

@@ -16,7 +16,6 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from ops.dashboards.pages import ALERTS
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_full_disk import fill, run
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
@@ -235,7 +234,6 @@ def cluster(tmp_path):
 
 
 @soak
-@NEEDS_ETCD
 def test_a_full_etcd_is_reported_and_gateways_stay_ready(cluster):
     running = cluster(etcd_options=(*NO_FSYNC, "--quota-backend-bytes", str(1 << 20)))
     s3, metadata = running.client(), {"padding": "x" * 900}
@@ -250,7 +248,6 @@ def test_a_full_etcd_is_reported_and_gateways_stay_ready(cluster):
 
 
 @soak
-@NEEDS_ETCD
 def test_a_dead_etcd_member_is_reported(cluster):
     running = cluster(etcd_members=3)
     running.members["etcd2"].kill()
@@ -260,7 +257,6 @@ def test_a_dead_etcd_member_is_reported(cluster):
 
 
 @soak
-@NEEDS_ETCD
 def test_a_lost_quorum_is_explained(cluster):
     running = cluster(etcd_members=3)
     for name in ("etcd2", "etcd3"):
@@ -278,7 +274,6 @@ def test_a_lost_quorum_is_explained(cluster):
 
 
 @soak
-@NEEDS_ETCD
 def test_a_cluster_that_lost_three_of_twelve_drives_is_unavailable(cluster):
     running = cluster(nodes=1, drives_per_node=12)
     s3 = running.client()
@@ -291,7 +286,6 @@ def test_a_cluster_that_lost_three_of_twelve_drives_is_unavailable(cluster):
 
 
 @soak
-@NEEDS_ETCD
 def test_a_silent_node_is_not_critical_and_is_not_given_up(cluster):
     running = cluster()
     put_objects(running.client(), 10)
@@ -304,7 +298,6 @@ def test_a_silent_node_is_not_critical_and_is_not_given_up(cluster):
 
 
 @soak
-@NEEDS_ETCD
 @pytest.mark.timeout(600)
 def test_restarting_one_machine_of_three_pages_nobody(cluster, tmp_path):
     """A real Prometheus evaluates the rules with their real waiting times."""
@@ -337,7 +330,6 @@ def test_restarting_one_machine_of_three_pages_nobody(cluster, tmp_path):
 
 
 @soak
-@NEEDS_ETCD
 def test_last_seen_is_right_when_the_leading_keeper_stops_with_the_node(cluster):
     running = cluster()
     first = running.members["keeper"]
@@ -358,7 +350,6 @@ def test_last_seen_is_right_when_the_leading_keeper_stops_with_the_node(cluster)
 
 
 @soak
-@NEEDS_ETCD
 def test_a_gateway_with_a_wrong_clock_is_not_ready_and_a_wrong_node_is_named(cluster):
     running = cluster()
     two_hours_ahead = "import time; now = time.time_ns; time.time_ns = lambda: now() + 7200 * 10**9"
@@ -372,7 +363,6 @@ def test_a_gateway_with_a_wrong_clock_is_not_ready_and_a_wrong_node_is_named(clu
 
 
 @soak
-@NEEDS_ETCD
 def test_doctor_notices_a_gateway_of_an_earlier_release(cluster):
     running = cluster()
     assert "versions: fine" in running.through_gateway("doctor")

@@ -11,13 +11,12 @@ from typer.testing import CliRunner
 from ops.cli.admin.main import admin
 from tests.functional import dying_commands
 from tests.functional.every_kind import fill
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_migration import DYING
 from tests.support.machines import PORT, Machine, killed_at_the_end, new_machines
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture

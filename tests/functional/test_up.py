@@ -8,14 +8,13 @@ import pytest
 from typer.testing import CliRunner
 
 from ops.cli.admin.main import admin
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support import warm_start
 from tests.support.health_oracle import HealthOracle
 from tests.support.machines import Machine, killed_at_the_end, new_machines
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, NEEDS_ETCD]
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -17,12 +17,11 @@ from tests.functional.etcd_faults import (
     status_of,
     voter_ids,
 )
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.health_oracle import HealthOracle
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 KEY = "precious-object"
 OBJECT = {"Bucket": "kept", "Key": KEY}
 

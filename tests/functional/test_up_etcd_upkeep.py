@@ -20,13 +20,13 @@ import pytest
 from ops.machine.etcd.program import version_of
 from placement.metastore.etcd.versions import minor_of
 from tests.functional.etcd_faults import ETCD_PORT, await_success, etcdctl, status_of, voter_ids
-from tests.functional.test_cluster import NEEDS_ETCD
+from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import etcd_binary
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
 from tests.support.waiting import eventually
 from tests.unit.ops.machine.test_commands import etcd_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 PAGE = Path(__file__).parents[2] / "ops" / "docs" / "etcd.md"
 PADDING = {"padding": "x" * 1900}
 
@@ -39,6 +39,10 @@ def machines(tmp_path):
 
 def client(machines, number=0):
     return machines[number].client(machines[0].state / "credentials.json")
+
+
+def check_status(machines):
+    HealthOracle.of_machine(machines[0], machines[0].state / "credentials.json").check()
 
 
 def restart(machine, *options):
@@ -136,6 +140,7 @@ def test_an_etcd_full_of_live_objects_allows_reads_deletes_and_restarts(machines
         batch = {"Objects": [{"Key": f"{key}"} for key in stored[start : start + 100]]}
         await_success(s3.delete_objects, 90, Bucket="full", Delete=batch)
     eventually(lambda: put("again") == 200, 400)
+    check_status(machines)
 
 
 @pytest.mark.soak
@@ -157,6 +162,7 @@ def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
     eventually(lambda: any("NOSPACE alarm is cleared" in m.output for m in machines), 120)
     s3 = client(machines)
     eventually(lambda: status_of(s3.put_object, Bucket="kept", Key="new", Body=b"x") == 200, 120)
+    check_status(machines)
 
 
 @pytest.mark.soak

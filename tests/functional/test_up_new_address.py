@@ -9,8 +9,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.set_up import found_cluster
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.functional.test_lost_etcd_data import members_at
+from tests.support.health_oracle import HealthOracle
 from tests.support.machines import (
     START_SECONDS,
     Machine,
@@ -20,7 +20,7 @@ from tests.support.machines import (
 )
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(400), NEEDS_ETCD]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.fixture
@@ -56,6 +56,7 @@ class Objects:
 
         for machine in machines:
             eventually(partial(serves, machine), START_SECONDS)
+        HealthOracle.of_machine(machines[0], self.credentials).check()
 
 
 def next_address(machine):

@@ -5,12 +5,12 @@ import signal
 
 import pytest
 
-from tests.functional.test_cluster import NEEDS_ETCD
+from tests.support.health_oracle import HealthOracle
 from tests.support.local_cluster import descendants
 from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.support.waiting import eventually
 
-pytestmark = [pytest.mark.slow, NEEDS_ETCD]
+pytestmark = pytest.mark.slow
 
 
 def test_sighup_reopens_the_logs_and_ends_no_process(tmp_path):
@@ -48,3 +48,4 @@ def test_sighup_reopens_the_logs_and_ends_no_process(tmp_path):
         eventually(lambda: "last" in logs[0].read_text(), 20)
         assert set(descendants(process.pid)) == children
         assert "starting it again" not in machine.output
+        HealthOracle.of_machine(machine, machine.state / "credentials.json").check()

@@ -12,14 +12,12 @@ from typing import Any
 import pytest
 
 from tests.functional import namespaces
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.support.local_cluster import etcd_binary
 from tests.support.waiting import eventually
 
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(900),
-    NEEDS_ETCD,
     pytest.mark.skipif(not namespaces.are_possible(), reason="needs root and iproute2"),
 ]
 

@@ -20,16 +20,12 @@ from tests.helm.test_chart import etcd_config, pod_of, the
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import CLUSTER
 from tests.support.etcd_operator import write_certificates
-from tests.support.etcd_process import etcd_binary
-from tests.support.local_cluster import free_ports
+from tests.support.local_cluster import etcd_binary, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
 from tests.support.waiting import eventually
 
 SCRIPT = CHART / "files" / "etcd_member.py"
 SECONDS_MAX = 60
-pytestmark = pytest.mark.skipif(
-    etcd_binary() is None, reason="no etcd: install the test dependencies"
-)
 
 
 def address_of(number: int) -> str:
@@ -144,7 +140,7 @@ class Pods:
 
     def ctl(self, *arguments: str, at: int = 0) -> Any:
         """What etcdctl says."""
-        binary = Path(etcd_binary() or "").with_name("etcdctl")
+        binary = Path(etcd_binary()).with_name("etcdctl")
         command = [str(binary), "--endpoints", f"{self.scheme}://{address_of(at)}:{self.client}"]
         if self.tls:
             command += [
@@ -249,7 +245,7 @@ def test_a_release_of_the_former_chart_grows_as_it_is_upgraded(pods: Pods) -> No
     """Its member was started by flags. As a StatefulSet does it: new pods first, then the old one anew."""
     client, peer = (f"http://{address_of(0)}:{port}" for port in (pods.client, pods.peer))
     command = [
-        str(etcd_binary()), "--name=pots-etcd-0", f"--data-dir={pods.volume(0) / 'data'}",
+        etcd_binary(), "--name=pots-etcd-0", f"--data-dir={pods.volume(0) / 'data'}",
         f"--listen-client-urls={client}", f"--advertise-client-urls={client}",
         f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}",
         f"--initial-cluster=pots-etcd-0={peer}", "--initial-cluster-state=new", "--log-level=error",
@@ -329,7 +325,7 @@ def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
             return "space exceeded" in error.read().decode()
         return False
 
-    command = [str(etcd_binary()), f"--config-file={tmp_path / 'etcd.json'}"]
+    command = [etcd_binary(), f"--config-file={tmp_path / 'etcd.json'}"]
     with (tmp_path / "log").open("w") as log:
         etcd = subprocess.Popen(command, stdout=log, stderr=log)
     try:
@@ -347,7 +343,7 @@ def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
 @pytest.mark.parametrize("pods", [False], indirect=True)
 def test_a_member_with_a_flipped_bit_does_not_start_and_can_be_replaced(pods: Pods) -> None:
     toolbox_or_skip()
-    values = CLUSTER | {"etcd": {"image": {"tag": f"v{version_of(str(etcd_binary()))}"}}}
+    values = CLUSTER | {"etcd": {"image": {"tag": f"v{version_of(etcd_binary())}"}}}
     rendered = run_helm(
         {"chart": str(CHART), "sets": {"cluster": values}, "versions": [], "schemas": ""}
     )

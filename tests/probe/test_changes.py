@@ -21,7 +21,6 @@ from ops.admin.object_locate import ObjectShards
 from ops.store.clients import Clients as ClusterClients
 from tests.functional.test_cluster import (
     BUCKET,
-    NEEDS_ETCD,
     Clients,
     check,
     client_of,
@@ -40,7 +39,6 @@ SETTLED_SECONDS = 120 + OBJECTS / 5
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(600 + 3 * OBJECTS),
-    NEEDS_ETCD,
 ]
 
 

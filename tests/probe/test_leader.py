@@ -22,7 +22,6 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.functional.test_cluster import NEEDS_ETCD
 from tests.probe.faults import start_again
 from tests.support.aws_session import SESSION
 from tests.support.health_oracle import check_health
@@ -38,7 +37,6 @@ BUCKET = "leader"
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(300 + 60 * KILLS),
-    NEEDS_ETCD,
 ]
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from ops.monitoring.metadata_headroom import OBJECT_SIZE_BYTES
-from tests.functional.test_cluster import NEEDS_ETCD, client_of
+from tests.functional.test_cluster import client_of
 from tests.support.local_cluster import LocalCluster
 
 OBJECTS = int(os.environ.get("SIZED_OBJECTS", "1000"))
@@ -22,7 +22,6 @@ QUOTA_BYTES = 8 << 30
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(300 + OBJECTS / 10),
-    NEEDS_ETCD,
 ]
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_cluster import NEEDS_ETCD, answers, client_of, fetch
+from tests.functional.test_cluster import answers, client_of, fetch
 from tests.probe.faults import Killer, in_turn
 from tests.support.load_balancers import balancer_of
 from tests.support.local_cluster import LocalCluster, Member, free_ports
@@ -31,7 +31,6 @@ SIZE_BYTES_MAX = 24 << 20
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(300 + FILES),
-    NEEDS_ETCD,
 ]
 
 

@@ -22,7 +22,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.dashboards.pages import ALERTS, DASHBOARDS
 from tests.functional.test_full_disk import DISK_SIZE_BYTES, fill, run
-from tests.support.etcd_process import EtcdCluster, etcd_binary
+from tests.support.etcd_process import EtcdCluster
 from tests.support.replicated_buckets import SOURCE, replicate
 from tests.support.store_process import StoreProcess
 from tests.support.webhook_server import WebhookServer, notify
@@ -117,8 +117,6 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         binary("prometheus")
     except PrometheusMissing as reason:
         pytest.skip(str(reason))
-    if etcd_binary() is None:
-        pytest.skip("no etcd binary")
     folder = tmp_path_factory.mktemp("truth")
     quick = folder / "rules.yml"
     quick.write_text(yaml.safe_dump(hastened(yaml.safe_load(ALERTS.read_text()))))
