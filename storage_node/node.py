@@ -624,7 +624,7 @@ class Node:
             "group_parts": committer.parts,
             "flush_seconds": committer.flush_seconds,
             "staged": self._stager.count,
-            "now_ms": self._clock.now_ns() // 1_000_000,
+            "now_ms": self._clock.now_ms(),
             "version": _version(),
             "drives": {
                 drive.id.hex(): {

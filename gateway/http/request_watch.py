@@ -128,7 +128,7 @@ class RequestWatch:
 
     def note(self, request: HttpRequest) -> None:
         """A finished request, on the event loop."""
-        now, at_ms = self._clock.monotonic(), self._clock.now_ns() // 1_000_000
+        now, at_ms = self._clock.monotonic(), self._clock.now_ms()
         for name, watcher in tuple(self._watchers.items()):
             if now - watcher.asked_at > PATIENCE_SECONDS:
                 del self._watchers[name]

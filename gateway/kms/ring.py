@@ -192,7 +192,7 @@ class KeyRing:
 
     async def _create(self, key_id: str) -> KeyInfo:
         place = keys.kms_key(key_id)
-        now_ms = self._clock.now_ns() // 1_000_000
+        now_ms = self._clock.now_ms()
         record = KmsKeyRecord(
             key_id=key_id, created_ms=now_ms, versions=(self._new_version(key_id, 1),)
         )
@@ -216,7 +216,7 @@ class KeyRing:
         return KmsKeyVersion(
             sealed=sealed,
             sealing_key=self._sealing_key.name,
-            created_ms=self._clock.now_ns() // 1_000_000,
+            created_ms=self._clock.now_ms(),
         )
 
 

@@ -341,4 +341,4 @@ class Metadata:
 
     def now_ms(self) -> int:
         """Milliseconds since 1970."""
-        return self._clock.now_ns() // 1_000_000
+        return self._clock.now_ms()

@@ -149,7 +149,7 @@ class MinioAdmin:
         if route.opens:
             async with self._one_at_a_time:
                 body = await asyncio.to_thread(open_message, secret, body)
-        now = format_iso8601(self._context.clock.now_ns() // 1_000_000)
+        now = format_iso8601(self._context.clock.now_ms())
         caller = Caller(Wire(self._context, request, self._provider_keys), principal)
         told = await route.handle(caller, AdminRequest(request.query, body, now))
         if told is None:

@@ -352,7 +352,7 @@ class ObjectStore:
             ref.size_bytes,
             owner_key,
             record,
-            self._clock.now_ns() // 1_000_000,
+            self._clock.now_ms(),
         )
         return envelopes_like(envelope)
 

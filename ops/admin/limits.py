@@ -172,7 +172,7 @@ class Limits:
                 source = "at least"
                 break
             count.read(await _answered(self._metadata.metastore.range(request)))
-        return _held(count.usage(0, self._clock.now_ns() // 1_000_000), source)
+        return _held(count.usage(0, self._clock.now_ms()), source)
 
     async def set_bucket_quota(self, name: str, limit: Limit | None) -> BucketView:
         """Give it one, or (None) take it away."""

@@ -67,7 +67,7 @@ class Sessions:
 
     def begin(self, session: Session) -> str:
         """The cookie's value. The session ends with its credentials, at the latest after its time."""
-        latest = self._now_ms() + SESSION_SECONDS * 1000
+        latest = self._clock.now_ms() + SESSION_SECONDS * 1000
         ends = min(session.expires_ms or latest, latest)
         told = msgspec.structs.replace(session, expires_ms=ends, operates=bool(session.operates))
         return self._seal(told, _SESSION)
@@ -75,17 +75,19 @@ class Sessions:
     def find(self, cookie: str) -> Session | None:
         """None when it is none of ours, or over."""
         session = self._open(cookie, Session, _SESSION)
-        return session if session is not None and session.expires_ms > self._now_ms() else None
+        return (
+            session if session is not None and session.expires_ms > self._clock.now_ms() else None
+        )
 
     def begin_sign_in(self, begun: Begun) -> str:
         """The cookie's value."""
-        expires_ms = self._now_ms() + SIGN_IN_SECONDS * 1000
+        expires_ms = self._clock.now_ms() + SIGN_IN_SECONDS * 1000
         return self._seal(msgspec.structs.replace(begun, expires_ms=expires_ms), _SIGN_IN)
 
     def find_sign_in(self, cookie: str) -> Begun | None:
         """None when it is none of ours, or took too long."""
         begun = self._open(cookie, Begun, _SIGN_IN)
-        return begun if begun is not None and begun.expires_ms > self._now_ms() else None
+        return begun if begun is not None and begun.expires_ms > self._clock.now_ms() else None
 
     def _seal(self, value: msgspec.Struct, belongs_to: bytes) -> str:
         sealed = self._sealing.seal(msgspec.msgpack.encode(value), belongs_to, self._randomness)
@@ -97,6 +99,3 @@ class Sessions:
             return msgspec.msgpack.decode(opened, type=kind)
         except (binascii.Error, ValueError, SealBroken, msgspec.MsgspecError):
             return None
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000

@@ -139,7 +139,7 @@ class Snapshot:
         self.first_after_seconds = min(FIRST_SECONDS_MAX, self._every_seconds / FIRST_SHARE)
         self._pending: _Pending | None = None
         self._polled_at = self._noted_at = -1e9
-        self._complete_ms = self._now_ms()
+        self._complete_ms = self._clock.now_ms()
         self._knows_completeness = False
         self._state: SnapshotState | None = None
         self.parts_written = 0
@@ -152,7 +152,7 @@ class Snapshot:
         the metadata, or, while they never did, since this process began."""
         state = self._state
         told = {
-            "age_seconds": round(max(self._now_ms() - self._complete_ms, 0) / 1000, 1),
+            "age_seconds": round(max(self._clock.now_ms() - self._complete_ms, 0) / 1000, 1),
             "parts": float(self.parts_written),
         }
         if state is not None:
@@ -204,7 +204,7 @@ class Snapshot:
         except Compacted:
             self._pending = None
             gap_seconds = min(self._gap_seconds, state.size_bytes / GAP_BYTES_PER_SECOND)
-            if age_of(state, self._now_ms()) < gap_seconds:
+            if age_of(state, self._clock.now_ms()) < gap_seconds:
                 return False
             log.info("changes of the metadata were forgotten before they were copied: begin anew")
             await self._begin(state, revision, gap=True)
@@ -224,7 +224,7 @@ class Snapshot:
             self._noted_at = -1e9
             await self._note(state, revision, pending)
             return False
-        if is_due(state, self._now_ms(), self._every_seconds):
+        if is_due(state, self._clock.now_ms(), self._every_seconds):
             await self._begin(state, revision, gap=False)
             return True
         if await self._prune(state):
@@ -262,7 +262,7 @@ class Snapshot:
     ) -> tuple[SnapshotState, int]:
         """A new snapshot. Its changes go on where those of the one before end, if none are lost."""
         present = (await self._metastore.range(Range(keys.SNAPSHOT))).revision
-        now_ms = self._now_ms()
+        now_ms = self._clock.now_ms()
         if before is None:
             state = SnapshotState(
                 chain=self._new_chain(),
@@ -320,9 +320,6 @@ class Snapshot:
         noted = msgspec.structs.replace(state, logged=pending.last, logged_ms=pending.as_of_ms)
         await self._put_state(noted, revision)
 
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
-
     # -- changes --------------------------------------------------------------------------------
 
     async def _poll(self, state: SnapshotState, revision: int) -> None:
@@ -337,7 +334,7 @@ class Snapshot:
             ends or now >= self._polled_at + self._poll_seconds
         ):
             return
-        asked_ms = self._now_ms()
+        asked_ms = self._clock.now_ms()
         present = (await self._metastore.range(Range(keys.MAP_CURRENT))).revision
         if present < pending.last:
             raise Compacted(present)  # the metadata is another one, restored from earlier
@@ -546,7 +543,7 @@ class Snapshot:
             except RecordError:
                 continue  # no record names its blob any more: the sweep finds it
             entry = GarbageRecord(
-                commit_id=b"", queued_ms=self._now_ms(), blobs=(ref,), claimed=True
+                commit_id=b"", queued_ms=self._clock.now_ms(), blobs=(ref,), claimed=True
             )
             writes.append(Put(keys.garbage(ref.blob), encode(entry)))
         compares = tuple(unchanged(kv.key, kv.mod_revision) for kv in page.kvs)

@@ -161,7 +161,7 @@ def _is_later(envelope: ShardEnvelope, since_ms: int) -> bool:
 
 async def _is_unused(clients: Clients, envelope: ShardEnvelope) -> bool:
     """Whether no record uses the blob."""
-    now_ms = clients.clock.now_ns() // 1_000_000
+    now_ms = clients.clock.now_ms()
     return await usage_of(clients.metastore, envelope, now_ms=now_ms) is Usage.ORPHAN
 
 

@@ -210,7 +210,7 @@ class MetadataAge:
             return
         names = ", ".join(report.path for report in self._reports() if report.drive in own)
         log.warning("drives hold less than they once did, as after restoring a snapshot: %s", names)
-        restored = await report_restored(metastore, set(own), self._clock.now_ns() // 1_000_000)
+        restored = await report_restored(metastore, set(own), self._clock.now_ms())
         cluster, _ = await MapStore(metastore).current()
         if cluster is not None and await asyncio.to_thread(exceeds_tolerance, cluster, restored):
             await hold(metastore)

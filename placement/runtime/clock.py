@@ -14,6 +14,10 @@ class Clock(Protocol):
         """Nanoseconds since the Unix epoch."""
         ...
 
+    def now_ms(self) -> int:
+        """Return the wall-clock time in milliseconds since the Unix epoch."""
+        ...
+
     def monotonic(self) -> float:
         """Seconds on a clock that never goes back."""
         ...
@@ -42,6 +46,9 @@ class SystemClock:
     """Nanoseconds since the Unix epoch."""
     monotonic = staticmethod(time.monotonic)
     """Seconds on a clock that never goes back."""
+
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
 
     async def sleep(self, seconds: float) -> None:
         """Return after that many seconds."""

@@ -41,6 +41,9 @@ class SimClock:
     def now_ns(self) -> int:
         return int(self.now * 1e9)
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self.now
 

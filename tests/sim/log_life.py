@@ -79,6 +79,9 @@ class _OwnersClock:
     def now_ns(self) -> int:
         return self._now_ms * 1_000_000
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self._real.monotonic()
 

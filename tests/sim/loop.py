@@ -62,6 +62,9 @@ class Process:
     def now_ns(self) -> int:
         return WALL_START_NS + int((self.loop.time() + self.wall_offset_seconds) * 1e9)
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self.loop.time() - self.began
 

@@ -96,7 +96,7 @@ class NodeLife:
             host=self.host,
             zone="",
             run=self._run,
-            started_ms=process.now_ns() // 1_000_000,
+            started_ms=process.now_ms(),
         )
         registrar = await _register(metastore, record, node, process)  # type: ignore[arg-type]
         if not self.ready.done():

@@ -199,7 +199,7 @@ class Buckets:
             bucket_id=self._randomness.token(BUCKET_ID_SIZE_BYTES),
             owner=principal.account_id,
             region=region,
-            created_ms=self._now_ms(),
+            created_ms=self._clock.now_ms(),
             ownership=ownership,
             acl=acl,
             public_access_block=public_access_block,
@@ -273,7 +273,7 @@ class Buckets:
                     DeleteRange(entry.key),
                     DeleteRange(keys.owned_bucket(entry.record.owner, name)),
                     DeleteRange(keys.bucket_quota(entry.bucket_id)),
-                    blob_groups.end_told(entry.bucket_id, self._now_ms()),
+                    blob_groups.end_told(entry.bucket_id, self._clock.now_ms()),
                 )
                 if is_counted:
                     # The keeper may never have counted it. It takes this away, and that is heard.
@@ -281,7 +281,7 @@ class Buckets:
                         bucket=name,
                         owner=entry.record.owner,
                         revision=0,
-                        counted_ms=self._now_ms(),
+                        counted_ms=self._clock.now_ms(),
                     )
                     operations.append(Put(keys.usage(entry.bucket_id), encode(ended)))
             applied = await self._transactions.run(Txn(tuple(compares), tuple(operations)))
@@ -352,7 +352,7 @@ class Buckets:
             return (DeleteRange(upload.key),)
         garbage = GarbageRecord(
             commit_id=b"",
-            queued_ms=self._now_ms(),
+            queued_ms=self._clock.now_ms(),
             group=record.upload_id,
             owner_key=upload.key,
             manifest=record.manifest,
@@ -361,9 +361,6 @@ class Buckets:
             DeleteRange(upload.key),
             Put(keys.garbage(record.upload_id), encode(garbage)),
         )
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
 
     async def _is_gone(self, entry: BucketEntry) -> bool:
         (found,) = await self._metastore.get_many([entry.key])

@@ -298,7 +298,7 @@ class Accounts:
                 DeleteRange(keys.account_quota(record.account_id)),
                 DeleteRange(keys.canonical(record.canonical_id)),
                 *(DeleteRange(keys.access_key(each)) for each in record.access_keys),
-                blob_groups.end_told(account_id.encode(), self._clock.now_ns() // 1_000_000),
+                blob_groups.end_told(account_id.encode(), self._clock.now_ms()),
             )
             applied = await self._transactions.run(Txn(compares, writes))
             self.clear()
@@ -392,7 +392,7 @@ class Accounts:
             canonical_id=self._randomness.token(32).hex(),
             name=name,
             email=email,
-            created_ms=self._clock.now_ns() // 1_000_000,
+            created_ms=self._clock.now_ms(),
             access_keys=(access_key,),
             is_root=account_id == keys.ROOT_ACCOUNT_ID,
         )

@@ -27,7 +27,7 @@ class Credentials:
 
     def now_ms(self) -> int:
         """Milliseconds since 1970."""
-        return self._clock.now_ns() // 1_000_000
+        return self._clock.now_ms()
 
     def access_key(self, prefix: str = LASTING) -> str:
         """A new access key, which is an id of 20 characters."""

@@ -189,7 +189,7 @@ class Commits:
             compares.append(blob_groups.first_commit_of(record.group))
         elif write.is_copy and previous is None:
             compares += await blob_groups.for_once(self._metastore, keys.garbage(record.group))
-        now_ms = self._now_ms()
+        now_ms = self._clock.now_ms()
         writes = blob_groups.replace(record_key, record, write.value, ended, now_ms)
         if write.telling is not None:
             writes = (*writes, write.telling(record))
@@ -252,7 +252,7 @@ class Commits:
         raise races_lost("delete", conditional=conditions is not None)
 
     def _deletion(self, entry: BucketEntry, endings: Sequence[Ending], cause: Cause | None) -> Txn:
-        now_ms = self._now_ms()
+        now_ms = self._clock.now_ms()
         events = [
             event
             for ending in endings
@@ -366,9 +366,6 @@ class Commits:
         """
         (found,) = await self._metastore.get_many([ending.record_key])
         return found is None or found.create_revision > ending.mod_revision
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
 
 
 def _of_distinct_groups(entries: Sequence[ObjectEntry]) -> list[list[ObjectEntry]]:

@@ -149,7 +149,7 @@ class Renames:
         record: ObjectRecord,
         cause: Cause | None,
     ) -> Txn:
-        now_ms = self._now_ms()
+        now_ms = self._clock.now_ms()
         writes = versions.rename(source, destination, record, now_ms)
         assert source.object is not None
         left = source.object.record
@@ -172,7 +172,7 @@ class Renames:
         record: ObjectRecord,
         cause: Cause | None,
     ) -> Txn:
-        now_ms = self._now_ms()
+        now_ms = self._clock.now_ms()
         marker = self._commits.new_marker(entry)
         marker = self._commits.stamped(entry, marker, above=source.order)
         self._commits.demand_unlocked(versions.replaced_null(source, marker))
@@ -195,9 +195,6 @@ class Renames:
             *(*marked, *moved),
         )
         return Txn(compares, (*left.operations(), *made.operations((*narrow, *told))))
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
 
 
 def _removal(cause: Cause | None) -> Cause | None:

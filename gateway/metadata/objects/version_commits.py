@@ -135,7 +135,7 @@ class VersionCommits:
             group=b"",
             size_bytes=0,
             etag=b"",
-            modified_ms=self._now_ms(),
+            modified_ms=self._clock.now_ms(),
             commit_id=self._randomness.token(8),
             delete_marker=True,
         )
@@ -268,7 +268,7 @@ class VersionCommits:
             record, tasks = queued(entry, write.object_key, record, write.cause)
             ended = versions.replaced_null(slot, record)
             self.demand_unlocked(ended)
-            now_ms = self._now_ms()
+            now_ms = self._clock.now_ms()
             told = announced(entry, write.cause, write.object_key, record, now_ms)
             telling = () if write.telling is None else (write.telling(record),)
             compares = [entry.unchanged, *slot.compares, *null_unchanged(slot), *write.relied]
@@ -399,7 +399,7 @@ class VersionCommits:
                 marker = self.stamped(entry, marker, above=slot.order)
                 marker = self._in_place(entry, slot, marker, cause)
                 marker, tasks = queued(entry, object_key, marker, cause)
-                now_ms = self._now_ms()
+                now_ms = self._clock.now_ms()
                 told = announced(entry, cause, object_key, marker, now_ms, kind=MARKED)
                 compares = (entry.unchanged, *slot.compares, *null_unchanged(slot))
                 if marker.order > slot.order:
@@ -462,7 +462,7 @@ class VersionCommits:
         cause: Cause | None,
     ) -> Txn | None:
         """The transaction that ends a version; None when it has moved since it was found."""
-        now_ms = self._now_ms()
+        now_ms = self._clock.now_ms()
         told = announced(entry, cause, object_key, version.record, now_ms, kind=DELETED)
         if version.record_key.startswith(keys.VERSIONS):
             writes = versions.remove(version, now_ms)
@@ -491,11 +491,8 @@ class VersionCommits:
         if version is None:
             return
         lock = Lock(version.record.retention, version.record.hold)
-        if is_locked(lock, now_ms=self._now_ms(), bypass=bypass):
+        if is_locked(lock, now_ms=self._clock.now_ms(), bypass=bypass):
             raise ObjectLocked(version.key.encode())
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
 
 
 def _narrow_at(

@@ -383,7 +383,7 @@ async def _find(
 async def _freeze(
     context: Context, asked: Complete, bucket: BucketEntry, upload: UploadEntry, parts: Parts
 ) -> UploadEntry | None:
-    now_ms = context.clock.now_ns() // 1_000_000
+    now_ms = context.clock.now_ms()
     return await upload_commits.freeze(
         context.metadata, bucket, upload, parts, token=asked.token, now_ms=now_ms
     )
@@ -418,7 +418,7 @@ async def _finish(
     previous: ObjectEntry | None,
     assembly: Assembly,
 ) -> ObjectRecord:
-    now_ms = context.clock.now_ns() // 1_000_000
+    now_ms = context.clock.now_ms()
     commit_id = context.randomness.token(8)
     table = encode_parts(assembly.parts)
     stamp = context.metadata.versions.stamp(bucket, previous)

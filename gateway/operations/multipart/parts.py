@@ -96,7 +96,7 @@ async def find_open(context: Context, named: UploadNamed) -> tuple[BucketEntry, 
     cut off is undone."""
     bucket, upload = await find_unfinished(context, named)
     if upload.record.state == COMPLETING:
-        age_ms = context.clock.now_ns() // 1_000_000 - upload.record.completing_ms
+        age_ms = context.clock.now_ms() - upload.record.completing_ms
         reopened = None
         if age_ms >= STALE_COMPLETION_MS:
             reopened = await upload_commits.reopen(context.metadata, upload)
@@ -233,7 +233,7 @@ async def store_part(
     etag = _etag(upload.record, digests, data_key, body.size_bytes)
     declared_algorithm, declared = digests.declared
     commit_id = context.randomness.token(8)
-    now_ms = context.clock.now_ns() // 1_000_000
+    now_ms = context.clock.now_ms()
 
     def build(ref: BlobRef) -> PartRecord:
         return PartRecord(

@@ -129,7 +129,7 @@ async def _create(context: Context, asked: Create) -> Created:
     ):
         sealed = await new_encryption(context, asked.encryption, bucket)
     encryption = b"" if sealed is None else sealed.encoded
-    now_ms = context.clock.now_ns() // 1_000_000
+    now_ms = context.clock.now_ms()
     lock_of_version(bucket.record, asked.lock, context.clock)  # refused now, not at the end
     access = await access_of_new(context, bucket, asked.principal, asked.acl)
     upload_id = uploads.new_upload_id(now_ms, context.randomness)
@@ -234,7 +234,7 @@ async def _upload_part(context: Context, asked: UploadPart) -> NewPart:
     upload, payload = found[1].record, asked.payload
     _demand_algorithm(upload, payload.algorithm)
     if found[0].record.object_lock:
-        lock = lock_of_upload(found[0].record, upload, context.clock.now_ns() // 1_000_000)
+        lock = lock_of_upload(found[0].record, upload, context.clock.now_ms())
         demand_checksum(lock, "Put Part", is_there=payload.has_integrity)
     data_key = await key_for_part(context, upload, asked.encryption)
     digests = payload.digests(algorithm_of(upload), md5=keeps_md5(upload.encryption))
@@ -275,7 +275,7 @@ async def _abort(context: Context, named: UploadNamed) -> None:
             raise no_such_upload(named)
         if upload.record.state == uploads.DONE:
             return
-        now_ms = context.clock.now_ns() // 1_000_000
+        now_ms = context.clock.now_ms()
         if await upload_commits.abort(context.metadata, bucket, upload, now_ms=now_ms):
             return
     raise Contended("the upload keeps changing")

@@ -167,7 +167,7 @@ async def find_source(
         ) from None
     if source.conditions is not None:
         record = current.record
-        conditions = source.conditions.at(context.clock.now_ns() // 1_000_000)
+        conditions = source.conditions.at(context.clock.now_ms())
         judgement = judge_copy_source(
             conditions, etag=etag_text(record), modified_ms=record.modified_ms
         )
@@ -334,7 +334,7 @@ async def _record(
         found,
         owner=access.owner,
         acl=access.grants,
-        modified_ms=context.clock.now_ns() // 1_000_000,
+        modified_ms=context.clock.now_ms(),
         commit_id=context.randomness.token(8),
         group_owner=group_owner_of_copy(
             source.record_key,

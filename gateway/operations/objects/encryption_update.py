@@ -76,7 +76,7 @@ async def _rewrapped(
 
 
 def _demand_unlocked(context: Context, record: ObjectRecord) -> None:
-    lock, now_ms = Lock(record.retention, record.hold), context.clock.now_ns() // 1_000_000
+    lock, now_ms = Lock(record.retention, record.hold), context.clock.now_ms()
     if is_locked(lock, now_ms=now_ms, bypass=False):
         raise S3Error(
             ErrorCode.ACCESS_DENIED,

@@ -218,7 +218,7 @@ def _not_modified(context: Context, asked: Read, record: ObjectRecord) -> bool:
     """Judge the conditions; raises PreconditionFailed."""
     if asked.conditions is None:
         return False
-    conditions = asked.conditions.at(context.clock.now_ns() // 1_000_000)
+    conditions = asked.conditions.at(context.clock.now_ms())
     judgement = judge_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
     if judgement.verdict is Verdict.FAILED:
         raise PreconditionFailed(judgement.header)

@@ -115,7 +115,7 @@ async def _set_retention(context: Context, asked: SetRetention) -> None:
     named = asked.named
     entry = await _demand_lock(context, named)
     bypass = asked.bypass and may(named.principal, entry, "s3:BypassGovernanceRetention", named.key)
-    now_ms = context.clock.now_ns() // 1_000_000
+    now_ms = context.clock.now_ms()
     if asked.retention is not None:
         demand_future(asked.retention[1], now_ms)
 

@@ -51,7 +51,7 @@ def lock_of_version(bucket: BucketRecord, asked: Lock, clock: Clock) -> Lock:
         if asked.retention is not None or asked.is_held:
             raise S3Error(ErrorCode.INVALID_REQUEST, "Bucket is missing ObjectLockConfiguration")
         return UNLOCKED
-    now_ms = clock.now_ns() // 1_000_000
+    now_ms = clock.now_ms()
     if asked.retention is None:
         return Lock(default_retention(bucket.lock_default, now_ms), asked.legal_hold)
     demand_future(asked.retention[1], now_ms)

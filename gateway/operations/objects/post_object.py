@@ -72,7 +72,6 @@ _HEADER_FIELDS: Final = frozenset(
 _HEADER_NAMES: Final = {"acl": "x-amz-acl"}
 """Fields that have another name than the header they stand for."""
 _STATUSES: Final = {"200": 200, "201": 201}
-_NANOSECONDS_A_MILLISECOND: Final = 1_000_000
 _NANOSECONDS_A_SECOND: Final = 1_000_000_000
 
 
@@ -118,7 +117,7 @@ async def _handle(context: Context, post: Post) -> Posted:
     size_range: tuple[int, int] | None = None
     if policy_text is not None:
         policy = parse_policy(policy_text)
-        now_ms = context.clock.now_ns() // _NANOSECONDS_A_MILLISECOND
+        now_ms = context.clock.now_ms()
         policy.demand({**fields, BUCKET_FIELD: post.bucket}, now_ms)
         size_range = policy.size_range
     key = _key(fields)

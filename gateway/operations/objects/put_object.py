@@ -316,7 +316,7 @@ async def publish_upload(
     checksum = full_object(digests)
     sealed = upload.sealed
     etag = digests.md5 if sealed is None or sealed.keeps_md5 else context.randomness.token(16)
-    now_ms = context.clock.now_ns() // 1_000_000
+    now_ms = context.clock.now_ms()
     commit_id = context.randomness.token(8)
     stamp = context.metadata.versions.stamp(entry, upload.previous)
 

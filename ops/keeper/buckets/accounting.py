@@ -269,7 +269,7 @@ class BucketAccounting:
             await self._publish_some(due[start : start + _BUCKETS_A_TXN])
 
     async def _publish_some(self, due: Sequence[BucketCount]) -> None:
-        now_ms = self._clock.now_ns() // 1_000_000
+        now_ms = self._clock.now_ms()
         known = await self._metastore.get_many([keys.usage(count.bucket_id) for count in due])
         told: list[BucketCount] = []
         publications: list[Publication] = []

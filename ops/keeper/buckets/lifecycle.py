@@ -251,9 +251,6 @@ class Lifecycle:
             if last.startswith(keys.VERSIONS):  # each of a key is judged by those before it
                 place = keys.versions_of(keys.object_of(last))
 
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
-
     def _read(self, kv: KeyValue) -> ObjectEntry | None:
         """The record; None, and said so, when it cannot be read."""
         try:
@@ -284,7 +281,7 @@ class Lifecycle:
                 modified_ms=record.modified_ms,
                 day_ms=self._day_ms,
             )
-            if due is None or due.at_ms > self._now_ms():
+            if due is None or due.at_ms > self._clock.now_ms():
                 staying.append(found)
                 continue
             if page.entry.record.versioning:
@@ -292,7 +289,9 @@ class Lifecycle:
                 continue
             ending = blob_groups.Ending(found.record_key, record, found.mod_revision)
             told = self._announced(page.entry, EXPIRATION, found, DELETED)
-            txn = blob_groups.delete_txn(page.entry.unchanged, (ending,), self._now_ms(), told)
+            txn = blob_groups.delete_txn(
+                page.entry.unchanged, (ending,), self._clock.now_ms(), told
+            )
             self.progress.expired += await self._run(txn)
         return staying
 
@@ -306,7 +305,7 @@ class Lifecycle:
                 size_bytes=record.size_bytes,
                 modified_ms=record.modified_ms,
                 storage_class=record.storage_class,
-                now_ms=self._now_ms(),
+                now_ms=self._clock.now_ms(),
                 day_ms=self._day_ms,
             )
             if target is not None:
@@ -326,7 +325,7 @@ class Lifecycle:
                 succeeded_ms=succeeded_ms,
                 newer=newer,
                 storage_class=record.storage_class,
-                now_ms=self._now_ms(),
+                now_ms=self._clock.now_ms(),
                 day_ms=self._day_ms,
             )
             if target is not None:
@@ -340,7 +339,7 @@ class Lifecycle:
         try:
             wanted = self._recoding.in_class(record, target, entry.record.scheme)
             fits = self._recoding.fits(self._recoding.scheme_of(wanted))
-            told = announced(entry, TRANSITION, found.record_key, wanted, self._now_ms())
+            told = announced(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
             moved = fits and await self._recoding.swap(found, wanted, (entry.unchanged,), told)
         except ClassNotMapped:
             moved = False  # since the rule was made: it moves nothing until the class has a scheme
@@ -355,7 +354,7 @@ class Lifecycle:
 
     async def _mark(self, entry: BucketEntry, found: ObjectEntry) -> bool:
         """A delete marker in front of the very object that was judged."""
-        commits, now_ms = self._metadata.commits.versions, self._now_ms()
+        commits, now_ms = self._metadata.commits.versions, self._clock.now_ms()
         _, slot = await commits.slot(entry, found.record_key)
         if slot.object_revision != found.mod_revision:
             self.progress.skipped += 1
@@ -384,7 +383,7 @@ class Lifecycle:
                 waits = is_unreplicated(page.entry, found.record)
                 if not waits and self._is_over(page.rules, found, succeeded_ms, newer):
                     compares = (page.entry.unchanged, unchanged(kv.key, kv.mod_revision))
-                    writes = versions.remove(found, self._now_ms())
+                    writes = versions.remove(found, self._clock.now_ms())
                     told = self._announced(page.entry, EXPIRATION, found, DELETED)
                     txn = Txn(compares, writes.operations(told))
                     self.progress.noncurrent += await self._run(txn)
@@ -399,7 +398,7 @@ class Lifecycle:
     def _is_over(
         self, rules: LifecycleRules, found: ObjectEntry, succeeded_ms: int, newer: int
     ) -> bool:
-        record, now_ms = found.record, self._now_ms()
+        record, now_ms = found.record, self._clock.now_ms()
         if is_locked(Lock(record.retention, record.legal_hold), now_ms=now_ms, bypass=False):
             return False
         return noncurrent_ends(
@@ -420,14 +419,14 @@ class Lifecycle:
             entry = None if kv is None else self._read(kv)
             if entry is not None:
                 return _made_ms(entry.record)
-        return self._now_ms()
+        return self._clock.now_ms()
 
     async def _end_markers(self, page: _Page) -> None:
         for kv in page.kvs:
             found = self._read(kv)
             if found is None or is_unreplicated(page.entry, found.record):
                 continue
-            modified_ms, now_ms = found.record.modified_ms, self._now_ms()
+            modified_ms, now_ms = found.record.modified_ms, self._clock.now_ms()
             if not lone_marker_ends(
                 page.rules, found.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
@@ -453,7 +452,7 @@ class Lifecycle:
                 self._unreadable(kv, error)
                 continue
             assert upload is not None
-            record, now_ms = upload.record, self._now_ms()
+            record, now_ms = upload.record, self._clock.now_ms()
             key = keys.key_of_object(keys.object_of_upload(kv.key)).decode()
             due = upload_due(page.rules, key, begun_ms=record.created_ms, day_ms=self._day_ms)
             if due is not None and due.at_ms <= now_ms and record.state == "open":
@@ -467,7 +466,9 @@ class Lifecycle:
     def _announced(
         self, entry: BucketEntry, cause: Cause, found: ObjectEntry, kind: str
     ) -> tuple[Put, ...]:
-        return announced(entry, cause, found.record_key, found.record, self._now_ms(), kind=kind)
+        return announced(
+            entry, cause, found.record_key, found.record, self._clock.now_ms(), kind=kind
+        )
 
     async def _run(self, txn: Txn) -> bool:
         try:

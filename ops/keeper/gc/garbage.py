@@ -198,7 +198,7 @@ class Garbage:
             self._metastore,
             record.group,
             record.owner_key,
-            now_ms=self._clock.now_ns() // 1_000_000,
+            now_ms=self._clock.now_ms(),
         )
         if txn is None:
             # Another record uses the group; the one that ends last queues it again.

@@ -129,7 +129,7 @@ class OrphanSearch:
                 self._metastore,
                 envelope.owner_key,
                 envelope.blob,
-                now_ms=self._now_ms(),
+                now_ms=self._clock.now_ms(),
                 record=envelope.record,
                 table_names=self._table_names,
             )
@@ -138,7 +138,7 @@ class OrphanSearch:
             return claimed
         if envelope.group not in self._claimed:
             txn = await claim(
-                self._metastore, envelope.group, envelope.owner_key, now_ms=self._now_ms()
+                self._metastore, envelope.group, envelope.owner_key, now_ms=self._clock.now_ms()
             )
             if txn is None or not (await self._metastore.txn(txn)).succeeded:
                 return False
@@ -213,15 +213,12 @@ class OrphanSearch:
         if envelope.group in self._claimed:
             return Usage.ORPHAN
         return await usage_of(
-            self._metastore, envelope, now_ms=self._now_ms(), table_names=self._table_names
+            self._metastore, envelope, now_ms=self._clock.now_ms(), table_names=self._table_names
         )
 
     @property
     def _table_names(self) -> uploads.TableNames | None:
         return None if self._tables is None else self._tables.names
-
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
 
 
 def _place_of_owner(envelope: ShardEnvelope) -> bytes:

@@ -143,7 +143,7 @@ class Sweep:
 
     async def work(self) -> None:
         """Run one pass over every drive of every node."""
-        began, began_ms = self._clock.monotonic(), self._clock.now_ns() // 1_000_000
+        began, began_ms = self._clock.monotonic(), self._clock.now_ms()
         ledger = await read_ledger(self._metastore)
         scan = _Scan(
             ledger,

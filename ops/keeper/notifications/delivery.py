@@ -258,7 +258,7 @@ class Notifications:
 
     def _oldest_kept(self, name: str) -> bytes:
         """The key before which events are older than a day."""
-        oldest_ms = self._clock.now_ns() // 1_000_000 - AGE_SECONDS_MAX * 1000
+        oldest_ms = self._clock.now_ms() - AGE_SECONDS_MAX * 1000
         return keys.events_of(name) + max(oldest_ms, 0).to_bytes(8, "big")
 
     async def _drop_excess(self, name: str, delivery: Delivery, dropped: int = 0) -> None:

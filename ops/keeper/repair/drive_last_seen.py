@@ -78,7 +78,7 @@ class DriveSightings:
     async def _look(self) -> frozenset[str]:
         """Return the drives that are online."""
         known = await self.known()
-        now_ms = self._clock.now_ns() // 1_000_000
+        now_ms = self._clock.now_ms()
         seen = {
             report.drive.hex(): Sighting(
                 self._named(name, report.path),

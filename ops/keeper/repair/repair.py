@@ -563,7 +563,7 @@ class Repair:
     async def _describe(self, blob: BlobId) -> ShardEnvelope | None:
         """What most shards of a blob say that is left, of those whose owner uses it; None when no owner
         does."""
-        now_ms = self._clock.now_ns() // 1_000_000
+        now_ms = self._clock.now_ms()
         for group in (await envelopes_of(self._nodes, blob)).by_owner:
             envelope = group[0].envelope
             if group[0].is_of(ref_of(envelope)) and (

@@ -130,7 +130,7 @@ class SchemeChange:
         if any(one.narrow for one in copy.stored):
             await self._give_up(copy)
             return False  # drives went meanwhile
-        now_ms = self._clock.now_ns() // 1_000_000
+        now_ms = self._clock.now_ms()
         reference = keys.reference(copy.group, found.record_key)
         txn = Txn(
             compares=(

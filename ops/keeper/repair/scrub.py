@@ -110,7 +110,7 @@ class Scrub:
         """Since the part of the partitions that waits longest was verified; 0 until it is known."""
         if self._state is None:
             return 0.0
-        return scrub_plan.oldest_age_seconds(self._state, self._now_ms())
+        return scrub_plan.oldest_age_seconds(self._state, self._clock.now_ms())
 
     @property
     def eta_seconds(self) -> float | None:
@@ -128,7 +128,7 @@ class Scrub:
     async def work(self) -> bool:
         """One unit. True when more is due at once."""
         state, revision, is_kept = await self._load()
-        planned = scrub_plan.next_batch(state, self._now_ms(), self._pass_seconds)
+        planned = scrub_plan.next_batch(state, self._clock.now_ms(), self._pass_seconds)
         if planned.until > planned.partition:
             planned = await self._unit(planned)
         if planned == state and is_kept:
@@ -153,7 +153,7 @@ class Scrub:
                 log.warning("the progress of the scrub cannot be read, it begins anew: %s", error)
         is_kept = state is not None and state.partitions == count
         if state is None or not is_kept:
-            state = scrub_plan.begin(self._now_ms(), count)
+            state = scrub_plan.begin(self._clock.now_ms(), count)
         self._show(state)
         return state, revision, is_kept
 
@@ -169,9 +169,6 @@ class Scrub:
         self.progress.partition = state.partition
         self.progress.partitions = state.partitions
 
-    def _now_ms(self) -> int:
-        return self._clock.now_ns() // 1_000_000
-
     # -- one unit -------------------------------------------------------------------------------
 
     async def _unit(self, state: ScrubRecord) -> ScrubRecord:
@@ -183,7 +180,7 @@ class Scrub:
         while size_bytes < UNIT_SIZE_BYTES and shards < UNIT_SHARDS:
             position = scrub_plan.position(state, list(drives))
             if position is None:
-                return scrub_plan.batch_done(state, self._now_ms())
+                return scrub_plan.batch_done(state, self._clock.now_ms())
             node = drives[position.drive]
             page = await node.list(position.drive, position.after, PAGE_SHARDS)
             within = [info for info in page if scrub_plan.in_batch(state, info.shard.blob)]

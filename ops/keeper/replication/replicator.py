@@ -279,7 +279,7 @@ class Replications:
         behind them those that were refused, when their time has come."""
         sent_now = frozenset(self._under_way.get(queue, ()))  # before what waits is read
         refused = keys.refused_replications(queue)
-        now_ms, pause_ms = self._context.clock.now_ns() // 1_000_000, int(REFUSED_SECONDS * 1000)
+        now_ms, pause_ms = self._context.clock.now_ms(), int(REFUSED_SECONDS * 1000)
         due = refused + max(now_ms - pause_ms, 0).to_bytes(8, "big")
         ahead = refused + (now_ms + pause_ms).to_bytes(8, "big")  # by a clock that was
         waiting, again, early = await self._metastore.read(
@@ -518,7 +518,7 @@ class Replications:
         version is for this destination: then it is sent again."""
         done: tuple[Operation, ...] = (DeleteRange(waiting.kv.key),)
         if sent is not None and status == ReplicationStatus.FAILED:
-            now_ms = self._context.clock.now_ns() // 1_000_000
+            now_ms = self._context.clock.now_ms()
             key = keys.refused_replication(waiting.kv.key, now_ms)
             done = (*done, Put(key, waiting.kv.value))
             if not keys.was_refused(waiting.kv.key):

@@ -148,7 +148,7 @@ class ReplicaSender:
             query = ()
             found = await self._look_at(key, query)
         yields = may_end_retention and says.yields_governance(
-            found.headers, record.retention, self._now_ms()
+            found.headers, record.retention, self._context.clock.now_ms()
         )
         try:
             await self._change(record, key, query, yields=yields)
@@ -178,10 +178,7 @@ class ReplicaSender:
             await self._ask("PUT", key, (("legal-hold", ""), *query), says.legal_hold(record))
 
     def _record(self, version: ObjectEntry) -> ObjectRecord:
-        return says.without_past_retention(version.record, self._now_ms())
-
-    def _now_ms(self) -> int:
-        return self._context.clock.now_ns() // 1_000_000
+        return says.without_past_retention(version.record, self._context.clock.now_ms())
 
     async def _send_parts(
         self, record: ObjectRecord, key: str, rule: ReplicationRule, note: Note

@@ -138,7 +138,7 @@ async def _serve(
             host=options.host,
             zone=options.zone,
             run=randomness.token(8),
-            started_ms=clock.now_ns() // 1_000_000,
+            started_ms=clock.now_ms(),
             tls=options.tls is not None,
             boot_id="" if options.wire_only else read_boot_id(),
         )

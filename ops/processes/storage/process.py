@@ -104,7 +104,7 @@ async def run_storage(
                 owner,
                 node,
                 new or now,
-                Place(incarnation, clock.now_ns() // 1_000_000),
+                Place(incarnation, clock.now_ms()),
                 admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed

@@ -88,7 +88,7 @@ class GroupCommit:
                 facts = open_tables(self._connection, path, cluster_id, tell)
                 leases = read_leases(self._connection)
                 self._use = LogUse(self._connection)
-                self._use.begin_early(clock.now_ns() // 1_000_000, facts.revision)
+                self._use.begin_early(clock.now_ms(), facts.revision)
                 self._reads = CommittedReads(path)
             except sqlite3.Error as error:
                 raise MetastoreUnavailable(f"cannot open {path}: {error}") from error

@@ -326,6 +326,7 @@ def ages_by_the_wall_clock(world: World) -> None:
     class Wall:
         def __init__(self, clock: Any) -> None:
             self.now_ns = clock.now_ns
+            self.now_ms = clock.now_ms
 
         def monotonic(self) -> float:
             return float(self.now_ns()) / 1e9

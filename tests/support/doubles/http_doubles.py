@@ -18,6 +18,9 @@ class FakeClock:
     def now_ns(self) -> int:
         return 0
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self.seconds
 

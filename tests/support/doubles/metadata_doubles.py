@@ -28,12 +28,15 @@ class TestClock:
     __test__ = False
 
     def __init__(self) -> None:
-        self.now_ms = 1_700_000_000_000
+        self.wall_ms = 1_700_000_000_000
         self.seconds = 0.0
 
     def now_ns(self) -> int:
-        self.now_ms += 1
-        return self.now_ms * 1_000_000
+        self.wall_ms += 1
+        return self.wall_ms * 1_000_000
+
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
 
     def monotonic(self) -> float:
         return self.seconds
@@ -183,7 +186,7 @@ class Rig:
             group=blob,
             size_bytes=3,
             etag=etag,
-            modified_ms=self.clock.now_ns() // 1_000_000,
+            modified_ms=self.clock.now_ms(),
             commit_id=self.randomness.token(8),
             data=ref,
         )

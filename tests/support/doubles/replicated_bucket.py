@@ -156,7 +156,7 @@ class Scene:
 
     async def later(self, seconds: float = 0.0) -> None:
         self.rig.clock.seconds += seconds
-        self.rig.clock.now_ms += int(seconds * 1000)
+        self.rig.clock.wall_ms += int(seconds * 1000)
         while await self.duty.work():
             pass
 

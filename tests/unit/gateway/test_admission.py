@@ -468,7 +468,7 @@ def test_policies_know_how_a_form_is_signed_and_when(
         service = Service(tmp_path)
         await service.start()
         await open_up(service.rig, YOUNG_AND_OF_VERSION_4)
-        service.rig.clock.now_ms = int((time.time() + minutes * 60) * 1000)
+        service.rig.clock.wall_ms = int((time.time() + minutes * 60) * 1000)
         gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
         fields = sign(
             OWNER.access_key, "root-secret", [{"bucket": "bucket"}, {"key": "k"}], seconds=3600

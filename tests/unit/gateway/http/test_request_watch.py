@@ -28,6 +28,9 @@ class Hands:
     def now_ns(self) -> int:
         return int(self.now * 1e9)
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
 
 def finished(**noted: Any) -> HttpRequest:
     request = HttpRequest(

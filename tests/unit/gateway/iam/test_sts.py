@@ -42,7 +42,7 @@ def test_they_end_with_the_access_key_that_asked_for_them(
         }
         for name, told in about.items():
             await act(rig.metadata, "root", name, {"UserName": "u", **told})
-        ends_ms = rig.clock.now_ms + SPAN_MS // 2
+        ends_ms = rig.clock.wall_ms + SPAN_MS // 2
         until = {"ExpirationDate": format_iso8601(ends_ms)} if ends else {}
         made: Any = await act(rig.metadata, "root", "CreateAccessKey", {"UserName": "u", **until})
         identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
@@ -54,7 +54,7 @@ def test_they_end_with_the_access_key_that_asked_for_them(
         expires_ms = parse_iso8601(answer["Credentials"]["Expiration"])
         assert expires_ms is not None
         assert (
-            (expires_ms == ends_ms) if ends else (expires_ms >= rig.clock.now_ms + SPAN_MS - 1000)
+            (expires_ms == ends_ms) if ends else (expires_ms >= rig.clock.wall_ms + SPAN_MS - 1000)
         )
 
     asyncio.run(main())
@@ -73,7 +73,7 @@ def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> Non
         }
         for name, told in about.items():
             await act(rig.metadata, "root", name, {"UserName": "u", "RoleName": "r", **told})
-        ends_ms = rig.clock.now_ms + SPAN_MS // 2
+        ends_ms = rig.clock.wall_ms + SPAN_MS // 2
         until = {"UserName": "u", "ExpirationDate": format_iso8601(ends_ms)}
         made: Any = await act(rig.metadata, "root", "CreateAccessKey", until)
         identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])

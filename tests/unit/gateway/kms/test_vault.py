@@ -47,6 +47,9 @@ class HandClock:
     def now_ns(self) -> int:
         return 0
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self.seconds
 

@@ -23,6 +23,9 @@ class Time:
     def now_ns(self) -> int:
         return int(self.seconds * 1e9)
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self.seconds
 

@@ -133,7 +133,7 @@ def test_a_session_of_version_0_1_0_gets_its_menus(monkeypatch: pytest.MonkeyPat
     async def visit() -> None:
         clock = TestClock()
         sessions = Sessions(bytes(32), clock, SeededRandomness(0))
-        old = _OldSession("AKIA", "secret", clock.now_ns() // 1_000_000 + 60_000)
+        old = _OldSession("AKIA", "secret", clock.now_ms() + 60_000)
         cookies = {COOKIE: sessions._seal(old, b"console session")}
         app = Console(Place("http://store", "http://store", "us-east-1"), sessions, clock).app()
         async with httpx.AsyncClient(

@@ -21,7 +21,7 @@ def test_a_session_ends_and_opens_with_its_key_only() -> None:
     assert Sessions(b"k" * 32, clock, randomness).find(cookie) is None
     for broken in ("", "é", cookie[:-4], cookie[4:], "AAAA"):
         assert sessions.find(broken) is None
-    clock.now_ms += SESSION_SECONDS * 1000
+    clock.wall_ms += SESSION_SECONDS * 1000
     assert sessions.find(cookie) is None
 
 

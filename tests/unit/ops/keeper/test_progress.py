@@ -13,6 +13,9 @@ class SetClock:
     def now_ns(self) -> int:
         raise AssertionError("paces are of monotonic time")
 
+    def now_ms(self) -> int:
+        return self.now_ns() // 1_000_000
+
     def monotonic(self) -> float:
         return self.seconds
 

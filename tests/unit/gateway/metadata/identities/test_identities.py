@@ -157,13 +157,13 @@ def test_a_user_signs_with_its_policies_and_those_of_its_groups() -> None:
 
 def test_an_access_key_signs_until_its_end() -> None:
     async def test(world: World) -> None:
-        ends = world.clock.now_ms + 1000
+        ends = world.clock.wall_ms + 1000
         made = await grants.create_access_key(
             world.identities, world.account, "bob", expires_ms=ends
         )
         for _ in range(2):  # the second time from the cache
             assert await world.metadata.identity(made.record.access_key) is not None
-        world.clock.now_ms = ends
+        world.clock.wall_ms = ends
         assert await world.metadata.identity(made.record.access_key) is None
 
     run(test)
@@ -201,7 +201,7 @@ def test_a_session_ends_with_its_time_its_role_and_its_account() -> None:
         assert identity.secret not in repr(session)
         assert await accounts.session_identity("ASIAANOTHERKEY", session.token) is None
         assert await accounts.session_identity(session.access_key, session.access_key) is None
-        world.clock.now_ms += 901_000
+        world.clock.wall_ms += 901_000
         with pytest.raises(SessionExpired):
             await accounts.session_identity(session.access_key, session.token)
         again = accounts.sessions.issue(world.account, made.record.unique_id, 900, name="n")

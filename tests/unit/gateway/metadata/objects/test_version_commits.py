@@ -242,7 +242,7 @@ def test_orders_grow_though_the_clock_goes_back() -> None:
     async def main() -> None:
         await ready(rig)
         await put(rig)
-        rig.clock.now_ms -= 3_600_000
+        rig.clock.wall_ms -= 3_600_000
         second = await put(rig)
         third = await put(rig)
         assert [record.group for record in await versions_of(rig)][:2] == [

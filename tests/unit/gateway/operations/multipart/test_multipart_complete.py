@@ -311,7 +311,7 @@ def test_a_completion_that_was_cut_off_long_ago_is_undone_by_a_further_part(
             await service.complete(upload_id, parts)
         monkeypatch.undo()
         monkeypatch.setattr(rules, "PART_SIZE_BYTES_MIN", 4096)
-        service.rig.clock.now_ms += 61_000
+        service.rig.clock.wall_ms += 61_000
         body = b"z" * 5000
         parts[0] = (1, await service.part(upload_id, 1, body))
         await service.complete(upload_id, parts)

@@ -74,7 +74,7 @@ def test_growth_is_told_once_it_is_known() -> None:
         duty = SizeSamples(rig.metadata, {"n": Drives()}, rig.clock, lambda: frozenset((DRIVE,)))  # type: ignore[dict-item]
 
         async def pass_days(days: float) -> None:
-            rig.clock.now_ms += int(days * DAY_SECONDS * 1000)
+            rig.clock.wall_ms += int(days * DAY_SECONDS * 1000)
             while await duty.work():
                 pass
 
@@ -113,7 +113,7 @@ def test_drives_are_noted_while_all_are_there() -> None:
             drives.free_bytes -= 10
             for _ in range(3):
                 await duty.work()
-            rig.clock.now_ms += DAY_SECONDS * 1000
+            rig.clock.wall_ms += DAY_SECONDS * 1000
         (found,) = await rig.memory.get_many([keys.SPACE])
         assert [sample.size_bytes for sample in samples_in(found)] == [20, 40]
 

@@ -166,7 +166,7 @@ def test_another_keeper_goes_on_where_one_stopped(monkeypatch: pytest.MonkeyPatc
         await finish(stopped)  # it has not heard of the other: nobody is told of what it writes
         assert {key for key in stage.put.keys() - before.keys() if "/data/" not in key} == set()
         await finish(other)  # nothing is due
-        stage.rig.clock.now_ms += DAY_MS
+        stage.rig.clock.wall_ms += DAY_MS
         stage.put.clear()
         await finish(other)
         assert stage.listed() == [f"k{number}" for number in range(7)]
@@ -225,14 +225,14 @@ def test_a_report_comes_though_nobody_can_say_when_the_last_one_did(
     async def scenario() -> None:
         await stage.begin()
         duty, clock = InventoryReports(stage.context), stage.rig.clock
-        clock.now_ms += 30 * DAY_MS
+        clock.wall_ms += 30 * DAY_MS
         await finish(duty)
         if is_damaged:
             noted = Range(keys.REPORTS, prefix_end(keys.REPORTS))
             (kv,) = (await stage.rig.memory.range(noted)).kvs
             await stage.rig.memory.txn(Txn((), (Put(kv.key, b"damaged"),)))
         else:
-            clock.now_ms -= 30 * DAY_MS
+            clock.wall_ms -= 30 * DAY_MS
         stage.put.clear()
         await finish(duty)
         assert stage.listed() == [f"k{number}" for number in range(7)]

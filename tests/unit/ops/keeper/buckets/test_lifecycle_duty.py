@@ -68,7 +68,7 @@ def test_a_damaged_record_holds_up_neither_its_bucket_nor_the_next(
         entry = await rig.metadata.bucket("one", OWNER)
         for key in (entry.object_key("a"), keys.bucket("damaged")):
             await rig.memory.txn(Txn((), (Put(key, b"\x01damaged"),)))
-        rig.clock.now_ms += 2_000
+        rig.clock.wall_ms += 2_000
         duty = _duty(rig)
         await _pass(duty)
         assert duty.progress.expired == 3
@@ -140,7 +140,7 @@ def test_what_is_tagged_anew_since_it_was_judged_does_not_end(
                 await _tag(rig, "kept", (("keep", "yes"),))
             return await look(wanted)
 
-        rig.clock.now_ms += 2 * DAY_MS
+        rig.clock.wall_ms += 2 * DAY_MS
         monkeypatch.setattr(rig.faulty, "get_many", look_while_a_client_tags)
         duty = _duty(rig)
         await _pass(duty)
@@ -187,7 +187,7 @@ def test_what_expired_is_not_deleted_in_the_other_store_either() -> None:
         )
         await it.put("a")
         await it.later()
-        it.rig.clock.now_ms += 2 * DAY_MS
+        it.rig.clock.wall_ms += 2 * DAY_MS
         duty = _duty(it.rig)
         await _pass(duty)
         assert duty.progress.expired == 1
@@ -220,7 +220,7 @@ def test_the_last_buckets_have_their_turn_however_often_a_pass_is_interrupted(
             await rig.metadata.change_bucket(bucket, OWNER, with_rules)
             for key in "abc" * 5:
                 await _put(rig, bucket, key)
-        rig.clock.now_ms += 2 * DAY_MS
+        rig.clock.wall_ms += 2 * DAY_MS
         read, reads = rig.faulty.read, 0
 
         async def read_until_an_outage(requests: Sequence[Range]) -> tuple[RangeResult, ...]:
@@ -258,7 +258,7 @@ def test_an_answer_that_is_lost_does_not_hold_up_the_rest_of_the_bucket(
             "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
         )
         entry = await rig.metadata.bucket("bucket", OWNER)
-        rig.clock.now_ms += 2 * DAY_MS
+        rig.clock.wall_ms += 2 * DAY_MS
         transact = rig.faulty.txn
 
         async def lose(txn: Txn) -> TxnResult:
@@ -293,7 +293,7 @@ def test_what_nobody_expected_in_one_bucket_holds_up_no_other(
             await rig.metadata.change_bucket(
                 bucket, OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
             )
-        rig.clock.now_ms += 2 * DAY_MS
+        rig.clock.wall_ms += 2 * DAY_MS
         duty = _duty(rig)
         await _pass(duty)
         assert (duty.progress.expired, duty.progress.passes) == (1, 1)

@@ -62,9 +62,9 @@ class Case:
         await rig.ready()
         lost, rig.faulty.lost_answers = rig.faulty.lost_answers, 0.0
         bucket = await rig.metadata.bucket("bucket", OWNER)
-        upload_id = uploads.new_upload_id(rig.clock.now_ms, rig.randomness)
+        upload_id = uploads.new_upload_id(rig.clock.wall_ms, rig.randomness)
         record = UploadRecord(
-            upload_id=upload_id, owner="o", initiator="o", created_ms=rig.clock.now_ms
+            upload_id=upload_id, owner="o", initiator="o", created_ms=rig.clock.wall_ms
         )
         await upload_commits.create(rig.metadata, bucket, KEY, record)
         rig.faulty.lost_answers = lost

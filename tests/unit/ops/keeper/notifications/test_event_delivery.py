@@ -55,7 +55,7 @@ class Scene:
 
     async def queue(self, destination: str, *names: str, age_seconds: int = 0) -> None:
         """Events of keys with these names."""
-        at_ms = self.rig.clock.now_ms - age_seconds * 1000
+        at_ms = self.rig.clock.wall_ms - age_seconds * 1000
         for name in names:
             event = EventRecord(
                 event="ObjectCreated:Put", rule_id="r", bucket="b", owner="o", region="",
@@ -137,7 +137,7 @@ def test_an_event_that_is_never_taken_holds_up_no_other_and_goes_after_a_day() -
         await it.later(0)
         assert [key for _, key in it.webhooks.taken] == ["a", "c", "d", "e", "f"]
         assert len(await waiting(it.rig)) == 1
-        it.rig.clock.now_ms += AGE_SECONDS_MAX * 1000
+        it.rig.clock.wall_ms += AGE_SECONDS_MAX * 1000
         await it.later(PAUSE_SECONDS[1])
         assert not await waiting(it.rig)
         assert it.duty.deliveries["one"].dropped == 1
@@ -218,7 +218,7 @@ def test_what_was_refused_is_remembered_though_an_event_comes_before_it() -> Non
             await it.later(PAUSE_SECONDS[1])
         await it.queue("one", "early", age_seconds=9)
         await it.later(PAUSE_SECONDS[1])
-        it.rig.clock.now_ms += 1000
+        it.rig.clock.wall_ms += 1000
         await it.queue("one", "late")
         for _ in range(2):
             await it.later(PAUSE_SECONDS[1])
@@ -248,7 +248,7 @@ def test_a_broker_gets_the_events_of_an_object_in_order_or_waits() -> None:
         for _ in range(15):
             for age_seconds in (0, 7):  # by the clocks of two gateways
                 await it.queue("one", "0", "1", "2", age_seconds=age_seconds)
-            it.rig.clock.now_ms += 1
+            it.rig.clock.wall_ms += 1
         while await duty.work():
             pass
         assert [len(orders) for orders in sent.values()] == [30, 0, 30]
@@ -343,11 +343,11 @@ def test_a_removal_in_the_millisecond_of_the_write_is_an_event_of_its_own() -> N
 
         await rig.metadata.change_bucket("bucket", OWNER, notifying)
         entry, _ = await rig.metadata.lookup("bucket", "k", OWNER)
-        key, record, at_ms = entry.object_key("k"), rig.record(), rig.clock.now_ms
+        key, record, at_ms = entry.object_key("k"), rig.record(), rig.clock.wall_ms
         cause = Cause("ObjectCreated:Put")
         await rig.metadata.commits.commit(entry, key, record, stored=stored(record), cause=cause)
         entry, previous = await rig.metadata.lookup("bucket", "k", OWNER)
-        rig.clock.now_ms = at_ms
+        rig.clock.wall_ms = at_ms
         removal = Cause("ObjectRemoved")
         await rig.metadata.commits.delete(entry, key, previous=previous, cause=removal)
         assert len(await waiting(rig)) == 2

@@ -78,7 +78,7 @@ def duty_of(service: Service, live_drives: int = 6) -> Lifecycle:
 
 
 async def whole_pass(duty: Lifecycle, service: Service) -> None:
-    service.rig.clock.now_ms += 2_000
+    service.rig.clock.wall_ms += 2_000
     while await duty.work():
         pass
 
@@ -362,7 +362,7 @@ def test_noncurrent_versions_move_locked_ones_too_and_the_newest_stay(run: Run) 
             return [decode(ObjectRecord, value) for value in await service.under(family)]
 
         before = await versions()
-        service.rig.clock.now_ms += 10_000
+        service.rig.clock.wall_ms += 10_000
         duty = duty_of(service)
         await whole_pass(duty, service)
         after = await versions()

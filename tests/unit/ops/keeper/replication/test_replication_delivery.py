@@ -245,7 +245,7 @@ def test_what_was_refused_is_tried_again_however_much_is_new() -> None:
         await it.put("a")
         await it.later()
         it.far.refused.clear()
-        it.rig.clock.now_ms += int(REFUSED_SECONDS * 1000) + 1
+        it.rig.clock.wall_ms += int(REFUSED_SECONDS * 1000) + 1
         await it.put("b")
         await it.duty.work()
         assert sorted(it.far.told()) == [("PUT", "a"), ("PUT", "b")]

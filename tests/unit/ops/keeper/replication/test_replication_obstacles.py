@@ -125,9 +125,9 @@ def test_what_was_refused_by_a_clock_that_was_ahead_is_tried_again() -> None:
     async def scene(it: Scene) -> None:
         it.far.refused.add("a")
         await it.put("a")
-        it.rig.clock.now_ms += 30 * 86_400_000
+        it.rig.clock.wall_ms += 30 * 86_400_000
         await it.later()
-        it.rig.clock.now_ms -= 30 * 86_400_000
+        it.rig.clock.wall_ms -= 30 * 86_400_000
         it.far.refused.clear()
         await it.later(2 * replication.REFUSED_SECONDS)
         assert await it.status("a") == "COMPLETED"
