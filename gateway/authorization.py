@@ -26,7 +26,7 @@ from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import Tags
 from gateway.domain.versions import VersionAsked, version_asked, version_bytes
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.objects import uploads
+from gateway.metadata.multipart import uploads
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import adopt_query_headers

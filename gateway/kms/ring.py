@@ -25,7 +25,7 @@ from gateway.kms.port import (
 from gateway.metadata import keys
 from gateway.metadata.records import KmsKeyRecord, KmsKeyVersion, decode, encode
 from gateway.metadata.sealing import NONCE_SIZE_BYTES, SealingKey
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.watch import Watcher
 from placement.metastore.interface import (
     Compare,

@@ -30,7 +30,7 @@ from gateway.metadata.sealing import SealingKey
 from gateway.metadata.settings.destinations import Destinations
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.settings.remotes import Remotes
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.unreadable import entry_in_place, record_in_place
 from gateway.metadata.watch import Watcher
 from gateway.s3.message import Principal

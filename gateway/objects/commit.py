@@ -6,13 +6,9 @@ from typing import TypeVar
 
 from gateway.metadata.errors import GroupReclaimed, RelianceBroken
 from gateway.metadata.records import BlobRef, Record, encode
-from gateway.objects.errors import (
-    NotEnoughDrives,
-    PlacementChanged,
-    ShardsLeftBehind,
-    WriteFellShort,
-)
-from gateway.objects.interface import Objects, Staged, Stored
+from gateway.metadata.transactions.stored_blob import ShardsLeftBehind, Stored
+from gateway.objects.errors import NotEnoughDrives, PlacementChanged, WriteFellShort
+from gateway.objects.interface import Objects, Staged
 from placement.errors import OutcomeUnknown
 
 ATTEMPTS_MAX = 6

@@ -11,13 +11,11 @@ or, on any refusal before or after:  await objects.discard(staged)
 from collections.abc import Sequence
 from typing import Protocol
 
-import msgspec
-
 from gateway.metadata.records import BlobRef
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.hashing import Hashing
 from gateway.s3.message import Body, Stream
 from placement.ids import GroupId
-from placement.metastore.interface import Compare, Put, Txn, TxnResult
 from placement.schemes import Scheme, Schemes
 
 
@@ -28,33 +26,6 @@ class Staged(Protocol):
     def ref(self) -> BlobRef:
         """Blob id, geometry and the size received."""
         ...
-
-
-class Carrier(Protocol):
-    """Takes a blob's shards along with the transaction that relies on them, in one call: they are
-    durable before it is looked at."""
-
-    @property
-    def arrived(self) -> bool:
-        """The shards are stored: further transactions go alone."""
-        ...
-
-    async def txn(self, txn: Txn) -> TxnResult:
-        """As `Metastore.txn`. Also raises `gateway.objects.errors.ShardsLeftBehind`."""
-        ...
-
-
-class Stored(msgspec.Struct, frozen=True, gc=False):
-    """Shards are durable. The transaction that commits the record must hold these compares (map
-    epoch, write window, damage marks) and puts (re-encoding queue entries need the record key: see `narrow`)."""
-
-    ref: BlobRef
-    compares: tuple[Compare, ...]
-    puts: tuple[Put, ...]
-    narrow: bool
-    """Stored in fewer drives than the scheme asks: queue the record for re-encoding."""
-    carrier: Carrier | None = None
-    """If there is one, the shards are not stored yet: it must run the transaction."""
 
 
 class Objects(Protocol):

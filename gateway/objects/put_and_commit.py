@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from gateway.objects.errors import ShardsLeftBehind
+from gateway.metadata.transactions.stored_blob import ShardsLeftBehind
 from gateway.objects.small_blobs import whole_message
 from gateway.objects.staging import StagedBytes
 from placement.errors import OutcomeUnknown, PlacementError

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from gateway.domain.storage.write_plan import WritePlan, judge
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.bodies import StartedBody, StreamBody
 from gateway.objects.buffers import WritingMemory
 from gateway.objects.counters import BlobCounts
@@ -19,7 +20,7 @@ from gateway.objects.errors import (
     WriteFellShort,
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_whole
-from gateway.objects.interface import Staged, Stored
+from gateway.objects.interface import Staged
 from gateway.objects.large_blobs import Threads
 from gateway.objects.local_small_reads import LocalSmallReader
 from gateway.objects.put_and_commit import ShardsWithCommit

@@ -19,8 +19,8 @@ from gateway.domain.storage.write_plan import (
     scheme_for,
 )
 from gateway.metadata import keys
-from gateway.metadata.objects.write_windows import is_open, window_compare
 from gateway.metadata.records import MapCurrent, decode
+from gateway.metadata.transactions.write_windows import is_open, window_compare
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import Compacted, MetastoreUnavailable, NewerFormat, PeerUnavailable
 from placement.hashing import Placement, partition_of, takes_writes

@@ -162,7 +162,6 @@ ERROR_MAP: dict[type[Exception], Row] = {
         "Too few drives of the store take writes now. Reads may go on."
     ),
     objects.WriteFellShort: ErrorCode.SERVICE_UNAVAILABLE,
-    objects.ShardsLeftBehind: ErrorCode.SERVICE_UNAVAILABLE,
     objects.PlacementChanged: ErrorCode.SERVICE_UNAVAILABLE,
     objects.BlobOutOfReach: _unavailable(
         "Too many drives that hold this object are away. It can be read when they are back."

@@ -19,8 +19,7 @@ from gateway.metadata.errors import (
     NoSuchBucket,
     QuotaInvalid,
 )
-from gateway.metadata.records import AccountRecord, decode
-from gateway.metadata.settings.limit_changes import (
+from gateway.metadata.limit_changes import (
     change_settings,
     quota_at,
     set_account_quota,
@@ -28,7 +27,8 @@ from gateway.metadata.settings.limit_changes import (
     store_settings,
     usage_of,
 )
-from gateway.metadata.settings.limit_records import QuotaRecord, StoreSettings, UsageRecord
+from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
+from gateway.metadata.records import AccountRecord, decode
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
 from ops.admin.api.bucket_sizes import BucketSizes, bucket_sizes

@@ -14,8 +14,9 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
-from gateway.metadata.transaction_retry import Applied, Transactions
-from gateway.objects.interface import Carrier, Staged, Stored
+from gateway.metadata.transactions.retry import Applied, Transactions
+from gateway.metadata.transactions.stored_blob import Carrier, Stored
+from gateway.objects.interface import Staged
 from gateway.objects.staging import StagedBytes
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology

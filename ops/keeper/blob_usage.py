@@ -3,10 +3,10 @@
 from enum import Enum
 
 from gateway.metadata import keys
-from gateway.metadata.objects import uploads
-from gateway.metadata.objects.blob_groups import claim
+from gateway.metadata.multipart import uploads
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_passed, place_of
+from gateway.metadata.transactions.blob_groups import claim
 from placement.ids import BlobId
 from placement.metastore.interface import Metastore, Put, Txn, unchanged
 from storage_node.formats.shard import ShardEnvelope

@@ -39,9 +39,10 @@ from gateway.metadata.snapshots import (
     place_of,
     size_of,
 )
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Objects, Stored
+from gateway.objects.interface import Objects
 from ops.config.serve_config import SNAPSHOT_SECONDS
 from placement.errors import Compacted, OutcomeUnknown, PlacementError
 from placement.ids import GroupId

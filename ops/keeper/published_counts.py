@@ -4,8 +4,8 @@ cannot replace a newer count."""
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from gateway.metadata.limit_records import GarbageWaiting, UsageRecord
 from gateway.metadata.records import RecordError, decode, encode
-from gateway.metadata.settings.limit_records import GarbageWaiting, UsageRecord
 from placement.metastore.interface import KeyValue, Metastore, Put, Txn, unchanged
 
 Count = UsageRecord | GarbageWaiting

@@ -17,7 +17,7 @@ from gateway.domain.storage_classes import SchemeOf, StoredAs, is_narrow
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.objects import uploads
+from gateway.metadata.multipart import uploads
 from gateway.metadata.records import (
     BlobRef,
     BucketRecord,
@@ -29,7 +29,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import RebuiltRecord, digest_of
-from gateway.objects.interface import Stored
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.s3.message import Principal
 from ops.errors import Refused
 from ops.keeper.blob_usage import Usage, usage_of

@@ -6,8 +6,8 @@ import contextlib
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.objects.blob_groups import garbage_of
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
+from gateway.metadata.transactions.blob_groups import garbage_of
 from ops.admin.record_checksums import add_checksums
 from ops.config.process_settings import ClusterSettings
 from ops.keeper.gc.garbage import Garbage

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import uvloop
 
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions.retry import Transactions
 from placement.errors import (
     Compacted,
     DuplicateKey,

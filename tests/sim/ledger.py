@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from gateway.metadata import keys
-from gateway.metadata.objects.blob_groups import blobs_of
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRecord, UploadRecord, decode
+from gateway.metadata.transactions.blob_groups import blobs_of
 from placement.cluster_map import ClusterMap, DriveState
 from placement.hashing import partition_of
 from placement.ids import BlobId, DriveId, Partition, UploadId

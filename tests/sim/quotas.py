@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from gateway.domain.quotas import NOTHING, Amount, Quota
 from gateway.metadata import keys
+from gateway.metadata.limit_records import QuotaRecord, UsageRecord
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
-from gateway.metadata.settings.limit_records import QuotaRecord, UsageRecord
 from placement.ids import BucketId
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.sim.client import Answer

@@ -23,7 +23,7 @@ from gateway.metadata.errors import (
     TooManyBuckets,
 )
 from gateway.metadata.identities.policies import stored_policy
-from gateway.metadata.objects import blob_groups
+from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import (
     BucketRecord,
     GarbageRecord,
@@ -32,8 +32,8 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.settings.limit_records import UsageRecord
-from gateway.metadata.transaction_retry import Doubt, Transactions
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.retry import Doubt, Transactions
 from gateway.s3.message import Principal
 from placement.ids import BucketId
 from placement.metastore.interface import (

@@ -19,9 +19,9 @@ from gateway.metadata.errors import (
 from gateway.metadata.identities.callers import entity_principal, root_principal, session_principal
 from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET, Credentials
 from gateway.metadata.identities.sessions import Sessions
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.retry import Transactions
 from gateway.s3.message import Principal
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (

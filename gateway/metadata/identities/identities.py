@@ -11,9 +11,9 @@ from gateway.metadata import keys
 from gateway.metadata.errors import Contended
 from gateway.metadata.identities.credentials import ACCESS_KEY_ALPHABET, Credentials
 from gateway.metadata.identities.records import IamRecord
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import decode, encode
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.retry import Transactions
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
     Compare,

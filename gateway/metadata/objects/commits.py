@@ -16,17 +16,17 @@ from gateway.metadata.errors import (
     RelianceBroken,
     races_lost,
 )
-from gateway.metadata.objects import blob_groups
-from gateway.metadata.objects.blob_groups import Ending
 from gateway.metadata.objects.event_queue import DELETED, announced
 from gateway.metadata.objects.preconditions import demand_delete, demand_write
 from gateway.metadata.objects.version_commits import RACES_MAX, VersionCommits, Write
-from gateway.metadata.objects.write_windows import window_of
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
-from gateway.metadata.transaction_retry import Doubt, Transactions
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.blob_groups import Ending
+from gateway.metadata.transactions.retry import Doubt, Transactions
+from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.write_windows import window_of
 from gateway.metadata.unreadable import entry_in_place
-from gateway.objects.interface import Stored
 from placement.metastore.interface import (
     Compare,
     Metastore,

@@ -23,7 +23,7 @@ from gateway.metadata.objects.version_commits import RACES_MAX, VersionCommits, 
 from gateway.metadata.objects.versions import Slot
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
-from gateway.metadata.transaction_retry import Doubt, Transactions
+from gateway.metadata.transactions.retry import Doubt, Transactions
 from gateway.metadata.unreadable import demand_readable, entry_in_place
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn, unchanged

@@ -36,12 +36,10 @@ from gateway.metadata.errors import (
     RelianceBroken,
     races_lost,
 )
-from gateway.metadata.objects import blob_groups, versions
+from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKED, announced
-from gateway.metadata.objects.key_locks import KeyLock
 from gateway.metadata.objects.preconditions import demand_delete, demand_write
 from gateway.metadata.objects.versions import Slot
-from gateway.metadata.objects.write_windows import window_of
 from gateway.metadata.records import (
     GarbageRecord,
     ObjectRecord,
@@ -50,9 +48,12 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.settings.quotas import Quotas, growth_of
-from gateway.metadata.transaction_retry import Doubt, Transactions
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.key_locks import KeyLock
+from gateway.metadata.transactions.retry import Doubt, Transactions
+from gateway.metadata.transactions.stored_blob import Carrier
+from gateway.metadata.transactions.write_windows import window_of
 from gateway.metadata.unreadable import entry_in_place, record_in_place
-from gateway.objects.interface import Carrier
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
     Compare,

@@ -17,7 +17,7 @@ from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.objects.event_queue import announced
 from gateway.metadata.objects.version_commits import VersionCommits
 from gateway.metadata.records import ListedVersion, ObjectRecord, encode
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.unreadable import listed_versions
 from gateway.s3.message import Principal
 from placement.metastore.interface import (

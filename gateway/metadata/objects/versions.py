@@ -7,7 +7,7 @@ that record alone. Where the current slot is empty, there are no versions.
 
 A record that moves takes its group along: a group's first owner is a record key, so whoever uses
 the group at another key says so in `group_owner` and by `r/<group>/<its key>`
-(`gateway.metadata.objects.blob_groups`); back at the first owner's key it needs neither.
+(`gateway.metadata.transactions.blob_groups`); back at the first owner's key it needs neither.
 """
 
 from collections.abc import Iterable
@@ -17,8 +17,8 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import ObjectRecord, encode
+from gateway.metadata.transactions import blob_groups
 from placement.metastore.interface import Compare, DeleteRange, Operation, Put, unchanged
 
 

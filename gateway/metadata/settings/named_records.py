@@ -4,7 +4,7 @@ import logging
 from typing import Generic, TypeVar
 
 from gateway.metadata.records import Record, RecordError, decode, encode
-from gateway.metadata.transaction_retry import Transactions
+from gateway.metadata.transactions.retry import Transactions
 from placement.metastore.interface import (
     DeleteRange,
     Metastore,

@@ -15,16 +15,16 @@ from gateway.domain.quotas import NOTHING, Amount, Quota, exceeded
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import QuotaExceeded
-from gateway.metadata.records import ObjectRecord, RecordError, decode
-from gateway.metadata.settings.limit_records import (
+from gateway.metadata.limit_records import (
     GarbageWaiting,
     QuotaRecord,
     StoreSettings,
     UsageRecord,
 )
-from gateway.metadata.transaction_retry import Applied, Transactions
+from gateway.metadata.records import ObjectRecord, RecordError, decode
+from gateway.metadata.transactions.retry import Applied, Transactions
+from gateway.metadata.transactions.stored_blob import Carrier
 from gateway.metadata.watched_cache import WatchedCache
-from gateway.objects.interface import Carrier
 from placement.metastore.interface import Metastore, Txn
 from placement.runtime.clock import Clock, Randomness
 

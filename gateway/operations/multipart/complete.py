@@ -28,8 +28,8 @@ from gateway.domain.notifications import Cause
 from gateway.domain.storage_classes import scheme_named
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import Contended, MetadataError, NoSuchBucket, RelianceBroken
-from gateway.metadata.objects import upload_commits, uploads
-from gateway.metadata.objects.uploads import COMPLETING, DONE, PartEntry, Parts, UploadEntry
+from gateway.metadata.multipart import upload_commits, uploads
+from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, Parts, UploadEntry
 from gateway.metadata.records import (
     BlobRef,
     Checksum,
@@ -38,10 +38,10 @@ from gateway.metadata.records import (
     UploadRecord,
     encode,
 )
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.minio_replication import named_anew
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
-from gateway.objects.interface import Stored
 from gateway.objects.manifest import encode_parts
 from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of
 from gateway.operations.multipart.parts import (

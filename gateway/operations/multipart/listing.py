@@ -12,8 +12,8 @@ from gateway.domain.multipart_listing import (
     after_markers,
     list_uploads,
 )
-from gateway.metadata.objects import uploads
-from gateway.metadata.objects.uploads import Parts
+from gateway.metadata.multipart import uploads
+from gateway.metadata.multipart.uploads import Parts
 from gateway.metadata.records import UploadRecord
 from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
 from gateway.operations.acl_grants import Person, people, person_element

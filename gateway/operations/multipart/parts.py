@@ -12,12 +12,12 @@ from gateway.domain.storage_classes import scheme_named
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import QuotaExceeded, RelianceBroken
-from gateway.metadata.objects import upload_commits, uploads
-from gateway.metadata.objects.uploads import COMPLETING, DONE, OPEN, UploadEntry
+from gateway.metadata.multipart import upload_commits, uploads
+from gateway.metadata.multipart.uploads import COMPLETING, DONE, OPEN, UploadEntry
 from gateway.metadata.records import BlobRef, PartRecord, UploadRecord, decode, encode
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import SALT_SIZE_BYTES, BlobCipher, stage_body
-from gateway.objects.interface import Stored
 from gateway.operation import principal_of
 from gateway.operations.objects.encryption import (
     EncryptionAsked,

@@ -9,7 +9,7 @@ from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.domain.object_lock import Lock
 from gateway.domain.tags import Tags
 from gateway.metadata.errors import Contended
-from gateway.metadata.objects import upload_commits, uploads
+from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
 from gateway.minio_replication import source_version
 from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of

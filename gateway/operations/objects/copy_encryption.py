@@ -19,10 +19,10 @@ from gateway.metadata.records import (
     EncryptionEnvelope,
     ObjectRecord,
 )
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.bodies import StreamBody
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
-from gateway.objects.interface import Stored
 from gateway.operations.objects.encryption import (
     EncryptionAsked,
     Sealed,

@@ -22,8 +22,8 @@ from gateway.domain.tags import Tags
 from gateway.domain.versions import version_text
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import PreconditionFailed, RelianceBroken
-from gateway.metadata.objects.blob_groups import group_owner_of_copy
 from gateway.metadata.records import Checksum, ObjectRecord
+from gateway.metadata.transactions.blob_groups import group_owner_of_copy
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import body_blobs
 from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of, principal_of

@@ -25,9 +25,10 @@ from gateway.metadata.errors import (
     PresumptionBroken,
 )
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
-from gateway.objects.interface import Staged, Stored
+from gateway.objects.interface import Staged
 from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of, principal_of
 from gateway.operations.acl_grants import (
     AclAsked,

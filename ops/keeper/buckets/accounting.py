@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
+from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import BucketRecord, RecordError, decode
-from gateway.metadata.settings.limit_records import UsageRecord
 from gateway.metadata.store import Metadata
 from gateway.metadata.watch import Watcher
 from ops.keeper.buckets.counts import BucketCount, NotCountable

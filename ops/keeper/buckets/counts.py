@@ -13,7 +13,8 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from gateway.metadata import keys
-from gateway.metadata.objects.uploads import DONE
+from gateway.metadata.limit_records import UsageRecord
+from gateway.metadata.multipart.uploads import DONE
 from gateway.metadata.records import (
     PartRecord,
     Record,
@@ -23,7 +24,6 @@ from gateway.metadata.records import (
     decode_listed,
     decode_versions,
 )
-from gateway.metadata.settings.limit_records import UsageRecord
 from placement.metastore.interface import Event, KeyValue, Range, RangeResult, prefix_end
 
 PAGE_RECORDS = 1000

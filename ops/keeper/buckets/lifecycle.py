@@ -29,13 +29,8 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.replication import is_unreplicated, queued
 from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
 from gateway.metadata.errors import GarbageBacklogged, MetadataError
-from gateway.metadata.objects import (
-    blob_groups,
-    event_queue,
-    upload_commits,
-    uploads,
-    versions,
-)
+from gateway.metadata.multipart import upload_commits, uploads
+from gateway.metadata.objects import event_queue, versions
 from gateway.metadata.objects.event_queue import DELETED, MARKED, announced
 from gateway.metadata.objects.version_commits import null_unchanged
 from gateway.metadata.records import (
@@ -47,6 +42,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.store import Metadata
+from gateway.metadata.transactions import blob_groups
 from gateway.objects.errors import ObjectsError
 from ops.config.serve_config import LIFECYCLE_DAY_SECONDS
 from ops.keeper.repair.scheme_change import SchemeChange

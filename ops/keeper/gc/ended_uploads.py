@@ -4,8 +4,8 @@ Ages are counted on this process's monotonic clock, from when it first saw an up
 clocks on the wall of the gateways that completed them may be wrong by more than that hour.
 """
 
-from gateway.metadata.objects import uploads
-from gateway.metadata.objects.uploads import UploadEntry
+from gateway.metadata.multipart import uploads
+from gateway.metadata.multipart.uploads import UploadEntry
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
 

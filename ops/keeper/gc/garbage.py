@@ -3,7 +3,7 @@
 An entry waits a grace time first, so that a reader who has the old record still finds its shards.
 Ages are counted on this process's monotonic clock, from when it first saw an entry. A claimed entry
 is what tells a late commit that it lost, and one that tells who ended a group what became of it: it
-stays until every write window is closed that was open when it was put (`gateway.metadata.objects.write_windows`).
+stays until every write window is closed that was open when it was put (`gateway.metadata.transactions.write_windows`).
 Groups that somebody still reads are kept (`gateway.metadata.objects.long_reads`).
 """
 
@@ -13,9 +13,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
-from gateway.metadata.objects.blob_groups import claim, confirm_claims
-from gateway.metadata.objects.uploads import forget_parts, remaining_parts
+from gateway.metadata.multipart.uploads import forget_parts, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
+from gateway.metadata.transactions.blob_groups import claim, confirm_claims
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
 from gateway.objects.manifest import decode_parts

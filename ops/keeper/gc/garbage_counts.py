@@ -8,8 +8,8 @@ import contextlib
 
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
+from gateway.metadata.limit_records import GarbageWaiting
 from gateway.metadata.records import RecordError, decode
-from gateway.metadata.settings.limit_records import GarbageWaiting
 from ops.keeper.published_counts import Publication, publish
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.metadata import keys
+from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import Record, RecordError, decode, encode
-from gateway.metadata.settings.limit_records import StoreSettings
 from ops.errors import Refused
 from ops.keeper.gc import orphan_rules
 from placement.ids import BlobId

@@ -1,6 +1,6 @@
 """Finds orphans among the shards of a drive, and deletes an orphan once the sweep decides to.
 
-A deletion first claims the blob (`gateway.metadata.objects.blob_groups.claim`), so that a slow
+A deletion first claims the blob (`gateway.metadata.transactions.blob_groups.claim`), so that a slow
 upload and the sweep cannot both win.
 """
 
@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from enum import Enum
 
 from gateway.metadata import keys
-from gateway.metadata.objects import uploads
-from gateway.metadata.objects.blob_groups import blobs_of, claim, confirm_claims
+from gateway.metadata.multipart import uploads
 from gateway.metadata.records import ObjectRecord, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart
+from gateway.metadata.transactions.blob_groups import blobs_of, claim, confirm_claims
 from gateway.objects.interface import Objects
 from ops.keeper.blob_usage import Usage, claim_part, ref_of, usage_of
 from ops.keeper.gc.garbage import delete_blobs

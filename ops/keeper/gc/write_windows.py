@@ -1,4 +1,4 @@
-"""Opens and closes write windows. See `gateway.metadata.objects.write_windows`."""
+"""Opens and closes write windows. See `gateway.metadata.transactions.write_windows`."""
 
 from gateway.metadata import keys
 from placement.metastore.interface import (

@@ -22,12 +22,13 @@ from gateway.domain.storage_classes import (
 )
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
-from gateway.metadata.objects.blob_groups import end_of, first_commit_of
-from gateway.metadata.objects.write_windows import is_window
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, encode
+from gateway.metadata.transactions.blob_groups import end_of, first_commit_of
+from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.write_windows import is_window
 from gateway.objects.bodies import StreamBody
 from gateway.objects.hashing import NoHashing
-from gateway.objects.interface import Objects, Staged, Stored
+from gateway.objects.interface import Objects, Staged
 from gateway.objects.manifest import encode_parts, parts_of, ways_stored
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
 from placement.ids import GroupId

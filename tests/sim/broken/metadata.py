@@ -9,12 +9,12 @@ from typing import Any
 
 import gateway.domain.storage.garbage_backlog
 import gateway.metadata.identities.accounts
-import gateway.metadata.objects.blob_groups
+import gateway.metadata.multipart.upload_commits
 import gateway.metadata.objects.commits
-import gateway.metadata.objects.upload_commits
 import gateway.metadata.objects.version_commits
 import gateway.metadata.store
-import gateway.metadata.transaction_retry
+import gateway.metadata.transactions.blob_groups
+import gateway.metadata.transactions.retry
 import gateway.objects.commit
 import ops.keeper.blob_usage
 import ops.keeper.gc.garbage
@@ -27,7 +27,7 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.version_commits import VersionCommits
 from gateway.metadata.records import GarbageRecord, ObjectRecord, decode, encode
 from gateway.metadata.store import Metadata
-from gateway.metadata.transaction_retry import Applied, Transactions
+from gateway.metadata.transactions.retry import Applied, Transactions
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.gc.orphan_search import OrphanSearch
@@ -122,7 +122,7 @@ def commits_ignore_what_they_replace(world: World) -> None:
 @rule("a copy puts its reference in its own transaction", "copies")
 def copies_leave_no_references(world: World) -> None:
     """Whoever reclaims does not see that a copy uses the group."""
-    replace = gateway.metadata.objects.blob_groups.replace
+    replace = gateway.metadata.transactions.blob_groups.replace
 
     def unreferenced(*arguments: Any) -> Any:
         return tuple(
@@ -131,7 +131,7 @@ def copies_leave_no_references(world: World) -> None:
             if not (isinstance(write, Put) and write.key.startswith(keys.REFERENCES))
         )
 
-    gateway.metadata.objects.blob_groups.replace = unreferenced
+    gateway.metadata.transactions.blob_groups.replace = unreferenced
 
 
 @rule("a copy compares its source's revision", "copies")
@@ -159,7 +159,7 @@ def _claim_by(claim: Any) -> None:
         ops.keeper.gc.garbage,
         ops.keeper.gc.orphan_search,
         ops.keeper.blob_usage,
-        gateway.metadata.objects.blob_groups,
+        gateway.metadata.transactions.blob_groups,
     ):
         module.claim = claim
 
@@ -185,14 +185,14 @@ def the_sweep_does_not_claim(world: World) -> None:
         txn = await claim(metastore, group, owner_key, now_ms=now_ms)
         return None if txn is None else Txn((), (Put(keys.SCRUB, b""),))
 
-    claim = gateway.metadata.objects.blob_groups.claim
+    claim = gateway.metadata.transactions.blob_groups.claim
     ops.keeper.gc.orphan_search.claim = nothing
 
 
 @rule("the transaction that ends a record queues its group", "power")
 def nothing_is_queued(world: World) -> None:
     """What was replaced or deleted is left to the sweep."""
-    gateway.metadata.objects.blob_groups.end_of = lambda *ignored: ()
+    gateway.metadata.transactions.blob_groups.end_of = lambda *ignored: ()
 
 
 @rule("a shard's header names its group and owner record", "fair")
@@ -231,7 +231,7 @@ def snapshots_are_swept(world: World) -> None:
 @rule("a claim looks for references", "copies")
 def claims_ignore_references(world: World) -> None:
     """A group is free when its first owner is done with it."""
-    claim = gateway.metadata.objects.blob_groups.claim
+    claim = gateway.metadata.transactions.blob_groups.claim
 
     class Unreferenced:
         def __init__(self, metastore: Any) -> None:
@@ -259,7 +259,7 @@ def claims_ignore_references(world: World) -> None:
 @rule("a claim compares what it saw", "late commits")
 def claims_compare_nothing(world: World) -> None:
     """A claim succeeds though the group came into use after it looked."""
-    claim = gateway.metadata.objects.blob_groups.claim
+    claim = gateway.metadata.transactions.blob_groups.claim
 
     async def bold(metastore: Any, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
         txn = await claim(metastore, group, owner_key, now_ms=now_ms)
@@ -271,7 +271,7 @@ def claims_compare_nothing(world: World) -> None:
 @rule("a group's first commit compares that nobody claimed it", "late commits")
 def first_commits_ignore_claims(world: World) -> None:
     """A slow upload commits though the sweep has claimed its group."""
-    gateway.metadata.objects.blob_groups.first_commit_of = always
+    gateway.metadata.transactions.blob_groups.first_commit_of = always
 
 
 # -- restored metadata ---------------------------------------------------------------------------
@@ -296,7 +296,7 @@ def the_age_of_the_metadata_is_not_compared(world: World) -> None:
 def shards_are_discarded_after_unknown_outcomes(world: World) -> None:
     """A gateway that does not know whether it committed deletes the shards."""
     gateway.objects.commit.OutcomeUnknown = Nothing
-    gateway.metadata.transaction_retry.UNKNOWN_TRIES = 2
+    gateway.metadata.transactions.retry.UNKNOWN_TRIES = 2
 
 
 @rule("a refusal after a lost answer says nothing", "lost answers")
@@ -341,7 +341,7 @@ def ended_commits_are_not_recognised(world: World) -> None:
 @rule("a group that is in use, or was ended by anybody, was committed", "lost answers")
 def groups_that_moved_on_are_not_recognised(world: World) -> None:
     """Only the record itself, and the entry that ended it, tell of a first try, it says."""
-    gateway.metadata.objects.blob_groups.tells_of = lambda ended, record, is_new: (
+    gateway.metadata.transactions.blob_groups.tells_of = lambda ended, record, is_new: (
         ended.commit_id == record.commit_id
     )
 
@@ -376,7 +376,7 @@ def copies_may_come_twice(world: World) -> None:
     async def nothing(*ignored: Any) -> tuple[()]:
         return ()
 
-    gateway.metadata.objects.blob_groups.for_once = nothing
+    gateway.metadata.transactions.blob_groups.for_once = nothing
 
 
 @rule("what begins at a key where there is none compares that it has not ended", "buckets")
@@ -386,9 +386,9 @@ def what_ended_may_begin_again(world: World) -> None:
     async def nothing(*ignored: Any) -> Any:
         return ALWAYS, ALWAYS
 
-    gateway.metadata.objects.blob_groups.for_once = nothing
-    absent = gateway.metadata.objects.upload_commits.absent
-    gateway.metadata.objects.upload_commits.absent = lambda key: (
+    gateway.metadata.transactions.blob_groups.for_once = nothing
+    absent = gateway.metadata.multipart.upload_commits.absent
+    gateway.metadata.multipart.upload_commits.absent = lambda key: (
         ALWAYS if key.startswith(keys.GARBAGE) else absent(key)
     )
 
@@ -396,18 +396,18 @@ def what_ended_may_begin_again(world: World) -> None:
 @rule("and the write window, as long as which that entry stays", "copies")
 def copies_ignore_the_window(world: World) -> None:
     """A copy that was ended, and its end forgotten, comes a second time."""
-    for_once = gateway.metadata.objects.blob_groups.for_once
+    for_once = gateway.metadata.transactions.blob_groups.for_once
 
     async def whenever(*arguments: Any) -> Any:
         return (await for_once(*arguments))[:1]
 
-    gateway.metadata.objects.blob_groups.for_once = whenever
+    gateway.metadata.transactions.blob_groups.for_once = whenever
 
 
 @rule("after a closed write window nobody knows that a commit did not come", "lost answers")
 def closed_windows_tell_all(world: World) -> None:
     """What is not to be found was never applied, it says, and applies it once more."""
-    gateway.metadata.objects.blob_groups.stays_told = lambda window, found: True
+    gateway.metadata.transactions.blob_groups.stays_told = lambda window, found: True
 
 
 @rule("a delete took effect when there was nothing", "lost answers")
@@ -424,7 +424,7 @@ def deletes_are_settled_by_their_successors(world: World) -> None:
 @rule("after a lost answer a refusal is not told: that sending may come yet", "lost answers")
 def refusals_are_told_though_a_sending_is_on_its_way(world: World) -> None:
     """What was not carried out is refused, though it may be carried out later."""
-    gateway.metadata.transaction_retry._is_for_good = always
+    gateway.metadata.transactions.retry._is_for_good = always
 
 
 # -- identities ----------------------------------------------------------------------------------

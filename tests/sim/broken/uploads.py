@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
-import gateway.metadata.objects.upload_commits
-import gateway.metadata.objects.uploads
+import gateway.metadata.multipart.upload_commits
+import gateway.metadata.multipart.uploads
 import gateway.operations.multipart.complete
 from gateway.metadata import keys
-from gateway.metadata.objects.uploads import COMPLETING
+from gateway.metadata.multipart.uploads import COMPLETING
 from gateway.metadata.records import UploadRecord
 from gateway.s3.errors import ErrorCode, S3Error
 from tests.sim.broken.registry import ALWAYS, always, rule
@@ -22,7 +22,7 @@ from tests.sim.world import World
 @rule("UploadPart compares that the upload is open", "uploads")
 def parts_ignore_the_upload(world: World) -> None:
     """A part is committed to an upload that is being completed, or has ended."""
-    module = gateway.metadata.objects.upload_commits
+    module = gateway.metadata.multipart.upload_commits
     commit_part, unchanged = module.commit_part, module.unchanged
     within: contextvars.ContextVar[bool] = contextvars.ContextVar("part", default=False)
 
@@ -42,7 +42,7 @@ def parts_ignore_the_upload(world: World) -> None:
 @rule("a part compares that nobody claimed its blob", "uploads")
 def parts_ignore_claims(world: World) -> None:
     """A slow part commits though the sweep has claimed its blob."""
-    module = gateway.metadata.objects.upload_commits
+    module = gateway.metadata.multipart.upload_commits
     absent = module.absent
     module.absent = lambda key: ALWAYS if key.startswith(keys.GARBAGE) else absent(key)
 
@@ -50,7 +50,7 @@ def parts_ignore_claims(world: World) -> None:
 @rule("what a completion does not use is queued", "uploads")
 def unused_parts_are_not_queued(world: World) -> None:
     """Parts that are not in the object are left to the sweep."""
-    gateway.metadata.objects.upload_commits._garbage_of_unused = lambda *ignored: ()
+    gateway.metadata.multipart.upload_commits._garbage_of_unused = lambda *ignored: ()
 
 
 @rule("of an upload's blobs a copy keeps those that it names", "uploads")
@@ -60,24 +60,24 @@ def copies_keep_whole_uploads(world: World) -> None:
     async def named(*ignored: Any) -> bool:
         return True
 
-    gateway.metadata.objects.uploads._some_copy_names = named
+    gateway.metadata.multipart.uploads._some_copy_names = named
 
 
 @rule("a completion compares that the parts are as it read them", "uploads")
 def completions_ignore_the_parts(world: World) -> None:
     """A part that was replaced meanwhile goes into the object, and to the garbage."""
-    gateway.metadata.objects.upload_commits.unchanged_parts = always
+    gateway.metadata.multipart.upload_commits.unchanged_parts = always
 
 
 @rule("a completion is kept: the same token gets the same answer", "uploads")
 def completions_are_not_kept(world: World) -> None:
     """Nothing tells afterwards what an upload became."""
-    done = gateway.metadata.objects.upload_commits._done
+    done = gateway.metadata.multipart.upload_commits._done
 
     def forgotten(*arguments: Any) -> UploadRecord:
         return msgspec.structs.replace(done(*arguments), token=b"", result=None)
 
-    gateway.metadata.objects.upload_commits._done = forgotten
+    gateway.metadata.multipart.upload_commits._done = forgotten
 
 
 @rule("a refused completion opens the upload again", "uploads")
@@ -87,7 +87,7 @@ def refused_completions_stay(world: World) -> None:
     async def nothing(*ignored: Any) -> None:
         return None
 
-    gateway.metadata.objects.upload_commits.reopen = nothing
+    gateway.metadata.multipart.upload_commits.reopen = nothing
 
 
 @rule("a completion that was cut off is resumed by its token", "uploads")

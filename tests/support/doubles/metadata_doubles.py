@@ -4,11 +4,11 @@ import asyncio
 import random
 from collections.abc import AsyncIterator, Sequence
 
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
-from gateway.objects.interface import Stored
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.s3.message import Principal
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (

@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 from gateway.domain.quotas import Amount, Quota, exceeded
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchAccount, NoSuchBucket, QuotaExceeded, QuotaInvalid
-from gateway.metadata.objects.renames import Rename
-from gateway.metadata.records import BucketRecord, ObjectRecord
-from gateway.metadata.settings.limit_changes import (
+from gateway.metadata.limit_changes import (
     change_settings,
     quota_at,
     set_account_quota,
     set_bucket_quota,
     store_settings,
 )
+from gateway.metadata.objects.renames import Rename
+from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.metadata.store import Metadata
 from ops.keeper.buckets.accounting import BucketAccounting
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored

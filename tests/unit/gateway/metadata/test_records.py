@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from gateway.metadata import records
 from gateway.metadata.identities.records import IamRecord, PolicyVersionRecord, SessionRecord
+from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.records import (
     AccessKeyRecord,
     AccountRecord,
@@ -33,7 +34,6 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.settings.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.snapshots import RebuiltRecord, SnapshotPart, SnapshotState
 from ops.history.sizes import Sample, SizeHistory
 from ops.history.traffic import Traffic

@@ -11,6 +11,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.errors import (
     BlobDamaged,
     BlobOutOfReach,
@@ -19,7 +20,6 @@ from gateway.objects.errors import (
     StoreFull,
     WriteFellShort,
 )
-from gateway.objects.interface import Stored
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from gateway.operations.error_map import to_s3_error

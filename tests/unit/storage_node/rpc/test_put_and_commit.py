@@ -11,10 +11,9 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import BlobRef, MapCurrent, ObjectRecord, encode
-from gateway.metadata.transaction_retry import Applied, Transactions
+from gateway.metadata.transactions.retry import Applied, Transactions
+from gateway.metadata.transactions.stored_blob import ShardsLeftBehind, Stored
 from gateway.objects.commit import commit_blob
-from gateway.objects.errors import ShardsLeftBehind
-from gateway.objects.interface import Stored
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from placement.cluster_map import ClusterMap, MapDrive

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.objects.blob_groups import garbage_of
 from gateway.metadata.objects.long_reads import ANNOUNCED_AFTER_SECONDS, READ_SECONDS_MAX, LongReads
+from gateway.metadata.transactions.blob_groups import garbage_of
 from gateway.objects.reader import BlobStream
 from gateway.s3.message import Buffer, Stream
 from ops.keeper.gc.garbage import GRACE_SECONDS

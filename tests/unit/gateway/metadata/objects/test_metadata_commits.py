@@ -20,10 +20,10 @@ from gateway.metadata.errors import (
     PreconditionFailed,
     RelianceBroken,
 )
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.objects.commits import Deletion
 from gateway.metadata.records import GarbageRecord, ObjectRecord, decode, encode
-from gateway.objects.interface import Stored
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.s3.headers import parse_etags
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.ids import Partition, Slot

@@ -8,10 +8,10 @@ import pytest
 
 from gateway.domain.versions import ENABLED, SUSPENDED
 from gateway.metadata import keys
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.objects.renames import Rename
 from gateway.metadata.records import ObjectRecord, encode
-from gateway.objects.interface import Stored
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.stored_blob import Stored
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import DeleteRange, Put, Txn, TxnResult, prefix_end, unchanged
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored

@@ -18,9 +18,9 @@ from gateway.domain.versions import RANDOM_SIZE_BYTES, new_stamp
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.errors import MetadataError, PreconditionFailed
-from gateway.metadata.objects import blob_groups
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
 from gateway.metadata.store import Metadata
+from gateway.metadata.transactions import blob_groups
 from gateway.s3.headers import parse_etags
 from ops.keeper.repair import shard_scan as inventory
 from placement.errors import OutcomeUnknown

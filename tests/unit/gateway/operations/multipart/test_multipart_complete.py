@@ -12,14 +12,14 @@ import pytest
 from gateway.domain import multipart as rules
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
-from gateway.metadata.objects import upload_commits, uploads
+from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import (
     BlobRef,
     PartRecord,
     encode,
 )
+from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.errors import NotEnoughDrives
-from gateway.objects.interface import Stored
 from gateway.objects.manifest import parts_of
 from gateway.s3.checksums import ChecksumAlgorithm, checksum_of
 from gateway.s3.errors import ErrorCode

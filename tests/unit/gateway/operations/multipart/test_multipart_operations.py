@@ -14,7 +14,7 @@ from gateway.domain.lifecycle import LifecycleRule
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
-from gateway.metadata.objects import uploads
+from gateway.metadata.multipart import uploads
 from gateway.metadata.records import BucketRecord
 from gateway.operations.objects import copy_digests
 from gateway.operations.objects.ranges import stream_range

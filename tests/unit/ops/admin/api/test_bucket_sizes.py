@@ -7,9 +7,9 @@ import pytest
 
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
+from gateway.metadata.limit_changes import set_bucket_quota
+from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import encode
-from gateway.metadata.settings.limit_changes import set_bucket_quota
-from gateway.metadata.settings.limit_records import UsageRecord
 from ops.admin.api.bucket_sizes import BUCKETS_MAX, BucketLook, bucket_sizes
 from ops.admin.api.server import authorizer
 from ops.admin.errors import AdminError

@@ -8,7 +8,9 @@ import pytest
 
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
-from gateway.metadata.objects.uploads import DONE, OPEN
+from gateway.metadata.limit_changes import set_bucket_quota, usage_of
+from gateway.metadata.limit_records import UsageRecord
+from gateway.metadata.multipart.uploads import DONE, OPEN
 from gateway.metadata.records import (
     BlobRef,
     ObjectRecord,
@@ -17,8 +19,6 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.settings.limit_changes import set_bucket_quota, usage_of
-from gateway.metadata.settings.limit_records import UsageRecord
 from gateway.metadata.store import Metadata
 from ops.keeper.buckets import counts as bucket_counts
 from ops.keeper.buckets.accounting import BucketAccounting

@@ -7,8 +7,8 @@ import pytest
 
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
+from gateway.metadata.limit_records import GarbageWaiting
 from gateway.metadata.records import decode, encode
-from gateway.metadata.settings.limit_records import GarbageWaiting
 from ops.keeper.gc.garbage_counts import COUNT_SECONDS, PART, GarbageCounts
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import HeldMetastore, Rig

@@ -14,8 +14,8 @@ from gateway.domain.multipart import ListedPart, completion_token
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import GroupReclaimed, MetadataError, RelianceBroken
-from gateway.metadata.objects import upload_commits, uploads
-from gateway.metadata.objects.uploads import PartEntry, UploadEntry
+from gateway.metadata.multipart import upload_commits, uploads
+from gateway.metadata.multipart.uploads import PartEntry, UploadEntry
 from gateway.metadata.records import (
     BlobRef,
     GarbageRecord,
@@ -26,7 +26,7 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.objects.interface import Stored
+from gateway.metadata.transactions.stored_blob import Stored
 from ops.keeper.gc.ended_uploads import EndedUploads
 from placement.errors import OutcomeUnknown
 from placement.ids import Partition, Slot, UploadId

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from gateway.metadata import keys
+from gateway.metadata.limit_records import StoreSettings
 from gateway.metadata.records import encode
-from gateway.metadata.settings.limit_records import StoreSettings
 from ops.errors import Refused
 from ops.keeper.gc import orphan_rules
 from ops.keeper.gc.orphan_ledger import resume_sweep

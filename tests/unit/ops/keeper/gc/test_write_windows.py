@@ -4,9 +4,9 @@ import asyncio
 from typing import Any
 
 from gateway.metadata import keys
-from gateway.metadata.objects.blob_groups import garbage_of
-from gateway.metadata.objects.write_windows import is_open, window_compare, window_of
 from gateway.metadata.records import GarbageRecord, ObjectRecord, decode
+from gateway.metadata.transactions.blob_groups import garbage_of
+from gateway.metadata.transactions.write_windows import is_open, window_compare, window_of
 from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, Garbage
 from ops.keeper.gc.write_windows import WINDOW_SECONDS, Windows
 from placement.metastore.interface import (

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from gateway.metadata import keys
-from gateway.metadata.objects.uploads import read_parts
+from gateway.metadata.multipart.uploads import read_parts
 from gateway.metadata.records import BlobRef, RecordError
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc.garbage import GRACE_SECONDS as GARBAGE_SECONDS

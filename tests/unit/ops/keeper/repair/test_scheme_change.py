@@ -13,8 +13,8 @@ from gateway.domain.lifecycle import LifecycleRule, Transition
 from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
-from gateway.metadata.objects.blob_groups import claim
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
+from gateway.metadata.transactions.blob_groups import claim
 from gateway.objects.interface import Staged
 from gateway.objects.manifest import body_blobs, decode_parts, parts_of
 from ops.config.serve_config import LIFECYCLE_DAY_SECONDS

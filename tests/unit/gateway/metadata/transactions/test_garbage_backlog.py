@@ -12,9 +12,9 @@ from gateway.domain.storage.garbage_backlog import DELAY_SECONDS_MAX, delay_seco
 from gateway.metadata import keys
 from gateway.metadata.errors import GarbageBacklogged
 from gateway.metadata.objects.commits import Deletion
-from gateway.metadata.objects.garbage_backlog import UNPUBLISHED_MAX, entries_queued
 from gateway.metadata.records import BlobRef
 from gateway.metadata.store import Metadata
+from gateway.metadata.transactions.garbage_backlog import UNPUBLISHED_MAX, entries_queued
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc import garbage
 from ops.keeper.gc.garbage import GRACE_SECONDS, Garbage

@@ -13,10 +13,9 @@ from gateway.metadata.errors import (
     NoSuchBucket,
     RelianceBroken,
 )
-from gateway.metadata.objects.garbage_backlog import GarbageBacklog, entries_queued
-from gateway.metadata.objects.key_locks import KeyLocks
-from gateway.objects.errors import ShardsLeftBehind
-from gateway.objects.interface import Carrier
+from gateway.metadata.transactions.garbage_backlog import GarbageBacklog, entries_queued
+from gateway.metadata.transactions.key_locks import KeyLocks
+from gateway.metadata.transactions.stored_blob import Carrier, ShardsLeftBehind
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import Metastore, Txn
 from placement.runtime.clock import Clock, Randomness

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from gateway.domain.quotas import QUOTA_MAX, Quota
 from gateway.metadata import keys
 from gateway.metadata.errors import BucketBusy, Contended, QuotaInvalid
+from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.records import decode, encode
-from gateway.metadata.settings.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.store import Metadata
 from placement.metastore.interface import (
     Compare,

@@ -22,7 +22,6 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.objects.write_windows import window_compare
 from gateway.metadata.records import (
     BlobRef,
     GarbageRecord,
@@ -32,6 +31,7 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
+from gateway.metadata.transactions.write_windows import window_compare
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import (
     OPERATIONS_MAX,

@@ -15,8 +15,7 @@ from gateway.metadata.errors import (
     GroupReclaimed,
     RelianceBroken,
 )
-from gateway.metadata.objects import blob_groups
-from gateway.metadata.objects.uploads import (
+from gateway.metadata.multipart.uploads import (
     BLOBS_A_GARBAGE_ENTRY,
     COMPLETING,
     DONE,
@@ -29,7 +28,6 @@ from gateway.metadata.objects.uploads import (
     upload_entry,
 )
 from gateway.metadata.objects.version_commits import RACES_MAX
-from gateway.metadata.objects.write_windows import window_of
 from gateway.metadata.records import (
     BlobRef,
     GarbageRecord,
@@ -40,8 +38,10 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.store import Metadata
-from gateway.metadata.transaction_retry import Doubt
-from gateway.objects.interface import Stored
+from gateway.metadata.transactions import blob_groups
+from gateway.metadata.transactions.retry import Doubt
+from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.write_windows import window_of
 from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
 from placement.metastore.interface import (

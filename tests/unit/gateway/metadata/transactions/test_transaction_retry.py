@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from gateway.metadata.transaction_retry import (
+from gateway.metadata.transactions.retry import (
     UNKNOWN_SECONDS_MAX,
     UNKNOWN_TRIES,
     Applied,

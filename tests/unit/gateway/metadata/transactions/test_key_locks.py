@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from gateway.metadata.objects import key_locks
-from gateway.metadata.objects.key_locks import KeyLocks
+from gateway.metadata.transactions import key_locks
+from gateway.metadata.transactions.key_locks import KeyLocks
 
 
 def run(scene: Coroutine[Any, Any, None]) -> None:

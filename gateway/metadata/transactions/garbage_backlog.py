@@ -11,7 +11,7 @@ from collections import deque
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.errors import GarbageBacklogged
-from gateway.metadata.settings.limit_records import GarbageWaiting
+from gateway.metadata.limit_records import GarbageWaiting
 from placement.metastore.interface import Operation, Put, Txn
 from placement.runtime.clock import Clock
 

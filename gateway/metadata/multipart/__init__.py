@@ -1,0 +1,1 @@
+"""Multipart uploads: their records and the transactions that change them."""

@@ -1,0 +1,1 @@
+"""Building blocks of metadata transactions: retries, locks, write windows and blob groups."""

@@ -1,0 +1,47 @@
+"""The result of storing a blob, as the transaction that commits its record needs it."""
+
+from typing import Protocol
+
+import msgspec
+
+from gateway.metadata.records import BlobRef
+from placement.metastore.interface import Compare, Put, Txn, TxnResult
+
+
+class ShardsLeftBehind(Exception):
+    """A `Carrier` could not store every shard, so its transaction was not run.
+
+    `gateway.objects.commit.commit_blob` catches this and stores the shards on other drives.
+    """
+
+
+class Carrier(Protocol):
+    """Sends a blob's shards and the transaction that commits the blob in a single call.
+
+    The shards are durable before the transaction is evaluated.
+    """
+
+    @property
+    def arrived(self) -> bool:
+        """Whether the shards are stored, so that later transactions are sent without them."""
+        ...
+
+    async def txn(self, txn: Txn) -> TxnResult:
+        """Store the shards, then run `txn` like `Metastore.txn`. Raises ShardsLeftBehind."""
+        ...
+
+
+class Stored(msgspec.Struct, frozen=True, gc=False):
+    """A blob whose shards are durable, with the requirements for committing its record.
+
+    The transaction that commits the record must include `compares` (map epoch, write window and
+    damage marks) and `puts`.
+    """
+
+    ref: BlobRef
+    compares: tuple[Compare, ...]
+    puts: tuple[Put, ...]
+    narrow: bool
+    """Whether the blob was written at reduced width. If so, queue its record for re-encoding."""
+    carrier: Carrier | None = None
+    """If set, the shards are not stored yet, and the transaction must run through this carrier."""
