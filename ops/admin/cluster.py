@@ -14,8 +14,8 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.admin.free_space import DriveSpace, Shortfall, describe_shortfalls, find_shortfalls
+from ops.config.credentials import Credentials
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import Credentials
 from ops.errors import Refused
 from ops.health.inputs import NODE_AWAY
 from ops.keeper.repair.drive_last_seen import NAME as SIGHTINGS

@@ -24,8 +24,8 @@ from gateway.s3.payload import BytesBody, make_payload
 from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
 from ops.canary.bucket import BUCKET, OWNER, CanaryObjects, CanaryTransactions, canary_metadata
 from ops.canary.result import CanaryResult, Step, StepResult
+from ops.config.environment import CANARY_SECONDS
 from ops.config.process_settings import NO_ENCRYPTION, NODE, EncryptionSettings
-from ops.config.serve_config import CANARY_SECONDS
 from ops.errors import Refused
 from ops.store.clients import Clients
 from placement.errors import PlacementError

@@ -11,6 +11,8 @@ import typer
 
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
+from ops.config.environment import NODE_CERT, NODE_KEY
+from ops.config.errors import ConfigError, cannot_listen
 from ops.config.port_options import (
     AdminPort,
     AuditAuthorizationFile,
@@ -23,7 +25,6 @@ from ops.config.port_options import (
     TlsKey,
     Vault,
 )
-from ops.config.serve_config import NODE_CERT, NODE_KEY, ConfigError, cannot_listen
 from ops.errors import Refused
 from ops.processes.systemd import READY, notify
 
@@ -160,13 +161,13 @@ def gateway(
     ] = 0.0,
 ) -> None:
     """Run an S3 gateway of a cluster, in the foreground. Any number of them may run."""
-    from ops.processes.gateway_command import GatewayOptions, ports_of
+    from ops.processes.gateway_command import GatewayOptions
     from ops.processes.gateway_command import gateway as run
 
     try:
         options = GatewayOptions(
             cluster=cluster.settings(),
-            ports=ports_of(bind=bind, port=port, admin_port=admin_port, **s3.settings()),
+            ports=s3.to_config(bind, port, admin_port),
             leave_seconds=min(max(leave_wait, 0.0), 300.0),
         )
     except (ConfigError, ValueError) as error:
@@ -198,7 +199,6 @@ def keeper(
     import msgspec
 
     from ops.config.process_settings import process_settings
-    from ops.processes.gateway_command import ports_of
     from ops.processes.keeper_command import KeeperOptions, run_cluster_keeper
     from ops.processes.supervisor import listening_socket
 
@@ -212,7 +212,7 @@ def keeper(
             encrypt_at_rest=encrypt_at_rest,
             vault=vault,
         )
-        own = process_settings(ports_of(**shared.settings()), "keeper", joined.cluster_key)
+        own = process_settings(shared.to_config(), "keeper", joined.cluster_key)
         settings = msgspec.structs.replace(own, cluster=joined, workers=0, region="")
         if grace < 0:
             raise ConfigError("--grace is a number of seconds")

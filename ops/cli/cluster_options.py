@@ -7,16 +7,9 @@ from typing import Annotated
 
 import typer
 
+from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD, ETCD_CA, ETCD_CERT, ETCD_KEY
+from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import (
-    CLUSTER_KEY_FILE,
-    DIRECTORY,
-    ETCD,
-    ETCD_CA,
-    ETCD_CERT,
-    ETCD_KEY,
-    ConfigError,
-)
 
 Etcd = Annotated[
     list[str] | None,

@@ -6,8 +6,9 @@ from typing import Annotated
 import typer
 
 from ops.cli.cluster import refuse
+from ops.config.errors import ConfigError
+from ops.config.gateway import check_address, require_key_pair
 from ops.config.port_options import Region, SignInFile, TlsCert, TlsKey
-from ops.config.serve_config import ConfigError, check_address
 
 
 def console(
@@ -50,8 +51,7 @@ def console(
         check_address("--endpoint", endpoint)
         check_address("--admin-url", admin_url)
         check_address("--public-endpoint", public_endpoint)
-        if (tls_cert is None) != (tls_key is None):
-            raise ConfigError("--tls-cert and --tls-key go together")
+        require_key_pair(tls_cert, tls_key)
         provider = read_sign_in_file(sign_in)
     except ConfigError as error:
         raise refuse(error) from None

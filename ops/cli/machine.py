@@ -15,8 +15,10 @@ import typer
 
 from ops.cli.cluster import refuse
 from ops.cli.option_groups import with_option_groups
+from ops.config.credentials import credentials_from
+from ops.config.environment import DIRECTORY
+from ops.config.errors import ConfigError
 from ops.config.port_options import S3Options
-from ops.config.serve_config import DIRECTORY, ConfigError, credentials_from
 from ops.errors import Refused
 from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder, MachineSettings
 from ops.machine.options import MachineOptions, StartOptions, s3_said

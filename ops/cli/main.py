@@ -15,8 +15,10 @@ from ops.cli import console as console_cli
 from ops.cli import machine as machine_cli
 from ops.cli.option_groups import with_option_groups
 from ops.cli.usage_errors import UsageError, sentence_of
+from ops.config.credentials import credentials_from
+from ops.config.errors import ConfigError
 from ops.config.port_options import AdminPort, Bind, Port, S3Options, SignInFile
-from ops.config.serve_config import ConfigError, ServeConfig, credentials_from, drive_settings
+from ops.config.serve import ServeConfig, drive_settings
 from placement.schemes import Scheme
 
 app = typer.Typer(
@@ -96,14 +98,11 @@ def serve(
             drives=drive_settings(_folder(directory), drives, tuple(drive or ())),
             scheme=Scheme.parse(scheme) if scheme else None,
             less_redundancy=less_redundancy,
-            bind=bind,
-            port=port,
-            admin_port=admin_port,
             console_port=console_port,
             public_endpoint=public_endpoint,
             sign_in=read_sign_in_file(sign_in),
             key_on_drives=key_on_drives,
-            **s3.settings(),
+            gateway=s3.to_config(bind, port, admin_port),
         )
     except (ConfigError, ValueError) as error:
         raise cluster_cli.refuse(error) from None

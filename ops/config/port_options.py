@@ -2,11 +2,13 @@
 
 from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
-from ops.config.serve_config import TRUSTED_PROXIES, read_authorization
+from ops.config.credentials import read_authorization
+from ops.config.environment import TRUSTED_PROXIES
+from ops.config.gateway import GatewayConfig, default_workers
 
 Port = Annotated[int, typer.Option(help="S3 port.")]
 AdminPort = Annotated[int, typer.Option(help="Health, metrics and admin API.")]
@@ -85,25 +87,30 @@ class S3Options:
     ] = False
     vault: Vault = None
 
-    def settings(self) -> dict[str, Any]:
-        """As `ServeConfig` takes them, with what the files say. Raises ConfigError."""
-        from ops.config.vault_file import read_vault_file  # other commands need none of it
+    def to_config(
+        self, bind: str = "127.0.0.1", port: int = 9000, admin_port: int = 9001
+    ) -> GatewayConfig:
+        """Read the files that the options name, and validate everything. Raises ConfigError."""
+        from ops.config.vault_file import read_vault_file  # slow to import
 
-        return {
-            "website_port": self.website_port,
-            "region": self.region,
-            "tls_cert": self.tls_cert,
-            "tls_key": self.tls_key,
-            "domains": tuple(self.domain or ()),
-            "trusted_proxies": tuple(self.trusted_proxy or ()),
-            "access_log": self.access_log,
-            "audit_log": self.audit_log,
-            "audit_authorization": read_authorization(self.audit_authorization_file),
-            "encrypt_at_rest": self.encrypt_at_rest,
-            "customer_keys_over_http": self.customer_keys_over_http,
-            "vault": read_vault_file(self.vault),
-            **({"workers": self.workers} if self.workers is not None else {}),
-        }
+        return GatewayConfig(
+            bind=bind,
+            port=port,
+            admin_port=admin_port,
+            website_port=self.website_port,
+            region=self.region,
+            workers=default_workers() if self.workers is None else self.workers,
+            tls_cert=self.tls_cert,
+            tls_key=self.tls_key,
+            domains=tuple(self.domain or ()),
+            trusted_proxies=tuple(self.trusted_proxy or ()),
+            access_log=self.access_log,
+            audit_log=self.audit_log,
+            audit_authorization=read_authorization(self.audit_authorization_file),
+            encrypt_at_rest=self.encrypt_at_rest,
+            customer_keys_over_http=self.customer_keys_over_http,
+            vault=read_vault_file(self.vault),
+        )
 
     def words(self) -> list[str]:
         """The command line that leads to them, without what is so by default."""

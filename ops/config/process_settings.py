@@ -5,7 +5,8 @@ from collections.abc import Iterable
 import msgspec
 
 from gateway.kms.settings import VaultSettings
-from ops.config.serve_config import DriveSetting, ServeConfig, is_webhook
+from ops.config.gateway import GatewayConfig, is_webhook
+from ops.config.serve import DriveSetting
 from ops.config.sign_in_settings import SignInSettings
 
 NODE = "local"
@@ -15,7 +16,7 @@ BUSY = b"busy "
 
 
 class DriveEntry(msgspec.Struct, frozen=True):
-    """A drive in slot order: see `ops.config.serve_config.DriveSetting`."""
+    """A drive in slot order: see `ops.config.serve.DriveSetting`."""
 
     path: str
     may_adopt: bool
@@ -55,15 +56,6 @@ class EncryptionSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 NO_ENCRYPTION = EncryptionSettings()
 """But for what requests and buckets ask for."""
-
-
-def encryption_settings(config: ServeConfig) -> EncryptionSettings:
-    """What the options say."""
-    return EncryptionSettings(
-        at_rest=config.encrypt_at_rest,
-        customer_keys_over_http=config.customer_keys_over_http,
-        vault=config.vault,
-    )
 
 
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -132,7 +124,7 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.run}/worker-{number}.door"
 
 
-def process_settings(config: ServeConfig, role: str, cluster_key: bytes) -> ProcessSettings:
+def process_settings(config: GatewayConfig, role: str, cluster_key: bytes) -> ProcessSettings:
     """What the options of `serve` and `gateway` say to all their processes."""
     return ProcessSettings(
         role=role,
@@ -147,5 +139,9 @@ def process_settings(config: ServeConfig, role: str, cluster_key: bytes) -> Proc
         access_log=config.access_log,
         audit_log=config.audit_log,
         audit_authorization=str(config.audit_authorization),
-        encryption=encryption_settings(config),
+        encryption=EncryptionSettings(
+            at_rest=config.encrypt_at_rest,
+            customer_keys_over_http=config.customer_keys_over_http,
+            vault=config.vault,
+        ),
     )

@@ -17,7 +17,8 @@ import msgspec
 
 from gateway.domain.identity.iam import PROVIDER_URL, role_in_arn
 from gateway.http_client.client import is_own_host
-from ops.config.serve_config import ConfigError, check_address
+from ops.config.errors import ConfigError
+from ops.config.gateway import check_address
 from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
 
 _SCOPE: Final = re.compile(r"[!#-\[\]-~]+")

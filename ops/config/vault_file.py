@@ -11,7 +11,7 @@ import msgspec
 
 from gateway.http_client.client import is_own_host
 from gateway.kms.settings import DEFAULT_KEY, VaultSettings
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 
 
 class _VaultFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

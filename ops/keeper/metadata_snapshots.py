@@ -43,7 +43,7 @@ from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from placement.errors import Compacted, OutcomeUnknown, PlacementError
 from placement.ids import GroupId
 from placement.membership.records import CLUSTER, ClusterRecord

@@ -17,7 +17,8 @@ from functools import partial
 import msgspec
 
 from ops.admin import cluster as cluster_admin
-from ops.config.serve_config import ConfigError, checked_credentials
+from ops.config.credentials import checked_credentials
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine import certificates
 from ops.machine.directory import EtcdStart, MachineFolder, MachineSettings

@@ -5,8 +5,7 @@ import os
 from ipaddress import ip_address
 from pathlib import Path
 
-from ops.config.port_options import S3Options
-from ops.config.serve_config import (
+from ops.config.environment import (
     CLUSTER_KEY_FILE,
     ETCD,
     ETCD_CA,
@@ -18,6 +17,7 @@ from ops.config.serve_config import (
     ROOT_ACCESS_KEY,
     ROOT_SECRET_KEY,
 )
+from ops.config.port_options import S3Options
 from ops.machine.directory import MachineFolder, MachineSettings, MachineState
 from placement.rpc.handshake import format_address
 

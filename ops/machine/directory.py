@@ -25,10 +25,10 @@ from typing import Final
 
 import msgspec
 
+from ops.config.errors import ConfigError
 from ops.config.mistyped_paths import FILESYSTEMS, missing_mount
 from ops.config.port_options import S3Options
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import ConfigError
 from ops.machine.checked_json import decode_checked, encode_checked
 from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_folder, write_durably
 from placement.rpc.handshake import format_address

@@ -16,7 +16,7 @@ from typing import Final
 
 import msgspec
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import decode_checked, encode_checked

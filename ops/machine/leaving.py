@@ -11,7 +11,7 @@ import msgspec
 from ops.admin import cluster as cluster_admin
 from ops.admin import map_edits
 from ops.admin.cluster import DriveView
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.agent import forget_machine, machine_key, machines_of, voters
 from ops.machine.directory import MachineFolder, MachineSettings

@@ -10,8 +10,9 @@ from typing import Annotated, Any, Final
 import msgspec
 import typer
 
+from ops.config.errors import ConfigError
+from ops.config.gateway import is_webhook
 from ops.config.port_options import S3Options
-from ops.config.serve_config import ConfigError, is_webhook
 from ops.machine.directory import PORTS, MachineSettings
 from placement.schemes import Scheme
 
@@ -196,8 +197,6 @@ def changed(
     settings: MachineSettings, said: Mapping[str, Any], s3: Mapping[str, Any]
 ) -> MachineSettings:
     """The settings with what was said now. Raises ConfigError, ValueError."""
-    from ops.processes.gateway_command import ports_of  # other commands need none of it
-
     if not said and not s3:
         return settings  # a file that is gone keeps the gateway from starting, not the machine
     settings = msgspec.structs.replace(settings, **said, s3=replace(settings.s3, **s3))
@@ -205,12 +204,7 @@ def changed(
     _check_numbers(settings, said)
     if settings.scheme:
         Scheme.parse(settings.scheme)
-    ports_of(
-        bind=settings.bind,
-        port=settings.port,
-        admin_port=settings.admin_port,
-        **settings.s3.settings(),
-    )
+    settings.s3.to_config(settings.bind, settings.port, settings.admin_port)  # validates them
     return settings
 
 

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from ops.config.errors import ConfigError, cannot_listen
 from ops.config.mistyped_paths import missing_mount
-from ops.config.serve_config import ConfigError, cannot_listen
 from ops.machine.commands import etcd_host
 from ops.machine.directory import PORTS, MachineFolder, MachineSettings
 from ops.machine.moving import (

@@ -12,8 +12,9 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from ops.config.errors import ConfigError
+from ops.config.gateway import is_webhook
 from ops.config.port_options import S3Options
-from ops.config.serve_config import ConfigError, is_webhook
 from ops.machine.directory import MachineFolder, MachineSettings
 
 NAME: Final = "ostraka-up"

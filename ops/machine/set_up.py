@@ -12,7 +12,8 @@ from typing import Final
 
 import msgspec
 
-from ops.config.serve_config import ConfigError, Credentials
+from ops.config.credentials import Credentials
+from ops.config.errors import ConfigError
 from ops.machine import certificates
 from ops.machine.agent import renew_certificate
 from ops.machine.checked_json import encode_checked

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.options import StartOptions, changed, new_machine, refuse_fixed, with_address
 

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.machine.commands import (
     environment_of,
     gateway_command,

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.commands import etcd_command
 from ops.machine.directory import MachineFolder, MachineSettings

@@ -7,8 +7,8 @@ from pathlib import Path
 from gateway.http.access_log import AccessLog
 from gateway.http.audit_log import AuditLog, WebhookLines
 from gateway.http_client.webhook import Webhook
+from ops.config.gateway import is_webhook
 from ops.config.process_settings import ProcessSettings
-from ops.config.serve_config import is_webhook
 from ops.store.clients import Clients
 
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ops.admin.api.server import AdminPort
-from ops.config.serve_config import ConfigError, cannot_listen, own_url
+from ops.config.errors import ConfigError, cannot_listen
+from ops.config.gateway import own_url
 from ops.config.sign_in_settings import SignInSettings
 from ops.console.app import Console
 from ops.console.session import Sessions

@@ -3,12 +3,12 @@
 import signal
 import time
 from dataclasses import dataclass
-from pathlib import Path
 
 import msgspec
 
+from ops.config.errors import ConfigError
+from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ClusterSettings, process_settings
-from ops.config.serve_config import ConfigError, ServeConfig
 from ops.processes.serve import complain, say, say_websites
 from ops.processes.sockets import Ports
 from ops.processes.supervisor import (
@@ -26,7 +26,7 @@ class GatewayOptions:
     `leave_seconds`: between saying that it is not ready any more and taking no more connections."""
 
     cluster: ClusterSettings
-    ports: ServeConfig
+    ports: GatewayConfig
     leave_seconds: float = 0.0
 
 
@@ -75,11 +75,3 @@ def _supervise(options: GatewayOptions, run: str, ports: Ports) -> int:
         return 0
     finally:
         supervisor.stop()
-
-
-def ports_of(**options: object) -> ServeConfig:
-    """`serve`'s checks of the options that both have. Raises ConfigError."""
-    try:
-        return ServeConfig(directory=Path(), **options)  # type: ignore[arg-type]
-    except ValueError as error:
-        raise ConfigError(str(error)) from error

@@ -9,8 +9,11 @@ from typing import TextIO
 
 import msgspec
 
+from ops.config.credentials import Credentials
+from ops.config.errors import ConfigError
+from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings, drive_entries, process_settings
-from ops.config.serve_config import ConfigError, Credentials, ServeConfig, scheme_for
+from ops.config.serve import ServeConfig, scheme_for
 from ops.processes.sockets import Ports
 from ops.processes.supervisor import (
     Child,
@@ -57,7 +60,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
     def check_scheme_and_listen(drive_count: int) -> None:
         nonlocal ports
         scheme_for(config.scheme, drive_count)
-        ports = Ports(config)
+        ports = Ports(config.gateway, config.console_port)
 
     try:
         directory = open_directory(
@@ -97,9 +100,9 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
         write_ports(
             directory.run,
             RunningStore(
-                s3_url=config.own_url(port),
-                admin_url=config.own_url(admin_port),
-                region=config.region,
+                s3_url=config.gateway.own_url(port),
+                admin_url=config.gateway.own_url(admin_port),
+                region=config.gateway.region,
                 tls_cert=children[0].settings.tls_cert,
             ),
         )
@@ -122,9 +125,9 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
             f"{path} was removed from this store, and is not used: leave its --drive out. To use a new"
             f" drive there: ostraka admin drive add {path}"
         )
-    say_websites(config, ports)
+    say_websites(config.gateway, ports)
     if ports.console:
-        say(f"console {config.own_url(ports.console[0].getsockname()[1])}")
+        say(f"console {config.gateway.own_url(ports.console[0].getsockname()[1])}")
     kept = None if given is not None else directory.path / "credentials.json"
     _welcome(config, port, admin_port, credentials, kept, fresh=fresh)
     if fresh:
@@ -139,7 +142,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
     return 0
 
 
-def say_websites(config: ServeConfig, ports: Ports) -> None:
+def say_websites(config: GatewayConfig, ports: Ports) -> None:
     """Where browsers find websites, if they do."""
     if ports.websites:
         say(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
@@ -151,7 +154,7 @@ def _children(
     asked = (config.scheme.k, config.scheme.m) if config.scheme else None
     is_first = directory.never_served
     storage = msgspec.structs.replace(
-        process_settings(config, "storage", directory.cluster_key),
+        process_settings(config.gateway, "storage", directory.cluster_key),
         directory=str(directory.path),
         run=_short_run_path(directory),
         cluster_id=directory.cluster_id,
@@ -187,8 +190,8 @@ def _console(
         role="console",
         admin_fd=-1,
         console_fd=listener,
-        endpoint=config.own_url(port),
-        admin_url=config.own_url(admin_port),
+        endpoint=config.gateway.own_url(port),
+        admin_url=config.gateway.own_url(admin_port),
         public_endpoint=config.public_endpoint,
         sign_in=config.sign_in,
         root_access_key="",
@@ -215,17 +218,17 @@ def _welcome(
     *,
     fresh: bool,
 ) -> None:
-    url = config.own_url(port)
+    url = config.gateway.own_url(port)
     if fresh:
         say(f"root credentials, shown once (kept in {kept}):")
         say(f"  access key  {credentials.access_key}")
         say(f"  secret key  {credentials.secret_key!s}")
     say(f"ready {url}")
-    say(f"admin {config.own_url(admin_port)} (health, metrics)")
+    say(f"admin {config.gateway.own_url(admin_port)} (health, metrics)")
     if config.console_port is None:
         say("no web console (--console-port 9002 opens one)")
     place = "" if kept is None else f" (the secret key is in {kept})"
     say(f"use it with the aws CLI{place}:")
     say(f"  export AWS_ACCESS_KEY_ID={credentials.access_key} AWS_SECRET_ACCESS_KEY=…")
-    say(f"  export AWS_DEFAULT_REGION={config.region} AWS_ENDPOINT_URL={url}")
+    say(f"  export AWS_DEFAULT_REGION={config.gateway.region} AWS_ENDPOINT_URL={url}")
     say("  aws s3 mb s3://my-bucket")

@@ -7,8 +7,9 @@ from typing import Final
 import msgspec
 
 from gateway.http.connection_balancing import shared_counts
+from ops.config.errors import ConfigError, cannot_listen
+from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings
-from ops.config.serve_config import ConfigError, ServeConfig, cannot_listen
 from ops.processes.supervisor import Child, listening_sockets, refuse_connections
 from ops.processes.systemd import passed_sockets
 
@@ -29,7 +30,7 @@ class Ports:
     """What the options ask for. `s3` and `websites` have a socket for each worker, `websites` and
     `console` are empty if they are not wanted."""
 
-    def __init__(self, config: ServeConfig) -> None:
+    def __init__(self, config: GatewayConfig, console_port: int | None = None) -> None:
         """Opens them. Raises ConfigError, also if systemd opened one that no option asks for: clients
         would wait there for ever."""
         self._bind = config.bind
@@ -39,7 +40,7 @@ class Ports:
         """By this process, for clients or not."""
         (self.admin,) = self._open(ADMIN, config.admin_port)
         self.websites = self._open(WEBSITES, config.website_port, config.workers)
-        self.console = self._open(CONSOLE, config.console_port)
+        self.console = self._open(CONSOLE, console_port)
         self.s3 = self._open(S3, config.port, config.workers)
         if self._passed:
             raise ConfigError(

@@ -21,8 +21,8 @@ from functools import partial
 import msgspec
 
 from gateway.http.connection_balancing import mark_away
+from ops.config.environment import HUNG_SECONDS
 from ops.config.process_settings import BUSY, ProcessSettings
-from ops.config.serve_config import HUNG_SECONDS
 from ops.processes.forks import STOP, Fork, fork
 from ops.processes.heartbeats import Heartbeats
 from ops.processes.roles import main_of, run

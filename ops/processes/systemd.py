@@ -9,7 +9,7 @@ import socket
 from collections.abc import MutableMapping
 from typing import Final
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 
 READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"

@@ -8,7 +8,7 @@ import typer
 
 from ops.cli.admin.main import admin
 from ops.cli.main import app
-from ops.config.serve_config import (
+from ops.config.environment import (
     CANARY_SECONDS,
     HUNG_SECONDS,
     LIFECYCLE_DAY_SECONDS,

@@ -18,8 +18,8 @@ from gateway.metadata.store import Metadata
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.build import client_name
+from ops.config.errors import ConfigError
 from ops.config.process_settings import NODE, ClusterSettings, EncryptionSettings, ProcessSettings
-from ops.config.serve_config import ConfigError
 from ops.errors import Refused
 from ops.runtime.process_metrics import CommitFacts
 from placement.codec import codec_for

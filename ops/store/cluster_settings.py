@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gateway.metadata import keys
+from ops.config.environment import NODE_CA
+from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import NODE_CA, ConfigError
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.records import (
     CLUSTER,

@@ -21,13 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from ops.config.mistyped_paths import missing_mount, neighbour_meant
-from ops.config.serve_config import (
-    DRIVES_DEFAULT,
-    DRIVES_MAX,
-    DriveSetting,
-    numbered,
-    own_folders,
-)
+from ops.config.serve import DRIVES_DEFAULT, DRIVES_MAX, DriveSetting, numbered, own_folders
 from ops.store.drive_matching import (
     DriveList,
     DriveMismatch,

@@ -5,7 +5,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 
-from ops.config.serve_config import DRIVES_MAX, DriveSetting
+from ops.config.serve import DRIVES_MAX, DriveSetting
 from ops.store.directory import Directory, DirectoryRefused, refuse_unfit
 from placement.ids import Slot
 from storage_node.formats.identity import DriveRefused, read_identity

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from ops.config.serve_config import DriveSetting
+from ops.config.serve import DriveSetting
 from ops.store.drive_probe import Probe
 from storage_node.formats.identity import DriveIdentity
 

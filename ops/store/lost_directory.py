@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from ops.config.serve_config import DriveSetting
+from ops.config.serve import DriveSetting
 from ops.store.drive_probe import run_on_drives
 from storage_node.formats.checked_fields import is_intact, with_checksum
 from storage_node.formats.identity import DriveRefused, read_identity

@@ -4,14 +4,9 @@ import contextlib
 import json
 from pathlib import Path
 
-from ops.config.serve_config import (
-    ROOT_ACCESS_KEY,
-    ROOT_SECRET_KEY,
-    ConfigError,
-    Credentials,
-    Secret,
-    checked_credentials,
-)
+from ops.config.credentials import Credentials, Secret, checked_credentials
+from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from ops.config.errors import ConfigError
 from ops.store.directory import (
     Directory,
     DirectoryRefused,

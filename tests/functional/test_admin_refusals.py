@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 
 from ops.cli.admin.client import Refusal, call
 from ops.cli.admin.main import admin
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.store.running_store import running_stores
 from tests.support.store_process import StoreProcess
 

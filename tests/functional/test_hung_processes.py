@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.config.serve_config import HUNG_SECONDS
+from ops.config.environment import HUNG_SECONDS
 from tests.functional.test_serve import processes_of
 from tests.support.health_oracle import check_health
 from tests.support.store_process import StoreProcess

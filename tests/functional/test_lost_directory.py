@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from tests.support.iam_clients import client_of
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from ops.machine.agent import renew_certificate
 from ops.machine.commands import etcd_command
 from ops.machine.directory import EtcdStart, MachineFolder, MachineSettings, MachineState

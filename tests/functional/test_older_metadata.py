@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from tests.functional.damaged_store import status_of
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually

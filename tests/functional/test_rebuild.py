@@ -17,7 +17,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from tests.functional.every_kind import MIB, bytes_of, fill
 from tests.support import warm_start
 from tests.support.aws_session import SESSION

@@ -6,7 +6,7 @@ import time
 import pytest
 from botocore.config import Config
 
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from tests.functional.store_states import copy_part
 from tests.support.aws_session import SESSION
 from tests.support.health_oracle import check_health

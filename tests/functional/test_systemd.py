@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.processes.systemd import passed_sockets
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually

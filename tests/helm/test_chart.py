@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 import typer
 
+from ops.config.environment import KNOWN_VARIABLES
 from tests.helm import generate
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED, REFUSED
@@ -654,11 +655,10 @@ def test_the_arguments_of_every_container_are_understood(
 
 def test_the_program_knows_every_variable_that_it_is_given(rendered: dict[str, Any]) -> None:
     """An unknown name that begins like ours is refused at start."""
-    source = (CHART.parents[1] / "ops" / "serve_config.py").read_text()
     for name, pod in pods(rendered):
         for container in own_containers(pod):
             for entry in container.get("env", []):
-                known = not entry["name"].startswith("OSTRAKA_") or f'"{entry["name"]}"' in source
+                known = not entry["name"].startswith("OSTRAKA_") or entry["name"] in KNOWN_VARIABLES
                 assert known, (name, entry["name"])
 
 

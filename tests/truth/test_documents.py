@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ops.config.serve_config import _KNOWN_VARIABLES
+from ops.config.environment import KNOWN_VARIABLES
 from ops.reference.options import commands, variables
 
 ROOT = Path(__file__).parents[2]
@@ -29,7 +29,7 @@ COMMANDS = dict(commands())
 
 def test_the_reference_lists_every_variable_that_is_known() -> None:
     """What it does not list is refused, it says."""
-    assert set(variables()) == _KNOWN_VARIABLES
+    assert set(variables()) == KNOWN_VARIABLES
 
 
 def command_of(words: list[str]) -> tuple[Any, list[str]]:

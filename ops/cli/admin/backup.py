@@ -20,7 +20,8 @@ from ops.cli.admin.output import size_text
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
-from ops.config.serve_config import CLUSTER_KEY_FILE, ConfigError
+from ops.config.environment import CLUSTER_KEY_FILE
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, About, BackupFile, write_backup
 from ops.store.directory import DirectoryRefused

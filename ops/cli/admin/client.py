@@ -17,7 +17,9 @@ from botocore.credentials import Credentials as SigningCredentials
 from gateway.http_client.client import USER_AGENT
 from ops.cli.admin.cluster_gateway import cluster_meant, root_of
 from ops.cli.admin.options import TIMEOUT_SECONDS, URL_DEFAULT
-from ops.config.serve_config import ConfigError, Credentials, check_address, credentials_from
+from ops.config.credentials import Credentials, credentials_from
+from ops.config.errors import ConfigError
+from ops.config.gateway import check_address
 from ops.store.root_credentials import load_credentials
 from ops.store.running_store import PORTS_NAME, read_ports, running_stores
 

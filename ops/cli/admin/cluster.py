@@ -23,8 +23,9 @@ from ops.cli.admin.output import print_table, size_text
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
+from ops.config.credentials import credentials_from
+from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import ConfigError, credentials_from
 from ops.errors import Refused
 from ops.store.directory import write_durably
 from ops.store.root_credentials import new_credentials

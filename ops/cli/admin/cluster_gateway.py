@@ -11,16 +11,11 @@ from gateway.metadata.errors import MetadataError
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from ops.cli.cluster_options import ClusterOptions
+from ops.config.credentials import Credentials, Secret
+from ops.config.environment import CLUSTER_KEY_FILE, DIRECTORY, ETCD
+from ops.config.errors import ConfigError
+from ops.config.gateway import own_url
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import (
-    CLUSTER_KEY_FILE,
-    DIRECTORY,
-    ETCD,
-    ConfigError,
-    Credentials,
-    Secret,
-    own_url,
-)
 from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
 from ops.store.cluster_settings import open_cluster_store
 from ops.store.running_store import running_stores

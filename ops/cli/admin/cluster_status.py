@@ -14,8 +14,9 @@ from ops.cli.admin.cluster import run
 from ops.cli.admin.cluster_gateway import cluster_meant
 from ops.cli.admin.options import URL_DEFAULT
 from ops.cli.cluster import refuse
+from ops.config.environment import ROOT_ACCESS_KEY
+from ops.config.errors import ConfigError
 from ops.config.process_settings import ClusterSettings, ProcessSettings
-from ops.config.serve_config import ROOT_ACCESS_KEY, ConfigError
 from ops.health.assess import assess
 from ops.health.inputs import HealthInputs
 from ops.runtime.process_metrics import ProcessWatch

@@ -24,7 +24,7 @@ from ops.cli.admin.cluster_gateway import cluster_meant
 from ops.cli.admin.drive_adopt_cluster import adopt_in_cluster
 from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
 from ops.cli.cluster import refuse
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.store.directory import DirectoryRefused, load_directory, write_marker
 from ops.store.drive_reports import SERVED
 from ops.store.file_owner import act_as_owner

@@ -15,7 +15,7 @@ from ops.cli.admin.options import URL_DEFAULT
 from ops.cli.admin.output import size_text
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.store.running_store import running_stores
 from placement.ids import DriveId
 

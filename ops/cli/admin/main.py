@@ -31,7 +31,7 @@ from ops.cli.admin.client import Refusal, call
 from ops.cli.admin.options import URL_DEFAULT, Dir, Json, Url
 from ops.cli.admin.output import print_deleted, print_items, print_table
 from ops.cli.cluster import refuse
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 
 P = ParamSpec("P")
 

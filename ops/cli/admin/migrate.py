@@ -11,7 +11,7 @@ from ops.cli.admin.cluster import run, settings_of
 from ops.cli.admin.options import Json
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions, Etcd, EtcdCa, EtcdCert, EtcdKey
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.directory import MachineFolder
 from ops.store.directory import Stage

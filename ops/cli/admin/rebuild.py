@@ -18,8 +18,8 @@ from ops.cli.admin.output import plain
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
+from ops.config.environment import DIRECTORY
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import DIRECTORY
 from ops.errors import Refused
 from ops.store.file_owner import act_as_owner
 from ops.store.running_store import running_stores

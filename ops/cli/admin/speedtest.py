@@ -22,7 +22,8 @@ from ops.cli.admin.client import AdminAddress, connect, find_admin_port
 from ops.cli.admin.options import URL_DEFAULT, Dir, Json, Url
 from ops.cli.admin.output import size_text
 from ops.cli.cluster import refuse
-from ops.config.serve_config import ConfigError, check_address
+from ops.config.errors import ConfigError
+from ops.config.gateway import check_address
 from placement.runtime.clock import SystemRandomness
 
 KEYS_EACH: Final = 4

@@ -17,7 +17,7 @@ from ops.admin.shared_disks import shared_disk_warning
 from ops.cli.admin.cluster_status import local_cluster, read_status
 from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
 from ops.cli.admin.output import plain, size_text
-from ops.config.serve_config import DIRECTORY
+from ops.config.environment import DIRECTORY
 from ops.health.document import health_in
 from ops.health.problems import Code
 from ops.health.result import Health, Problem

@@ -44,7 +44,7 @@ from gateway.metadata.records import (
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
 from gateway.objects.errors import ObjectsError
-from ops.config.serve_config import LIFECYCLE_DAY_SECONDS
+from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.repair.scheme_change import SchemeChange
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (

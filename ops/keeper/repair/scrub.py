@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
-from ops.config.serve_config import SCRUB_PASS_SECONDS
+from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.blob_usage import ref_of
 from ops.keeper.repair import scrub_plan
 from ops.keeper.repair.decode_check import Verdict, decode_and_compare, expected_md5

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.etcd.repair import MemberRepair

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Final
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.processes.forks import fork
 from placement.errors import PlacementError

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.machine.commands import etcd_command, etcd_host
 from ops.machine.directory import PORTS, MachineFolder, MachineSettings, MachineState
 from ops.machine.etcd.crashes import (

@@ -13,9 +13,11 @@ from pathlib import Path
 
 from ops.admin.api.app import health_app
 from ops.admin.api.server import AdminPort
+from ops.config.errors import ConfigError
+from ops.config.gateway import require_key_pair
 from ops.config.mistyped_paths import expand_ranges
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import DRIVES_MAX, ConfigError
+from ops.config.serve import DRIVES_MAX
 from ops.errors import Refused
 from ops.monitoring.node_health import NodeHealth
 from ops.processes.node.adoption import adoption_of
@@ -295,8 +297,7 @@ def _refuse_twins(reports: Sequence[DriveReport]) -> None:
 
 def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
     """None without a certificate. Raises ConfigError."""
-    if (certificate is None) != (key is None):
-        raise ConfigError("--tls-cert and --tls-key go together")
+    require_key_pair(certificate, key)
     if certificate is None or key is None:
         return None
     try:
@@ -311,5 +312,5 @@ def absolute_drives(paths: Sequence[str]) -> tuple[str, ...]:
     absolute = [os.path.abspath(path) for path in named]
     resolved = run_on_drives(os.path.realpath, absolute)
     if len({resolved.get(path, path) for path in absolute}) != len(absolute):
-        raise ValueError("two --drive options name the same folder")
+        raise ValueError("two --drive options name the same directory")
     return tuple(absolute)

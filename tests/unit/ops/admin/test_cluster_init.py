@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from ops.admin import cluster as cluster_admin
 from ops.cli.admin.main import admin
+from ops.config.credentials import Credentials, Secret
 from ops.config.process_settings import ClusterSettings
-from ops.config.serve_config import Credentials, Secret
 from ops.errors import Refused
 from placement.cluster_map import ClusterMap
 from placement.membership.registrar import Registrar

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.config.sign_in_file import read_sign_in_file
 from ops.config.sign_in_settings import SignInSettings
 

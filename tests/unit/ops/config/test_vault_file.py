@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from gateway.kms.settings import VaultSettings
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.config.vault_file import read_vault_file
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from ops.admin.cluster import DriveView, demand_empty, warnings_of
 from ops.admin.drive_out import choose_gone, warnings_of_out
-from ops.config.serve_config import DriveSetting
+from ops.config.serve import DriveSetting
 from ops.console.drive_messages import translated
 from ops.console.errors import explained
 from ops.console.views.drives import machines_of, names_of

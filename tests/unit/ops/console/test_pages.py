@@ -2,7 +2,8 @@
 
 import pytest
 
-from ops.config.serve_config import ConfigError, check_address
+from ops.config.errors import ConfigError
+from ops.config.gateway import check_address
 from ops.console.forms import own_page
 from ops.console.responses import folder_in, setting_in
 from ops.console.session import SESSION_SECONDS, Session, Sessions

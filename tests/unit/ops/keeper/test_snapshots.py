@@ -20,7 +20,7 @@ from gateway.metadata.snapshots import (
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.cli.admin.status import snapshot_line
-from ops.config.serve_config import SNAPSHOT_SECONDS
+from ops.config.environment import SNAPSHOT_SECONDS
 from ops.errors import Refused
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.blob_usage import Usage, usage_of

@@ -17,8 +17,8 @@ import pytest
 from typer.testing import CliRunner
 
 from ops.cli.main import app
+from ops.config.errors import ConfigError
 from ops.config.port_options import S3Options
-from ops.config.serve_config import ConfigError
 from ops.machine import preflight as demands
 from ops.machine import service, supervisor
 from ops.machine.agent import find_ready_url
@@ -64,7 +64,7 @@ def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
     assert "--drive /mnt/d1" in refusal("up", *state)
     assert "mount it first" in refusal("up", *state, "--drive", str(tmp_path / "none"))
     drive = ("--drive", str(tmp_path))
-    assert "the same folder" in refusal("up", *state, *drive, *drive)
+    assert "the same directory" in refusal("up", *state, *drive, *drive)
     assert "--dir names the folder" in refusal("invite", *state)
     assert not (tmp_path / "state").exists()
 
@@ -159,7 +159,7 @@ def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> No
     assert keeper_command(later)[-1] == "--encrypt-at-rest"
     with pytest.raises(ConfigError, match="--port 9102 is one of the ports between the machines"):
         changed(known, {"port": 9102}, {})
-    with pytest.raises(ConfigError, match="--tls-cert and --tls-key go together"):
+    with pytest.raises(ConfigError, match="--tls-cert and --tls-key must"):
         changed(known, {}, {"tls_cert": tmp_path})
 
 
@@ -171,7 +171,7 @@ def test_a_port_that_another_program_has_is_told_before_anything_is_made(tmp_pat
         words = ["up", "--foreground", "--dir", str(tmp_path / "state"), "--drive", str(drive)]
         words += ["--bind", "127.0.0.1", "--cluster-port", str(taken.getsockname()[1] - 1)]
         words += ["--address", "127.0.0.1", "--etcd-program", etcd_of(tmp_path, "3.6.17")]
-        assert "--cluster-port N takes another port" in refusal(*words)
+        assert "another port with --cluster-port" in refusal(*words)
     assert not (tmp_path / "state").exists()
     (drive / IDENTITY_NAME).write_bytes(b"another store's")
     assert "drive belongs to a store already: name that store's folder" in refusal(*words)

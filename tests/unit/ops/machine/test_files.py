@@ -10,7 +10,7 @@ import sys
 import msgspec
 import pytest
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.machine import agent, certificates, file_repair
 from ops.machine import directory as folder_module
 from ops.machine.etcd.crashes import read_crashes

@@ -5,8 +5,8 @@ import subprocess
 
 import pytest
 
+from ops.config.gateway import GatewayConfig
 from ops.config.mistyped_paths import missing_mount
-from ops.config.serve_config import ServeConfig
 from ops.runtime.cpu_limit import usable_cpus
 
 
@@ -30,7 +30,7 @@ def test_the_default_number_of_workers_follows_the_affinity_mask(tmp_path):
     allowed = os.sched_getaffinity(0)
     os.sched_setaffinity(0, {min(allowed)})
     try:
-        assert ServeConfig(directory=tmp_path).workers == 1
+        assert GatewayConfig().workers == 1
     finally:
         os.sched_setaffinity(0, allowed)
 

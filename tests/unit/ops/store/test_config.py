@@ -7,15 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from ops.config.serve_config import (
-    ConfigError,
-    Secret,
-    ServeConfig,
-    credentials_from,
-    drive_settings,
-    own_url,
-    scheme_for,
-)
+from ops.config.credentials import Secret, credentials_from
+from ops.config.errors import ConfigError
+from ops.config.gateway import GatewayConfig, own_url
+from ops.config.serve import drive_settings, scheme_for
 from ops.store.directory import DirectoryRefused, open_directory, write_marker
 from ops.store.root_credentials import root_credentials
 from placement.runtime.clock import SystemRandomness
@@ -62,11 +57,9 @@ def test_root_credentials_of_the_environment_come_in_pairs() -> None:
         {"tls_cert": Path(__file__), "tls_key": Path(__file__)},
     ],
 )
-def test_contradictions_are_refused_before_anything_starts(
-    options: dict[str, object], tmp_path: Path
-) -> None:
+def test_contradictions_are_refused_before_anything_starts(options: dict[str, object]) -> None:
     with pytest.raises(ConfigError):
-        ServeConfig(directory=tmp_path, **options)  # type: ignore[arg-type]
+        GatewayConfig(**options)  # type: ignore[arg-type]
 
 
 def test_drives_by_number_and_by_path_exclude_each_other(tmp_path: Path) -> None:

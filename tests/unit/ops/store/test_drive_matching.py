@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from ops.config.serve_config import drive_settings
+from ops.config.serve import drive_settings
 from ops.store import drive_probe
 from ops.store.directory import (
     DirectoryRefused,

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from ops.cli.admin import client
-from ops.config.serve_config import Credentials, Secret
+from ops.config.credentials import Credentials, Secret
 from ops.store.running_store import RunningStore, read_ports, write_ports
 
 STORE = RunningStore(s3_url="http://127.0.0.1:9000", admin_url="http://127.0.0.1:9001")

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ops.config.serve_config import ConfigError, DriveSetting
+from ops.config.errors import ConfigError
+from ops.config.serve import DriveSetting
 from ops.store.directory import (
     DirectoryRefused,
     keep_secrets_on_drives,

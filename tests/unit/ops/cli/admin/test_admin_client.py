@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from ops.cli.admin import client
-from ops.config.serve_config import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from tests.helm.certificate import make_certificate
 
 

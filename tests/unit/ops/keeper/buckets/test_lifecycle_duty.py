@@ -13,7 +13,7 @@ from gateway.domain.tags import Tags
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord
-from ops.config.serve_config import LIFECYCLE_DAY_SECONDS
+from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets import lifecycle
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair.scheme_change import SchemeChange

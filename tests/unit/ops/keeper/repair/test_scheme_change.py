@@ -17,7 +17,7 @@ from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import claim
 from gateway.objects.interface import Staged
 from gateway.objects.manifest import body_blobs, decode_parts, parts_of
-from ops.config.serve_config import LIFECYCLE_DAY_SECONDS
+from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets.lifecycle import Lifecycle
 from ops.keeper.repair import scheme_change
 from ops.keeper.repair.scheme_change import SchemeChange

@@ -12,7 +12,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, encode
 from ops.cli.admin.status import scrub_line
-from ops.config.serve_config import SCRUB_PASS_SECONDS
+from ops.config.environment import SCRUB_PASS_SECONDS
 from ops.keeper.repair.scrub import Scrub, pass_seconds
 from placement.codec import checksum_bytes, codec_for
 from placement.errors import PeerUnavailable

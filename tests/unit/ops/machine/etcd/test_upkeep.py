@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from ops.config.serve_config import ConfigError
+from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.etcd import program as etcd_program

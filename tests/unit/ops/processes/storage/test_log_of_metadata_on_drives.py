@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from ops.config.process_settings import DriveEntry, ProcessSettings
-from ops.config.serve_config import drive_settings, numbered
+from ops.config.serve import drive_settings, numbered
 from ops.errors import Refused
 from ops.processes.storage.metadata_opening import _bring_log, _open
 from ops.processes.storage.metadata_recovery import identities, node_of, read_drives_log

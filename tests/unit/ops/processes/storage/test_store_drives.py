@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 
 from ops.config.process_settings import DriveEntry, ProcessSettings
-from ops.config.serve_config import drive_settings
+from ops.config.serve import drive_settings
 from ops.processes.storage.store_drives import StoreDrives, next_map, not_forgotten
 from ops.store.directory import DirectoryRefused, load_directory, open_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives

@@ -1,0 +1,38 @@
+"""The names of all environment variables that Ostraka reads."""
+
+from collections.abc import Iterable
+
+from ops.config.errors import ConfigError
+
+LIFECYCLE_DAY_SECONDS = "OSTRAKA_LIFECYCLE_DAY_SECONDS"
+"""The length of a day in lifecycle rules, in seconds. Tests shorten it."""
+SCRUB_PASS_SECONDS = "OSTRAKA_SCRUB_PASS_SECONDS"  # noqa: S105 - not a password
+"""The time in which the keeper verifies every shard once, in seconds."""
+SNAPSHOT_SECONDS = "OSTRAKA_SNAPSHOT_SECONDS"
+"""The interval between full snapshots of the metadata on the drives, in seconds."""
+HUNG_SECONDS = "OSTRAKA_HUNG_SECONDS"
+"""The time without a heartbeat after which a supervisor restarts a process, in seconds."""
+CANARY_SECONDS = "OSTRAKA_CANARY_SECONDS"
+"""The interval between the canary's test requests, in seconds. 0 turns the canary off."""
+ROOT_ACCESS_KEY = "OSTRAKA_ROOT_ACCESS_KEY"
+ROOT_SECRET_KEY = "OSTRAKA_ROOT_SECRET_KEY"  # noqa: S105 - the variable's name
+ETCD = "OSTRAKA_ETCD"
+CLUSTER_KEY_FILE = "OSTRAKA_CLUSTER_KEY_FILE"
+ETCD_CA = "OSTRAKA_ETCD_CA"
+ETCD_CERT = "OSTRAKA_ETCD_CERT"
+ETCD_KEY = "OSTRAKA_ETCD_KEY"
+DIRECTORY = "OSTRAKA_DIR"
+NODE_CA = "OSTRAKA_NODE_CA"
+NODE_CERT = "OSTRAKA_NODE_CERT"
+NODE_KEY = "OSTRAKA_NODE_KEY"
+TRUSTED_PROXIES = "OSTRAKA_TRUSTED_PROXIES"
+
+KNOWN_VARIABLES = frozenset(value for name, value in list(globals().items()) if name.isupper())
+"""Every variable that is named above."""
+
+
+def reject_unknown_variables(names: Iterable[str]) -> None:
+    """Raise ConfigError for an unknown `OSTRAKA_` variable, which is probably a typing mistake."""
+    for name in sorted(names):
+        if name.upper().startswith("OSTRAKA_") and name not in KNOWN_VARIABLES:
+            raise ConfigError(f"unknown environment variable {name}. Correct its name or unset it")

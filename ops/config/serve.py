@@ -1,0 +1,103 @@
+"""The validated configuration of `ostraka serve`."""
+
+import os
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+
+from ops.config.errors import ConfigError
+from ops.config.gateway import GatewayConfig, check_address, check_ports
+from ops.config.mistyped_paths import expand_ranges
+from ops.config.sign_in_settings import SignInSettings
+from placement.schemes import Scheme, default_scheme
+
+DRIVES_DEFAULT = 6
+DRIVES_MAX = 64
+
+
+@dataclass(frozen=True, slots=True)
+class DriveSetting:
+    """One drive in slot order. `may_adopt`: a folder that `--drives N` made and that may come back
+    empty; a mount given by `--drive` may not. `is_gone`: it is not there, and an operator said that it
+    never will be again. `by_command`: it was added while the store ran, so `--drive` need not name it.
+    `slot`: its place in the store's list; -1 while it has none."""
+
+    path: str
+    may_adopt: bool
+    is_gone: bool = False
+    by_command: bool = False
+    slot: int = field(default=-1, compare=False)
+
+
+def numbered(drives: Iterable[DriveSetting], first: int = 0) -> tuple[DriveSetting, ...]:
+    """With their places in a store's list, in which `first` are before them."""
+    return tuple(replace(drive, slot=slot) for slot, drive in enumerate(drives, first))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServeConfig:
+    """The validated options of `ostraka serve`. The constructor raises ConfigError."""
+
+    directory: Path
+    gateway: GatewayConfig
+    drives: tuple[DriveSetting, ...] = ()
+    """If empty, an existing store keeps its drives, and a new store gets six directories."""
+    scheme: Scheme | None = None
+    less_redundancy: bool = False
+    console_port: int | None = None
+    public_endpoint: str = ""
+    sign_in: SignInSettings | None = None
+    key_on_drives: bool = False
+
+    def __post_init__(self) -> None:
+        if len(self.drives) > DRIVES_MAX:
+            raise ConfigError(
+                f"a store can have at most {DRIVES_MAX} drives, not {len(self.drives)}"
+            )
+        # Links are resolved later, with a timeout: a drive may hang.
+        paths = [drive.path for drive in self.drives]
+        if len(set(paths)) != len(paths):
+            raise ConfigError("two --drive options name the same directory")
+        if self.console_port is not None:
+            check_ports(self.gateway.ports | {"--console-port": self.console_port})
+        elif self.sign_in is not None:
+            raise ConfigError("--sign-in needs the web console. Enable it with --console-port")
+        check_address("--public-endpoint", self.public_endpoint)
+
+
+def scheme_for(asked: Scheme | None, drives: int) -> Scheme:
+    """The scheme of new objects on that many drives; ConfigError when the one asked is too wide."""
+    if asked is None:
+        return default_scheme(drives)
+    if asked.width > drives:
+        raise ConfigError(f"scheme {asked} needs {asked.width} drives, there are {drives}")
+    return asked
+
+
+def drive_settings(
+    directory: Path, count: int | None, paths: tuple[str, ...]
+) -> tuple[DriveSetting, ...]:
+    """The drives of `--drives N` or of repeated `--drive PATH`, not both; () for neither."""
+    if paths and count is not None:
+        raise ConfigError("give either --drives N or --drive PATH, not both")
+    if any(not path or "\0" in path for path in paths):
+        raise ConfigError("--drive must name a folder")
+    if paths:
+        try:
+            named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
+        except ValueError as error:
+            raise ConfigError(f"--drive: {error}") from None
+        return tuple(DriveSetting(os.path.abspath(path), may_adopt=False) for path in named)
+    if count is None:
+        return ()
+    if not 1 <= count <= DRIVES_MAX:
+        raise ConfigError(f"--drives must be between 1 and {DRIVES_MAX}, not {count}")
+    return own_folders(directory, count)
+
+
+def own_folders(directory: Path, count: int) -> tuple[DriveSetting, ...]:
+    """`drive1` … `driveN` under DIR: folders that may come back empty."""
+    return tuple(
+        DriveSetting(str(directory / f"drive{number}"), may_adopt=True)
+        for number in range(1, count + 1)
+    )
