@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
-from tests.support import compiled_sources, time_limits
+pytest.register_assert_rewrite("tests.support")
+
+from tests.support import compiled_sources, time_limits  # noqa: E402
 
 for name, examples in (("ostraka", 40), ("soak", 500)):
     settings.register_profile(

@@ -19,8 +19,8 @@ from placement.metastore.etcd import EtcdOptions, open_etcd
 from placement.metastore.etcd.checksums import ChecksumMismatch, add_checksum, verified_value
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.doubles.repair_cluster import Cluster
 from tests.support.etcd_process import EtcdCluster
-from tests.unit.ops.keeper.repair.test_keeper_repair import Cluster
 
 CLUSTER_KEY = bytes(range(32))
 RECORD = ObjectRecord(

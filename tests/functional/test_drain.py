@@ -5,25 +5,17 @@ import os
 import shutil
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from ops.store.directory import load_directory, write_marker
 from ops.store.drive_list import without_drives
 from placement.ids import Slot
-from tests.support.health_oracle import check_health
+from tests.support.bucket_contents import contents, settle
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 SIZES = (1_000, 40_000, 700_000)
-
-
-def contents(s3: Any) -> dict[str, bytes]:
-    listed = s3.list_objects_v2(Bucket="bucket")["Contents"]
-    return {
-        one["Key"]: s3.get_object(Bucket="bucket", Key=one["Key"])["Body"].read() for one in listed
-    }
 
 
 def open_files(folder: str) -> list[str]:
@@ -41,11 +33,6 @@ def shards_on(store: StoreProcess, drive: str) -> int:
 
 def has_fewer(store: StoreProcess, drive: str, before: int) -> bool:
     return (left := shards_on(store, drive)) < before or not left
-
-
-def settle(store: StoreProcess) -> None:
-    eventually(lambda: not store.admin("status")["moving"], 60)
-    check_health(store)
 
 
 def drain(store: StoreProcess, drive: str, stored: dict[str, bytes], kills: int) -> None:

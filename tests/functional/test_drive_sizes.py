@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_drain import contents, settle
-from tests.functional.test_moved_drives import options
+from tests.support.bucket_contents import contents, settle
+from tests.support.mounted_stores import options
 from tests.support.store_process import served
 from tests.support.waiting import eventually
 

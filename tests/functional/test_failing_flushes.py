@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
+from tests.support.health_oracle import check_health
 from tests.support.store_process import StoreProcess
 
 pytestmark = [
@@ -42,6 +43,7 @@ def test_a_put_fails_if_its_flush_fails(library, size_bytes, tmp_path):
             response = error.response
         assert marker.stat().st_size, "no flush failed: the store or caio bypasses syscall()"
         assert response["ResponseMetadata"]["HTTPStatusCode"] == 503
+        check_health(store)
 
         store.kill()
         marker.unlink()

@@ -1,7 +1,6 @@
 """A store on a full disk starts, reads and deletes, and writes again once there is space."""
 
 import os
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,20 +8,13 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.support.health_oracle import check_health
+from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-DISK_SIZE_BYTES = 256 << 20
 BUCKET = "full-disk"
-
-
-def run(*command: str) -> bool:
-    try:
-        return subprocess.run(command, capture_output=True, check=False).returncode == 0
-    except OSError:
-        return False
 
 
 @pytest.fixture(params=[pytest.param("ext4", marks=pytest.mark.soak), "tmpfs"])
@@ -45,21 +37,6 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
         yield mount
     finally:
         run("umount", "-l", str(mount))
-
-
-def fill(mount: Path) -> Path:
-    """To the last byte, by somebody else's file."""
-    path = mount / "others"
-    with path.open("ab", buffering=0) as file:
-        size = os.statvfs(mount).f_bavail * os.statvfs(mount).f_frsize
-        while size:
-            at = file.seek(0, os.SEEK_END)
-            try:
-                os.posix_fallocate(file.fileno(), at, size)
-            except OSError:
-                size //= 2
-    assert os.statvfs(mount).f_bavail == 0
-    return path
 
 
 def test_a_store_on_a_disk_without_a_free_byte_starts_reads_and_deletes(disk: Path) -> None:

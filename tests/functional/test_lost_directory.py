@@ -15,6 +15,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.config.environment import SNAPSHOT_SECONDS
+from tests.support.health_oracle import check_health
 from tests.support.iam_clients import client_of
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
@@ -244,6 +245,7 @@ class Ordeal:
         """Until all is as it should be."""
         eventually(lambda: self.store.admin("status")["state"] == "ok", 60)
         assert self.store.metrics()["ostraka_rebuild_unconfirmed"] == 0
+        check_health(self.store)
 
     def tell(self) -> None:
         print(

@@ -7,8 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.functional.test_drain import contents
-from tests.functional.test_moved_drives import fill, new_store
+from tests.support.bucket_contents import contents
+from tests.support.health_oracle import check_health
+from tests.support.mounted_stores import fill, new_store
 from tests.support.waiting import eventually
 
 HARMS: dict[str, Callable[[Path], object]] = {
@@ -36,5 +37,6 @@ def test_the_recommended_restore_loses_nothing(tmp_path, harm):
         done = store.run_admin_apart(*advice[1].replace("FILE", backup).split())
         assert done.exit_code == 0, done.output
         assert contents(store.start().client()) == stored
+        check_health(store)
     finally:
         store.kill()

@@ -5,31 +5,11 @@ import shutil
 
 import pytest
 
-from tests.functional.test_drain import contents
+from tests.support.bucket_contents import contents
 from tests.support.health_oracle import HealthOracle, check_health
 from tests.support.machines import killed_at_the_end, new_machines, start_cluster
-from tests.support.store_process import StoreProcess
+from tests.support.mounted_stores import fill, new_store, options
 from tests.support.waiting import eventually
-
-
-def options(mounts):
-    return ("--workers", "1", *(word for mount in mounts for word in ("--drive", str(mount))))
-
-
-def new_store(root, count):
-    mounts = [root / f"d{number}" for number in range(1, count + 1)]
-    for mount in mounts:
-        mount.mkdir()
-    return StoreProcess(root / "store", options(mounts), {"OSTRAKA_SNAPSHOT_SECONDS": "20"}), mounts
-
-
-def fill(store):
-    s3 = store.client()
-    s3.create_bucket(Bucket="bucket")
-    stored = {f"k{n}": bytes([n]) * (1000, 300_000)[n % 2] for n in range(8)}
-    for key, body in stored.items():
-        s3.put_object(Bucket="bucket", Key=key, Body=body)
-    return stored
 
 
 def test_a_killed_store_starts_with_its_drives_moved_and_reordered(tmp_path):

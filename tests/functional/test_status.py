@@ -16,10 +16,10 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from ops.dashboards.pages import ALERTS
-from tests.functional.test_full_disk import fill, run
 from tests.support import warm_start
 from tests.support.aws_session import SESSION
 from tests.support.local_cluster import OSTRAKA, LocalCluster
+from tests.support.small_disks import fill, run
 from tests.support.store_process import CLEAN_ENVIRONMENT, StoreProcess, served
 from tests.support.waiting import eventually
 from tests.truth.prometheus import Prometheus, PrometheusMissing, binary

@@ -14,12 +14,11 @@ from ops.config.environment import KNOWN_VARIABLES
 from tests.helm import generate
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED, REFUSED
+from tests.support.chart_values import POD_KINDS, Thing, etcd_config, pod_of, the, things
 
 CHART = generate.CHART
 VERSIONS = ["1.28", "1.32", "1.36"]
 pytestmark = pytest.mark.timeout(400)  # the tools may have to be fetched first
-POD_KINDS = {"Deployment", "StatefulSet", "Job", "CronJob", "Pod"}
-Thing = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
@@ -36,23 +35,6 @@ def rendered() -> dict[str, Any]:
         }
     )
     return answer
-
-
-def things(rendered: dict[str, Any], name: str, kind: str | None = None) -> list[Thing]:
-    return [t for t in rendered[name]["objects"] if kind is None or t["kind"] == kind]
-
-
-def the(rendered: dict[str, Any], name: str, kind: str, called: str) -> Thing:
-    (found,) = [t for t in things(rendered, name, kind) if t["metadata"]["name"] == called]
-    return found
-
-
-def pod_of(thing: Thing) -> Thing:
-    """The pod's spec of whatever makes pods."""
-    spec: Thing = thing["spec"]
-    if thing["kind"] == "CronJob":
-        spec = spec["jobTemplate"]["spec"]
-    return spec if thing["kind"] == "Pod" else dict(spec["template"]["spec"])
 
 
 def pods(rendered: dict[str, Any]) -> Iterator[tuple[str, Thing]]:
@@ -444,12 +426,6 @@ def test_autoscaling_replaces_the_count_of_replicas(rendered: dict[str, Any]) ->
     assert scaler["spec"]["scaleTargetRef"]["name"] == gateway["metadata"]["name"]
     assert "replicas" not in gateway["spec"]
     assert things(rendered, "cluster", "HorizontalPodAutoscaler") == []
-
-
-def etcd_config(pod: Thing) -> dict[str, Any]:
-    """What the script that starts a member is given."""
-    (found,) = [e["value"] for e in pod["initContainers"][0]["env"] if e["name"] == "ETCD_CONFIG"]
-    return dict(json.loads(found))
 
 
 def test_etcd_with_tls_trusts_nobody_without_a_certificate(rendered: dict[str, Any]) -> None:

@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 
 from tests.helm.generate import CHART
-from tests.helm.test_chart import pod_of, the, things
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED
+from tests.support.chart_values import pod_of, the, things
 
 NAMES = ("cluster", "cluster-wide", "cluster-full")
 pytestmark = pytest.mark.timeout(400)  # the tools may have to be fetched first

@@ -16,9 +16,9 @@ import pytest
 
 from ops.machine.etcd.program import version_of
 from tests.helm.generate import CHART
-from tests.helm.test_chart import etcd_config, pod_of, the
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import CLUSTER
+from tests.support.chart_values import etcd_config, pod_of, the
 from tests.support.etcd_operator import write_certificates
 from tests.support.local_cluster import etcd_binary, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT

@@ -15,9 +15,9 @@ import pytest
 
 from tests.helm import generate
 from tests.helm.api_server import ApiServer
-from tests.helm.test_chart import POD_KINDS, pod_of
 from tests.helm.toolbox import run_live, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED
+from tests.support.chart_values import POD_KINDS, pod_of
 
 BINARY = os.environ.get("KUBE_APISERVER", "")
 pytestmark = [

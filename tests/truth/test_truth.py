@@ -21,9 +21,9 @@ import yaml  # type: ignore[import-untyped]
 from botocore.exceptions import BotoCoreError, ClientError
 
 from ops.dashboards.pages import ALERTS, DASHBOARDS
-from tests.functional.test_full_disk import DISK_SIZE_BYTES, fill, run
 from tests.support.etcd_process import EtcdCluster
 from tests.support.replicated_buckets import SOURCE, replicate
+from tests.support.small_disks import DISK_SIZE_BYTES, fill, run
 from tests.support.store_process import StoreProcess
 from tests.support.webhook_server import WebhookServer, notify
 from tests.truth.expressions import hastened, panel_expressions, rules, without_thresholds

@@ -21,7 +21,6 @@ from gateway.authorization import (
     is_plain,
     may,
 )
-from gateway.context import Context
 from gateway.http.message import HttpRequest
 from gateway.iam.operator_actions import act
 from gateway.metadata.errors import NotBucketOwner
@@ -30,10 +29,11 @@ from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.metrics import RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import NOT_PLAIN, Principal, S3Request, S3Response
+from gateway.s3.message import NOT_PLAIN, Principal, S3Response
 from gateway.s3.payload import BytesBody
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import Signatory, authorization, signed_target
+from tests.support.doubles.gateway_app import asked, context_of
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.multipart_service import Service, text_of
 from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
@@ -72,17 +72,6 @@ class Unreadable:
     def take_now(self) -> bytes | None:
         self.touched = True
         return b""
-
-
-def context_of(rig: Rig) -> Context:
-    nothing: Any = None
-    return Context(rig.metadata, nothing, rig.clock, rig.randomness, "us-east-1")
-
-
-def asked(method: str = "GET", key: str | None = "k", **headers: str) -> S3Request:
-    nothing: Any = None
-    named = {name.replace("_", "-"): value for name, value in headers.items()}
-    return S3Request(method, "bucket", key, {}, named, b"/", b"", nothing, "")
 
 
 def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:

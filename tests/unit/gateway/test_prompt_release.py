@@ -18,9 +18,10 @@ from gateway.objects.reader import BlobReader
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.chunked import ChunkedDecoder
 from gateway.s3.message import S3Request
+from tests.support.doubles import object_store
+from tests.support.doubles.gateway_app import context_of
 from tests.support.doubles.metadata_doubles import Rig
 from tests.unit.gateway import test_admission as admission
-from tests.unit.gateway.objects import test_objects as objects
 from tests.unit.gateway.s3.test_chunked import DATA, FORMS, encode, payload_of
 
 
@@ -47,9 +48,9 @@ def left_of(*kinds: type) -> Iterator[Left]:
 
 
 def test_a_read_that_did_not_wait_for_all_it_asked() -> None:
-    data = random.Random(1).randbytes(objects.LARGE)
+    data = random.Random(1).randbytes(object_store.LARGE)
 
-    async def scenario(f: objects.Fixture) -> None:
+    async def scenario(f: object_store.Fixture) -> None:
         stored = await f.write(data)
         for node in f.nodes.values():
             next(iter(node.drives.values())).slow_seconds = 0.5  # a spare comes before it
@@ -59,7 +60,7 @@ def test_a_read_that_did_not_wait_for_all_it_asked() -> None:
         assert f.nodes["n0"].calls.count("get") > 1
         assert left.count == 0
 
-    objects.run(objects.three_nodes(), scenario)
+    object_store.run(object_store.three_nodes(), scenario)
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -77,7 +78,7 @@ def test_a_chunked_body(form: str, here: bool) -> None:
 def test_a_request_that_needed_an_admission() -> None:
     async def scenario(rig: Rig) -> None:
         await admission.open_up(rig)
-        gateway = Gateway(admission.context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
+        gateway = Gateway(context_of(rig), OPERATIONS, domains=(), counts=RequestCounts())
 
         async def ask(method: str, target: bytes) -> int:
             http = HttpRequest(

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.hashing import Placement
-from placement.ids import BlobId, DriveId, Partition
+from placement.ids import BlobId, Partition
 from placement.map_changes import (
     OPEN_EPOCHS_MAX,
     MapRefused,
@@ -28,24 +28,8 @@ from placement.map_changes import (
     weight_of,
     with_scheme,
 )
-from placement.membership.records import DriveRecord
 from placement.schemes import Scheme
-
-TIB = 1 << 40
-
-
-def record(number: int, host: str = "", zone: str = "z", capacity: int = TIB) -> DriveRecord:
-    host = host or f"h{number}"
-    return DriveRecord(
-        drive=bytes([number]) * 16,
-        node=host,
-        address=host,
-        host=host,
-        zone=zone,
-        path=f"/d{number}",
-        condition="up",
-        capacity_bytes=capacity,
-    )
+from tests.support.doubles.cluster_maps import TIB, ids, record
 
 
 def cluster(count: int = 6, scheme: Scheme | None = None) -> ClusterMap:
@@ -54,10 +38,6 @@ def cluster(count: int = 6, scheme: Scheme | None = None) -> ClusterMap:
 
 def untuned(count: int) -> tuple[MapDrive, ...]:
     return tuple(dataclasses.replace(d, tuned_pull=None) for d in cluster(count).drives)
-
-
-def ids(*numbers: int) -> list[DriveId]:
-    return [DriveId(bytes([number]) * 16) for number in numbers]
 
 
 def test_the_first_map_gives_slots_in_a_stable_order() -> None:

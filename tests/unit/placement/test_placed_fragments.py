@@ -7,7 +7,7 @@ import pytest
 from gateway.metadata import keys
 from placement.codec import CHECKSUM_SIZE_BYTES, checksum_bytes
 from placement.ids import Epoch
-from tests.unit.gateway.objects.test_objects import LARGE, STRIPE, Fixture, run, three_nodes
+from tests.support.doubles.object_store import LARGE, STRIPE, Fixture, run, three_nodes
 
 
 @pytest.mark.parametrize("is_placed", [False, True])

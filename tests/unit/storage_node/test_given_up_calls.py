@@ -11,10 +11,10 @@ from placement.ids import DriveId, Slot
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
 from storage_node.node import Node
-from tests.contract.test_node import body_of, until
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.open_files import open_files
-from tests.unit.storage_node.test_node_faults import play, put, report_of
+from tests.support.storage.faulty_nodes import play, put, report_of
+from tests.support.storage.nodes import body_of, until
 
 
 def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(

@@ -9,7 +9,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.interface import CommitShard, Outcome, ShardId, StagedShard
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import body_of, envelope_of, node_config
+from tests.support.storage.nodes import body_of, envelope_of, node_config
 
 SIZE = 200_000
 

@@ -11,8 +11,8 @@ from gateway.iam.action import Call, Wire
 from gateway.iam.operator_actions import act
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form
+from tests.support.doubles.gateway_app import asked, context_of
 from tests.support.doubles.metadata_doubles import OWNER, Rig
-from tests.unit.gateway.test_admission import asked, context_of
 
 TRUST = {
     "Effect": "Allow",

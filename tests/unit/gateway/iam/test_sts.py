@@ -11,8 +11,8 @@ from gateway.iam.operator_actions import act
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form
 from gateway.s3.headers import format_iso8601, parse_iso8601
+from tests.support.doubles.gateway_app import asked, context_of
 from tests.support.doubles.metadata_doubles import OWNER, Rig
-from tests.unit.gateway.test_admission import asked, context_of
 
 ROLE = f"arn:aws:iam::{OWNER.account_id}:role/r"
 SPAN_MS = 3600 * 1000

@@ -10,7 +10,7 @@ from gateway.objects import reader
 from gateway.objects.errors import BlobOutOfReach
 from gateway.objects.reader import STEP_SIZE_BYTES
 from placement.rpc.frames import AnswerLate
-from tests.unit.gateway.objects.test_objects import Fixture, run, three_nodes
+from tests.support.doubles.object_store import Fixture, run, three_nodes
 
 
 def test_a_long_read_outlives_the_restart_of_every_node() -> None:

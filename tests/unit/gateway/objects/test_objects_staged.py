@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from storage_node.io.shard_file import ShardFile
-from tests.unit.gateway.objects.test_objects import LARGE, Fixture, one_node, run
+from tests.support.doubles.object_store import LARGE, Fixture, one_node, run
 
 
 def test_a_write_that_left_a_drive_out_leaves_nothing_staged_there(

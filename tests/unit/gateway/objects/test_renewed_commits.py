@@ -12,7 +12,7 @@ from placement.cluster_map import DriveState
 from placement.ids import BlobId, Epoch
 from placement.schemes import Scheme
 from tests.support.doubles.memory_node import MemoryNode
-from tests.unit.gateway.objects.test_objects import STRIPE, Fixture, ids
+from tests.support.doubles.object_store import STRIPE, Fixture, ids
 
 
 def test_a_shard_on_a_spare_that_is_draining_now_is_not_acknowledged() -> None:

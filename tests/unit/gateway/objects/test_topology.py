@@ -27,8 +27,8 @@ from placement.schemes import Scheme
 from storage_node.interface import DriveCondition, DriveReport, NodePort
 from storage_node.rpc.client import NodeClient
 from tests.support.doubles.memory_node import MemoryNode
+from tests.support.doubles.object_store import Fixture, run, three_nodes
 from tests.support.waiting import eventually_async
-from tests.unit.gateway.objects.test_objects import Fixture, run, three_nodes
 
 
 class CountedWatches(MemoryMetastore):

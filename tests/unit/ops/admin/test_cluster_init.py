@@ -17,7 +17,7 @@ from placement.cluster_map import ClusterMap
 from placement.membership.registrar import Registrar
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
-from tests.unit.placement.membership.test_membership import drive, node
+from tests.support.doubles.membership import drive, node
 
 
 def test_who_waits_in_vain_is_told_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -9,7 +9,7 @@ from ops.admin.drive_out import plan_out
 from placement.cluster_map import ClusterMap, DriveState
 from placement.map_changes import MapRefused, drain, first_map, put_out
 from placement.schemes import Scheme
-from tests.unit.placement.test_map_changes import ids, record
+from tests.support.doubles.cluster_maps import ids, record
 
 
 def views(cluster: ClusterMap, conditions: dict[int, str]) -> list[DriveView]:

@@ -15,7 +15,7 @@ from placement.cluster_map import ClusterMap
 from placement.hashing import Placement
 from placement.map_changes import drain, first_map, put_out
 from placement.schemes import Scheme
-from tests.unit.placement.test_map_changes import TIB, ids, record
+from tests.support.doubles.cluster_maps import TIB, ids, record
 
 
 def hosts(count: int, drives: int = 3) -> ClusterMap:

@@ -22,7 +22,7 @@ from placement.hashing import Placement
 from placement.ids import BucketId, DriveId, Epoch
 from placement.metastore.interface import DeleteRange, Put, Txn
 from storage_node.interface import DriveCondition, DriveReport
-from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster
+from tests.support.doubles.repair_cluster import DRIVES, Cluster
 
 GONE = DRIVES[:3]
 

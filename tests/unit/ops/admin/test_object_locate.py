@@ -17,7 +17,7 @@ from ops.admin.object_locate import BlobPlaces, ObjectShards
 from placement.ids import BucketId
 from placement.metastore.interface import Put, Txn
 from storage_node.interface import DriveReport
-from tests.unit.ops.keeper.repair.test_keeper_repair import Cluster
+from tests.support.doubles.repair_cluster import Cluster
 
 BUCKET = BucketId(bytes(8))
 PARTS = keys.object_(BUCKET, b"parts")

@@ -29,7 +29,7 @@ from ops.machine.options import changed, new_machine
 from placement.runtime.tls import server_context
 from storage_node.formats.identity import IDENTITY_NAME
 from tests.support.doubles.certificates import certificate_for_loopback
-from tests.unit.ops.machine.test_joining import first_machine
+from tests.support.doubles.machine_directories import first_machine
 
 
 def etcd_of(folder: Path, version: str) -> str:

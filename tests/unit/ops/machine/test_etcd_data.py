@@ -19,7 +19,7 @@ from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
-from tests.unit.ops.machine.test_joining import first_machine
+from tests.support.doubles.machine_directories import first_machine
 
 
 def put_etcd_data(folder: MachineFolder, content: str) -> None:

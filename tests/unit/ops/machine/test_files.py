@@ -16,7 +16,7 @@ from ops.machine import directory as folder_module
 from ops.machine.etcd.crashes import read_crashes
 from ops.machine.file_repair import FileWatch, repair_files
 from ops.machine.set_up import cut_off
-from tests.unit.ops.machine.test_joining import first_machine
+from tests.support.doubles.machine_directories import first_machine
 
 RESTORED = ["machine.json", "state.json", "cluster.key", "tls/ca.crt", "tls/ca.key", "etcd.members"]
 FLIPS = 25

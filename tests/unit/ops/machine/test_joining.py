@@ -18,7 +18,7 @@ from gateway.metadata.records import encode as encode_record
 from ops.machine import agent, certificates, tokens
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.joining import Answer, Ask, Door, NotYet, ask_to_join
-from ops.machine.set_up import ask_for_members, found_cluster, new_token
+from ops.machine.set_up import ask_for_members, new_token
 from ops.machine.tokens import Token, TokenRefused
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import OutcomeUnknown
@@ -28,25 +28,9 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
-from tests.support.local_cluster import free_ports
+from tests.support.doubles.machine_directories import first_machine
 
 HOUR_NS = 3600 * 10**9
-
-
-def first_machine(path: Path) -> tuple[MachineFolder, MachineSettings]:
-    (path / "drive").mkdir(parents=True)
-    settings = MachineSettings(
-        name="m1",
-        address="127.0.0.1",
-        bind="127.0.0.1",
-        drives=[str(path / "drive")],
-        cluster_port=free_ports(1)[0] - 1,
-        machines=3,
-    )
-    folder = MachineFolder(path / "state")
-    folder.make()
-    found_cluster(folder, settings, None)
-    return folder, settings
 
 
 async def anybody(ask: Ask) -> None:

@@ -25,8 +25,8 @@ from placement.membership.records import encode as encode_membership
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
+from tests.support.doubles.cluster_maps import record
 from tests.unit.ops.store.test_drive_matching import format_drive
-from tests.unit.placement.test_map_changes import record
 
 KEY, CLUSTER_ID = b"k" * 32, b"c" * 16
 

@@ -13,8 +13,8 @@ from placement.map_changes import first_map, replace
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
+from tests.support.doubles.cluster_maps import record
 from tests.unit.ops.admin.test_drive_out import views
-from tests.unit.placement.test_map_changes import record
 
 
 def test_less_protection_is_not_given_without_a_word() -> None:

@@ -10,7 +10,7 @@ from placement.map_changes import add_drives, first_map
 from placement.metastore.interface import Txn, TxnResult
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
-from tests.unit.placement.membership.test_membership import drive
+from tests.support.doubles.membership import drive
 
 
 class Late(MemoryMetastore):

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from placement.errors import Compacted, MetastoreUnavailable, OutcomeUnknown
-from placement.ids import DriveId
 from placement.membership.leadership import NO_TERM, Leadership, leader_key
 from placement.membership.records import (
     CLUSTER,
@@ -39,33 +38,14 @@ from placement.metastore.interface import (
 )
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
+from tests.support.doubles.membership import DRIVE, drive, node
 from tests.support.waiting import eventually_async
 
 T = TypeVar("T")
-DRIVE = DriveId(b"d" * 16)
 
 
 def run(scene: Coroutine[Any, Any, T]) -> T:
     return asyncio.run(scene)
-
-
-def node(name: str = "n1:9100", run: bytes = b"run-1") -> NodeRecord:
-    return NodeRecord(name=name, address=name, host="h", zone="z", run=run, started_ms=1)
-
-
-def drive(
-    node_name: str = "n1:9100", condition: str = "up", drive_id: bytes = DRIVE
-) -> DriveRecord:
-    return DriveRecord(
-        drive=drive_id,
-        node=node_name,
-        address=node_name,
-        host="h",
-        zone="z",
-        path="/d",
-        condition=condition,
-        capacity_bytes=100,
-    )
 
 
 def test_records_survive_and_others_are_refused() -> None:

@@ -21,10 +21,10 @@ from placement.runtime.cpu_pressure import RunQueueDelay
 from storage_node.metadata_log.log import MetadataLog
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.storage.commit_doubles import Scene
+from tests.support.storage.commit_doubles import play as play_owner
+from tests.support.storage.faulty_nodes import play, put
 from tests.support.waiting import eventually_async
-from tests.unit.storage_node.rpc.test_put_and_commit import Scene
-from tests.unit.storage_node.rpc.test_put_and_commit import play as play_owner
-from tests.unit.storage_node.test_node_faults import play, put
 
 
 def run(scene: Coroutine[Any, Any, None]) -> None:

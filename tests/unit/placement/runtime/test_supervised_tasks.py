@@ -15,10 +15,10 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.supervised_tasks import end, gather_all, supervised
+from tests.support.doubles.membership import drive, node
+from tests.support.doubles.object_store import Fixture, one_node
+from tests.support.doubles.object_store import run as run_store
 from tests.support.waiting import eventually_async
-from tests.unit.gateway.objects.test_objects import Fixture, one_node
-from tests.unit.gateway.objects.test_objects import run as run_store
-from tests.unit.placement.membership.test_membership import drive, node
 
 
 class Faulty:

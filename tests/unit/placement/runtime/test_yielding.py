@@ -15,10 +15,10 @@ from placement.runtime.yielding import CALLS_A_SECOND, REST_FACTOR, REST_SECONDS
 from storage_node.interface import Outcome, ShardId
 from storage_node.io.files import RealFiles
 from storage_node.node import DELETES_AT_ONCE, Node
-from tests.contract.test_node import node_config
 from tests.support.doubles.metadata_doubles import SeededRandomness
 from tests.support.doubles.snapshot_store import Store, run
-from tests.unit.storage_node.test_node_faults import put
+from tests.support.storage.faulty_nodes import put
+from tests.support.storage.nodes import node_config
 
 STEP_SECONDS = 0.001
 

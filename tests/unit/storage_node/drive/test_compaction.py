@@ -15,10 +15,10 @@ from storage_node.index.index import IndexDamaged
 from storage_node.interface import DriveCondition, ShardId
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import body_of, copies, node_config, until
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
-from tests.unit.storage_node.test_node_faults import commit_files, play, report_of
+from tests.support.storage.faulty_nodes import commit_files, play, report_of
+from tests.support.storage.nodes import body_of, copies, node_config, until
 
 
 async def fill_and_empty(node: Node, drive: DriveId) -> None:

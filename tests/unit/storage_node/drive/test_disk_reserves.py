@@ -16,9 +16,9 @@ from storage_node.drive.disk_reserve import RESERVE_NAME
 from storage_node.interface import DriveCondition, Outcome, ShardId
 from storage_node.io.files import RealFiles, Space
 from storage_node.node import Node
-from tests.contract.test_node import node_config
+from tests.support.storage.faulty_nodes import put
+from tests.support.storage.nodes import node_config
 from tests.support.waiting import eventually_async
-from tests.unit.storage_node.test_node_faults import put
 
 PUT, DELETE = Txn((), (Put(b"a", b"1"),)), Txn((), (DeleteRange(b"a"), Put(b"g", b"")))
 

@@ -29,7 +29,7 @@ from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encod
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import CLUSTER, node_config
+from tests.support.storage.nodes import CLUSTER, node_config
 from tests.support.waiting import eventually_async
 from tests.unit.storage_node.drive.test_shard_identity import store
 

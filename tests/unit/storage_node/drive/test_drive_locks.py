@@ -10,7 +10,7 @@ from storage_node.formats.identity import IDENTITY_NAME
 from storage_node.interface import DriveCondition
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import node_config
+from tests.support.storage.nodes import node_config
 
 
 async def open_node(folder, incarnation):

@@ -40,9 +40,9 @@ from storage_node.interface import (
 from storage_node.node import Node
 from storage_node.rpc.local_node import LocalNodeClient
 from storage_node.rpc.server import serve_node
-from tests.contract.test_node import node_config, write
+from tests.support.doubles.object_store import BytesBody
 from tests.support.doubles.sweeps import ImmediateSweep
-from tests.unit.gateway.objects.test_objects import BytesBody
+from tests.support.storage.nodes import node_config, write
 from tests.unit.storage_node.drive.test_drive_identity import UnflushedFiles
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.identity import DriveRefused, read_identity
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import node_config
+from tests.support.storage.nodes import node_config
 
 
 def _open(folder: Path, incarnation: int) -> None:

@@ -19,9 +19,9 @@ from storage_node.io.files import RealFiles
 from storage_node.io.offload import ThreadOffload
 from storage_node.node import Node
 from storage_node.rpc.local_node import DirectReads, _LocalDrive
-from tests.contract.test_node import body_of, copies, node_config
 from tests.support.node_calls import put_shards
-from tests.unit.storage_node.test_node_faults import commit_files
+from tests.support.storage.faulty_nodes import commit_files
+from tests.support.storage.nodes import body_of, copies, node_config
 
 Scene = Callable[[Node, list[DriveId]], Awaitable[None]]
 

@@ -19,9 +19,8 @@ from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId, S
 from storage_node.io.blocking_calls import CALLS_MAX, BlockingCalls
 from storage_node.io.offload import ThreadOffload
 from storage_node.node import Node
-from tests.contract.test_node import body_of
 from tests.support.doubles.faulty_files import FaultyFiles
-from tests.unit.storage_node.test_node_faults import (
+from tests.support.storage.faulty_nodes import (
     FAILED,
     STORED,
     commit_files,
@@ -29,6 +28,7 @@ from tests.unit.storage_node.test_node_faults import (
     put,
     report_of,
 )
+from tests.support.storage.nodes import body_of
 
 LATE_SECONDS = 0.8
 """What the loop may be late by at worst: the machine that runs the tests is busy, too."""

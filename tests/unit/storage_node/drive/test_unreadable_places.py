@@ -11,9 +11,9 @@ from storage_node.formats.layout import FILES, SEGMENTS, file_path
 from storage_node.formats.segment_record import shard_key
 from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId, ShardInfo
 from storage_node.node import Node
-from tests.contract.test_node import body_of, until, write
 from tests.support.doubles.faulty_files import FaultyFiles
-from tests.unit.storage_node.test_node_faults import commit_files, play, put, report_of
+from tests.support.storage.faulty_nodes import commit_files, play, put, report_of
+from tests.support.storage.nodes import body_of, until, write
 
 DAMAGED = Outcome.DAMAGED
 

@@ -27,8 +27,8 @@ from storage_node.index.index import Index, IndexDamaged, IndexFull
 from storage_node.interface import Buffer, DriveCondition, GetShard, Outcome, ShardId
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import body_of, node_config
-from tests.unit.storage_node.test_node_faults import put
+from tests.support.storage.faulty_nodes import put
+from tests.support.storage.nodes import body_of, node_config
 
 
 @contextmanager

@@ -21,10 +21,10 @@ from storage_node.index.trust import _is_same
 from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
 from storage_node.io.files import RealFiles, Space
 from storage_node.node import Node
-from tests.contract.test_node import body_of, node_config, until
 from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.storage.faulty_nodes import play, put, report_of
+from tests.support.storage.nodes import body_of, node_config, until
 from tests.support.waiting import eventually
-from tests.unit.storage_node.test_node_faults import play, put, report_of
 
 
 async def opened(folder: Path) -> Node:

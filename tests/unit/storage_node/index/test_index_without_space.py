@@ -19,8 +19,8 @@ from storage_node.interface import DriveCondition, Outcome
 from storage_node.io.files import RealFiles
 from storage_node.io.flush import ThreadFlusher
 from storage_node.node import Node
-from tests.contract.test_node import body_of, copies, node_config
 from tests.support.node_calls import put_shards
+from tests.support.storage.nodes import body_of, copies, node_config
 
 SHARDS = 600
 

@@ -25,9 +25,8 @@ from storage_node.interface import (
 )
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
-from tests.contract.test_node import body_of, node_config, until
 from tests.support.doubles.faulty_files import FaultyFiles
-from tests.unit.storage_node.test_node_faults import (
+from tests.support.storage.faulty_nodes import (
     FAILED,
     STORED,
     commit_files,
@@ -35,6 +34,7 @@ from tests.unit.storage_node.test_node_faults import (
     put,
     report_of,
 )
+from tests.support.storage.nodes import body_of, node_config, until
 
 
 async def is_back(node: Node) -> bool:

@@ -1,8 +1,7 @@
 """Storing shards and committing in one call: order and failures."""
 
 import asyncio
-import errno
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -19,111 +18,17 @@ from gateway.objects.topology import Topology
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import DuplicateKey, OutcomeUnknown
 from placement.ids import BlobId, DriveId, Epoch, Slot
-from placement.metastore.interface import Put, Txn, TxnResult, absent, exists, unchanged
-from placement.metastore.rpc_handlers import serve_metastore
-from placement.metastore.sqlite.store import SqliteOwner
+from placement.metastore.interface import Put, Txn, TxnResult, exists, unchanged
 from placement.rpc.client import RpcClient
-from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
-from storage_node.interface import Outcome, PutShard, ShardInfo
-from storage_node.io.flush import Flush, ThreadFlusher
-from storage_node.node import Node
+from storage_node.interface import Outcome, ShardInfo
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.put_and_commit import PutAndCommitClient
-from storage_node.rpc.put_and_commit_server import serve_put_and_commit
-from storage_node.rpc.server import serve_node
-from tests.contract.test_node import body_of, copies, node_config
-from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.storage.commit_doubles import BLOB, BODY, COMMIT, KEY, Scene, play
 from tests.support.waiting import eventually_async
 
-BLOB = b"b" * 16
-BODY = body_of(b"ostraka" * 100)
-KEY = b"o/key"
-COMMIT = Txn((absent(KEY),), (Put(KEY, b"record"),))
 STORED, FAILED = Outcome.STORED, Outcome.DRIVE_FAILED
-
-
-class HeldFlusher(ThreadFlusher):
-    """Flushes nothing before it is let go."""
-
-    def __init__(self, files: FaultyFiles) -> None:
-        super().__init__(files)
-        self.held: list[Callable[[], None]] | None = None
-
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
-        if self.held is None:
-            return super().flush(data, whole)
-        flush = Flush(len(data) + len(whole), asyncio.get_running_loop())
-
-        def end() -> None:
-            for position in range(len(flush.errors)):
-                flush.end(position, None)
-
-        self.held.append(end)
-        return flush
-
-
-class Scene:
-    """A process that owns three drives and the metadata, and a client of it."""
-
-    def __init__(self, owner: SqliteOwner, node: Node, rpc: RpcClient, files: FaultyFiles) -> None:
-        self.owner, self.node, self.rpc, self.files = owner, node, rpc, files
-        self.drives = [report.drive for report in node.reports()]
-        self.joint = PutAndCommitClient(rpc, "local")
-        self.flusher: HeldFlusher | None = None
-
-    def puts(self, blob: bytes = BLOB) -> list[PutShard]:
-        return copies(self.drives, blob, BODY, len(BODY) - 8)
-
-    async def put(
-        self, txn: Txn = COMMIT, blob: bytes = BLOB
-    ) -> tuple[tuple[Outcome, ...], TxnResult | None]:
-        return await self.joint.put_and_commit(self.puts(blob), [BODY], txn)
-
-    async def value(self, key: bytes = KEY) -> bytes | None:
-        (found,) = await self.owner.get_many([key])
-        return None if found is None else found.value
-
-    async def shards(self, blob: bytes = BLOB) -> list[ShardInfo]:
-        (found,) = await self.node.locate([BlobId(blob)])
-        return list(found)
-
-    def fail(self, number: int) -> None:
-        """Let a drive's flushes fail."""
-        folder = self.node.reports()[number].path
-        self.files.folder(Path(folder)).errors["fdatasync"] = errno.EIO
-
-
-def play(folder: Path, scene: Callable[[Scene], Awaitable[None]]) -> None:
-    async def run() -> None:
-        files = FaultyFiles()
-        flusher = HeldFlusher(files)
-        owner = SqliteOwner(str(folder / "metadata"), SystemClock())
-        node = await Node.open(
-            node_config(folder),
-            files,
-            SystemClock(),
-            SystemRandomness(),
-            flusher=flusher,
-            tended=False,
-        )
-        verbs = {**serve_node(node), **serve_metastore(owner), **serve_put_and_commit(node, owner)}
-        server = RpcServer(verbs, name="owner")
-        await server.listen_unix(str(folder / "s"))
-        rpc = await RpcClient.connect(str(folder / "s"), name="test")
-        try:
-            one = Scene(owner, node, rpc, files)
-            one.flusher = flusher
-            await scene(one)
-        finally:
-            await rpc.close()
-            await server.close(drain_seconds=1)
-            files.faults.clear()
-            await node.close()
-            await owner.close()
-
-    asyncio.run(run())
 
 
 def test_shards_and_record_are_there_afterwards(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ from gateway.metadata.errors import (
     RelianceBroken,
 )
 from gateway.metadata.objects.commits import Deletion
-from gateway.metadata.records import GarbageRecord, ObjectRecord, decode, encode
+from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.stored_blob import Stored
 from gateway.s3.headers import parse_etags
@@ -30,12 +30,11 @@ from placement.ids import Partition, Slot
 from placement.metastore.interface import (
     DeleteRange,
     Put,
-    Range,
     Txn,
     TxnResult,
     exists,
-    prefix_end,
 )
+from tests.support.doubles.commits import garbage, reclaim_all, references
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
 ANY = parse_etags("*")
@@ -88,26 +87,6 @@ async def delete(rig: Rig, key: str, conditions: DeleteConditions | None = None)
 async def current(rig: Rig, key: str) -> ObjectRecord | None:
     _, found = await rig.metadata.lookup("bucket", key, OWNER)
     return None if found is None else found.record
-
-
-async def garbage(rig: Rig) -> dict[bytes, GarbageRecord]:
-    found = await rig.memory.range(Range(keys.GARBAGE, prefix_end(keys.GARBAGE)))
-    return {kv.key[2:]: decode(GarbageRecord, kv.value) for kv in found.kvs}
-
-
-async def references(rig: Rig) -> set[bytes]:
-    found = await rig.memory.range(Range(b"r/", prefix_end(b"r/")))
-    return {kv.key for kv in found.kvs}
-
-
-async def reclaim_all(rig: Rig) -> set[bytes]:
-    """What the keeper would delete now."""
-    claimed = set()
-    for group, entry in (await garbage(rig)).items():
-        txn = await rig.claim(group, entry.owner_key)
-        if txn is not None and (await rig.memory.txn(txn)).succeeded:
-            claimed.add(group)
-    return claimed
 
 
 def test_an_overwrite_queues_what_it_replaced_under_the_replaced_commit_id() -> None:

@@ -18,12 +18,12 @@ from gateway.metadata.store import Metadata
 from gateway.s3.headers import parse_etags
 from ops.keeper.repair import shard_scan as inventory
 from placement.errors import OutcomeUnknown
-from tests.support.doubles.metadata_doubles import OWNER, Rig
-from tests.unit.gateway.metadata.objects.test_metadata_commits import (
+from tests.support.doubles.commits import (
     garbage,
     reclaim_all,
     references,
 )
+from tests.support.doubles.metadata_doubles import OWNER, Rig
 from tests.unit.gateway.metadata.objects.test_version_commits import (
     ENABLED,
     SUSPENDED,

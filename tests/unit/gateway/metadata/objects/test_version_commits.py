@@ -25,12 +25,12 @@ from gateway.s3.headers import parse_etags
 from ops.keeper.repair import shard_scan as inventory
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import KeyValue, Put, Range, Txn, prefix_end, unchanged
-from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
-from tests.unit.gateway.metadata.objects.test_metadata_commits import (
+from tests.support.doubles.commits import (
     garbage,
     reclaim_all,
     references,
 )
+from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 
 ENABLED, SUSPENDED = "Enabled", "Suspended"
 

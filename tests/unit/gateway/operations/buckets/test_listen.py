@@ -12,8 +12,8 @@ from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
 from gateway.operations.buckets import listen
 from gateway.operations.buckets.listen import BUCKET_SECONDS, EventStream, Listen
+from tests.support.doubles.gateway_app import asked, context_of
 from tests.support.doubles.metadata_doubles import OWNER, Rig
-from tests.unit.gateway.test_admission import asked, context_of
 
 ALLOW = {
     "Version": "2012-10-17",

@@ -19,7 +19,7 @@ from placement.ids import BucketId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.pages import all_under
 from storage_node.interface import DriveCondition
-from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 HOUR = 3600.0
 CODED, COPIED = 2, 1

@@ -8,8 +8,8 @@ from placement.ids import BlobId
 from placement.metastore.interface import DeleteRange, Put, Txn
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
 from storage_node.interface import ShardId
+from tests.support.doubles.repair_cluster import Cluster, run
 from tests.support.doubles.sweeps import ImmediateSweep
-from tests.unit.ops.keeper.repair.test_keeper_repair import Cluster, run
 
 
 @pytest.fixture(autouse=True)

@@ -17,6 +17,8 @@ from placement.metastore.interface import Metastore, Put, Txn
 from tests.support.doubles import multipart_service
 from tests.support.doubles.metadata_doubles import OWNER
 from tests.support.doubles.multipart_service import texts_of, uploaded
+from tests.support.doubles.repair_cluster import DRIVES, Cluster
+from tests.support.doubles.repair_cluster import run as run_repair
 from tests.support.doubles.sweeps import ImmediateSweep
 from tests.unit.gateway.operations.objects.test_objects_operations import (
     Run,
@@ -24,8 +26,6 @@ from tests.unit.gateway.operations.objects.test_objects_operations import (
     bytes_of,
     run,
 )
-from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster
-from tests.unit.ops.keeper.repair.test_keeper_repair import run as run_repair
 
 __all__ = ["run"]
 

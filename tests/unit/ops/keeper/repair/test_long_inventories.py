@@ -14,7 +14,7 @@ from placement.ids import BlobId, DriveId
 from placement.metastore.interface import DeleteRange, Txn
 from storage_node.interface import Buffer, Holder, Outcome, PutShard, ShardId
 from tests.support.doubles.memory_node import MemoryNode
-from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 
 def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:

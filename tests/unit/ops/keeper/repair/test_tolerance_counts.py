@@ -24,7 +24,7 @@ from ops.keeper.repair.tolerance_counts import (
 from ops.monitoring.metrics import StoreCounts, render
 from placement.ids import BlobId, DriveId
 from storage_node.interface import ShardInfo
-from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 _drives = st.sampled_from(DRIVES)
 

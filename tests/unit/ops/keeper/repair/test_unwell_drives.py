@@ -13,7 +13,7 @@ from placement.hashing import Placement
 from placement.ids import BlobId, Epoch, Partition, Slot
 from placement.metastore.interface import Put, Range, RangeResult, Txn
 from storage_node.interface import DriveCondition, DriveReport, ShardId
-from tests.unit.ops.keeper.repair.test_keeper_repair import DRIVES, Cluster, run
+from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
 
 @pytest.mark.parametrize("is_known", [True, False])

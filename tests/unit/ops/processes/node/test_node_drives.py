@@ -19,7 +19,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from storage_node.formats.identity import create_identity
 from storage_node.io.files import RealFiles
-from tests.unit.placement.test_map_changes import record
+from tests.support.doubles.cluster_maps import record
 
 OLD = DriveId(b"o" * 16)
 

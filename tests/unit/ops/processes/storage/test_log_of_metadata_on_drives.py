@@ -36,9 +36,9 @@ from storage_node.metadata_log import recovery as log_recovery
 from storage_node.metadata_log.log import MetadataLog, secret_of
 from storage_node.metadata_log.recovery import DrivesLog
 from storage_node.node import Node
-from tests.contract.test_node import body_of, copies
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
+from tests.support.storage.nodes import body_of, copies
 
 CLUSTER, KEY = b"c" * 16, b"k" * 32
 

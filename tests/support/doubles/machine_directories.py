@@ -1,0 +1,23 @@
+"""Builds the directories of `ostraka up` machines."""
+
+from pathlib import Path
+
+from ops.machine.directory import MachineFolder, MachineSettings
+from ops.machine.set_up import found_cluster
+from tests.support.local_cluster import free_ports
+
+
+def first_machine(path: Path) -> tuple[MachineFolder, MachineSettings]:
+    (path / "drive").mkdir(parents=True)
+    settings = MachineSettings(
+        name="m1",
+        address="127.0.0.1",
+        bind="127.0.0.1",
+        drives=[str(path / "drive")],
+        cluster_port=free_ports(1)[0] - 1,
+        machines=3,
+    )
+    folder = MachineFolder(path / "state")
+    folder.make()
+    found_cluster(folder, settings, None)
+    return folder, settings

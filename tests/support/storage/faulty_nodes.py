@@ -1,0 +1,75 @@
+"""Builds storage nodes whose drives can stall, fill up or fail."""
+
+import asyncio
+import os
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+
+from placement.ids import BlobId, DriveId
+from placement.runtime.clock import SystemClock, SystemRandomness
+from storage_node.interface import (
+    CommitShard,
+    DriveReport,
+    Outcome,
+    ShardId,
+    StagedShard,
+)
+from storage_node.io.flush import ThreadFlusher
+from storage_node.io.flush_deadlines import Patience
+from storage_node.node import Node
+from tests.support.doubles.faulty_files import FaultyFiles
+from tests.support.node_calls import put_shards
+from tests.support.storage.nodes import body_of, copies, envelope_of, node_config, write
+
+QUICK = Patience(minority_seconds=0.3, some_seconds=5.0, all_seconds=5.0, call_seconds=1.0)
+FAILED, STORED, FULL = Outcome.DRIVE_FAILED, Outcome.STORED, Outcome.DRIVE_FULL
+Scene = Callable[[Node, list[DriveId], FaultyFiles], Awaitable[None]]
+
+
+def play(folder: Path, scene: Scene) -> None:
+    """Run a scene against a node of three drives, flushed by threads."""
+
+    async def run() -> None:
+        files = FaultyFiles()
+        node = await Node.open(
+            node_config(folder),
+            files,
+            SystemClock(),
+            SystemRandomness(),
+            flusher=ThreadFlusher(files),
+            patience=QUICK,
+            tended=False,
+        )
+        try:
+            await scene(node, [report.drive for report in node.reports()], files)
+        finally:
+            for faults in files.faults.values():
+                for event in (faults.stalled, faults.stuck):
+                    if event is not None:
+                        event.set()
+            files.faults.clear()
+            await node.close()
+
+    asyncio.run(run())
+
+
+async def put(node: Node, drives: list[DriveId], data: bytes = b"x") -> tuple[BlobId, object]:
+    blob, body = os.urandom(16), body_of(data)
+    return BlobId(blob), await put_shards(node, copies(drives, blob, body, len(data)), [body])
+
+
+async def commit_files(
+    node: Node, drives: list[DriveId], size: int = 200_000, blob: bytes = b""
+) -> tuple[BlobId, tuple[Outcome, ...]]:
+    blob, body = blob or os.urandom(16), body_of(os.urandom(size))
+    staged = await node.open_shards([(d, ShardId(BlobId(blob), i)) for i, d in enumerate(drives)])
+    commits = []
+    for index, one in enumerate(staged):
+        assert isinstance(one, StagedShard)
+        write(one.path, body)
+        commits.append(CommitShard(one.drive, one.token, envelope_of(blob, index, size), len(body)))
+    return BlobId(blob), await node.commit(commits)
+
+
+def report_of(node: Node, number: int) -> DriveReport:
+    return node.reports()[number]
