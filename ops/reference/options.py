@@ -66,8 +66,10 @@ def page() -> str:
     lines = [
         "# Commands and options",
         "",
-        "There is no configuration file. Secrets come from the environment or from files, never from",
-        "options. This page is generated from the code by `python -m ops.reference`.",
+        "There is no configuration file. Secrets come from the environment or from files, except for",
+        "`--join` and the `--secret-key` of a new account, which are visible in process listings.",
+        "",
+        "This page is generated from the code by `python -m ops.reference`.",
         "",
         "## Environment",
         "",
@@ -110,4 +112,5 @@ def _option(parameter: Any) -> str:
     value = "" if parameter.is_flag else f" {parameter.metavar or _kind(parameter)}"
     repeated = " Repeatable." if parameter.multiple and "repeat" not in parameter.help else ""
     names = ", ".join(f"`{name}{value}`" for name in parameter.opts)
-    return f"| {names} | {shown} | {parameter.help or ''}{repeated} |"
+    cells = (names, shown, f"{parameter.help or ''}{repeated}")
+    return "| " + " | ".join(cell.replace("|", r"\|") for cell in cells) + " |"
