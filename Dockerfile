@@ -1,4 +1,5 @@
-# The image of Ostraka: everything pinned and hashed, no root, fit for a read-only root file system.
+# Ostraka's container image. Dependencies are pinned by hash. The image runs as a non-root user and
+# works with a read-only root filesystem.
 #
 #   docker build -t ostraka:0.2.0 .
 #   docker run --read-only --tmpfs /tmp -p 9000:9000 -v pots:/var/lib/ostraka ostraka:0.2.0
@@ -9,7 +10,7 @@ ARG BASE=python:3.13-slim-bookworm
 FROM ${BASE} AS build
 WORKDIR /src
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
-# Nothing in what is installed tells the time of the build: the same sources give the same files.
+# The installed files contain no build timestamps, so the same sources produce the same files.
 RUN python -m venv /opt/ostraka
 COPY requirements/all.txt requirements/all.txt
 RUN /opt/ostraka/bin/pip install --quiet --no-compile --require-hashes -r requirements/all.txt
@@ -36,8 +37,9 @@ ENV PATH=/opt/ostraka/bin:/usr/local/bin:/usr/bin:/bin \
 USER 10001:10001
 VOLUME /var/lib/ostraka
 EXPOSE 9000 9001 9002
-# Liveness, not readiness: a store that has lost its quorum must not be restarted for it. With and without TLS.
-# A store that upgrades its metadata, or makes it anew from the drives, answers only then.
+# This checks liveness, not readiness, because a restart does not help a store that has lost its
+# quorum. It works with and without TLS. The start period is long because a store does not respond
+# while it upgrades its metadata or rebuilds it from the drives.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=24h --retries=6 \
     CMD ["python", "-m", "ops.processes.liveness", "9001"]
 ENTRYPOINT ["ostraka"]

@@ -1,7 +1,7 @@
-# What Helm knows of the chart before it reads anything else.
+# Metadata of the Helm chart.
 apiVersion: v2
 name: ostraka
-description: An S3-compatible object store with erasure coding, honest about durability.
+description: An S3-compatible object store with erasure coding.
 type: application
 version: 0.2.0
 appVersion: "0.2.0"

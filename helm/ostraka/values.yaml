@@ -1,536 +1,590 @@
-# Values of the Ostraka chart. The comment above a value is its documentation: the chart's README.md
-# and values.schema.json are generated from this file by `python -m tests.helm.generate`.
+# Default values of the Ostraka chart. The comment above each value is its documentation:
+# `python -m tests.helm.generate` builds README.md and values.schema.json from this file.
 
-# `single`: one pod runs the whole store (`ostraka serve`) over its own volumes. `cluster`: gateways, storage nodes and keepers with their metadata in etcd; needs an image that has these commands.
+# Deployment mode. `single` runs the whole store (`ostraka serve`) in one pod with its own volumes.
+# `cluster` runs gateways, storage nodes and keepers, with the metadata in etcd.
 mode: single
-# Replaces the chart's name in the names of objects.
+# Replacement for the chart's name in resource names.
 nameOverride: ""
-# Replaces the whole prefix of the names of objects.
+# Replacement for the whole prefix of resource names.
 fullnameOverride: ""
-# Added to every object.
+# Labels added to every resource.
 commonLabels: {}
-# Added to every object.
+# Annotations added to every resource.
 commonAnnotations: {}
 
 image:
-  # Where your registry keeps the image built from the repository's Dockerfile.
+  # Repository of the image that you built from the project's Dockerfile.
   repository: ostraka
-  # Empty: the chart's appVersion.
+  # Image tag. If empty, the chart's appVersion is used.
   tag: ""
-  # `sha256:…`; goes before the tag.
+  # Image digest (`sha256:…`). It takes precedence over the tag.
   digest: ""
-  # When the kubelet asks the registry.
+  # Image pull policy.
   pullPolicy: IfNotPresent
-  # Names of secrets with registry credentials, as `[{name: …}]`.
+  # Secrets with registry credentials, as `[{name: …}]`.
   pullSecrets: []
 
 scheme:
-  # Data shards of an object (k). Objects survive the loss of any `parity` drives. A running cluster's scheme is changed by `ostraka admin scheme set`; then set it here, too.
+  # Number of data shards per object (k). To change the scheme of a running cluster, run `ostraka
+  # admin scheme set` and then update the values here.
   data: 4
-  # Parity shards of an object (m). The disruption budgets are sized from it.
+  # Number of parity shards per object (m). Objects survive the loss of any m drives. The disruption
+  # budgets are computed from this number.
   parity: 2
 
-# Region that clients sign for.
+# Region that clients use in their signatures.
 region: us-east-1
-# Names under which buckets are virtual hosts (BUCKET.DOMAIN).
+# Domains under which buckets are addressed as virtual hosts (BUCKET.DOMAIN).
 domains: []
-# Addresses and networks of the proxies before the gateways (the pods of an ingress controller, or the load balancer), such as `10.42.0.0/16`. What they say of a client (Forwarded, X-Forwarded-For, -Proto, -Host, PROXY protocol) counts for policies, logs and links. Name nothing from where clients come themselves.
+# Addresses or networks of the proxies in front of the gateways (ingress controller pods or a load
+# balancer), such as `10.42.0.0/16`. Ostraka trusts their Forwarded, X-Forwarded-For,
+# X-Forwarded-Proto and X-Forwarded-Host headers and their PROXY protocol for policies, logs and
+# links. Do not list networks from which clients connect directly.
 trustedProxies: []
-# Audit log of the store, or of all gateways and keepers: `-` for standard output, or the URL of a webhook. Empty: no audit log.
+# Destination of the audit log of the store, or of all gateways and keepers: `-` for standard
+# output, or a webhook URL. If empty, there is no audit log.
 auditLog: ""
 
 rootCredentials:
-  # Secret with the keys `access-key` (3 to 128 letters and digits) and `secret-key` (8 to 128 printable characters). Empty: random ones are made at the first install and kept over upgrades. Other keys in it do not become root's in mode `cluster` (`ops/docs/kubernetes.md`).
+  # Secret with root's `access-key` (3 to 128 letters and digits) and `secret-key` (8 to 128
+  # printable characters). If empty, random credentials are generated at the first install and kept
+  # across upgrades. In mode `cluster`, editing the secret later does not change root's credentials
+  # (see `ops/docs/kubernetes.md`).
   existingSecret: ""
 
 clusterKey:
-  # Secret with the key `cluster.key`: 32 random bytes that seal secrets and let processes know each other. Empty: made at the first install, kept over upgrades and after uninstall. Back it up: without it the accounts' secrets are lost.
+  # Secret with the key `cluster.key`: 32 random bytes that encrypt stored secrets and authenticate
+  # the processes to each other. If empty, a key is generated at the first install and kept across
+  # upgrades and after uninstall. Back it up, because the accounts' secrets are lost without it.
   existingSecret: ""
 
 tls:
-  # HTTPS on the S3 port and on the admin ports of gateways and keepers.
+  # Serve HTTPS on the S3 port and on the admin ports of gateways and keepers.
   enabled: false
-  # Secret of type kubernetes.io/tls, valid for RELEASE.NAMESPACE.svc and RELEASE-admin.NAMESPACE.svc; with `ca.crt` where the authority is none that everybody trusts.
+  # Secret of type kubernetes.io/tls, valid for RELEASE.NAMESPACE.svc and
+  # RELEASE-admin.NAMESPACE.svc. Include `ca.crt` if the CA is not publicly trusted.
   existingSecret: ""
   certManager:
-    # Have cert-manager issue the certificate.
+    # Issue the certificate with cert-manager.
     enabled: false
-    # The issuer: name, kind and group.
+    # Name, kind and group of the issuer.
     issuerRef: {name: "", kind: ClusterIssuer, group: cert-manager.io}
-    # Names beside those of the service, for example of the ingress.
+    # DNS names in addition to those of the services, such as the ingress hosts.
     dnsNames: []
-    # How long a certificate is valid.
+    # Lifetime of the certificate.
     duration: 2160h
-    # How long before its end it is renewed.
+    # How long before its expiry the certificate is renewed.
     renewBefore: 720h
 
 service:
-  # Kind of the S3 service.
+  # Type of the S3 service.
   type: ClusterIP
-  # Its port.
+  # Port of the S3 service.
   port: 9000
-  # Port on every node of Kubernetes, for type NodePort or LoadBalancer; null: any.
+  # Node port, for type NodePort or LoadBalancer. If null, Kubernetes chooses one.
   nodePort: null
-  # Annotations, for example of a cloud's load balancer.
+  # Service annotations, for example for a cloud load balancer.
   annotations: {}
-  # Addresses from which a LoadBalancer accepts connections.
+  # Networks from which a LoadBalancer service accepts connections.
   loadBalancerSourceRanges: []
-  # `Local` keeps clients' addresses for the access log.
+  # External traffic policy. `Local` preserves client addresses for the access log.
   externalTrafficPolicy: Cluster
 
 ingress:
-  # Route S3 through an Ingress. Its controller must neither buffer nor limit bodies.
+  # Route S3 through an Ingress. Its controller must not buffer bodies or limit their size.
   enabled: false
   # Ingress class.
   className: ""
-  # For ingress-nginx these let large bodies through unbuffered.
+  # Ingress annotations. The defaults make ingress-nginx pass large bodies without buffering.
   annotations:
     nginx.ingress.kubernetes.io/proxy-body-size: "0"
     nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
     nginx.ingress.kubernetes.io/proxy-buffering: "off"
     nginx.ingress.kubernetes.io/proxy-read-timeout: "600"
-  # Host names.
+  # Host names of the Ingress.
   hosts: []
-  # TLS of the ingress, as `[{secretName: …, hosts: [...]}]`.
+  # TLS settings of the Ingress, as `[{secretName: …, hosts: [...]}]`.
   tls: []
 
 httpRoute:
   # Route S3 through a Gateway API HTTPRoute.
   enabled: false
-  # Gateways to attach to, as in the Gateway API.
+  # Gateway API gateways that the routes attach to.
   parentRefs: []
-  # Host names.
+  # Host names of the HTTPRoute.
   hostnames: []
-  # Annotations.
+  # HTTPRoute annotations.
   annotations: {}
 
 websites:
-  # Serve the websites of buckets to browsers (static files, without signatures), on a service RELEASE-websites of their own. The bucket is BUCKET in BUCKET.DOMAIN of `domains`, else the host itself.
+  # Serve buckets as static websites, without signatures, on a separate service RELEASE-websites.
+  # For a host BUCKET.DOMAIN with DOMAIN in `domains`, the bucket is BUCKET. For any other host, the
+  # bucket name is the whole host name.
   enabled: false
   service:
-    # Kind of the service.
+    # Service type.
     type: ClusterIP
-    # Its port.
+    # Service port.
     port: 80
-    # Port on every node of Kubernetes, for type NodePort or LoadBalancer; null: any.
+    # Node port, for type NodePort or LoadBalancer. If null, Kubernetes chooses one.
     nodePort: null
-    # Annotations, for example of a cloud's load balancer.
+    # Service annotations, for example for a cloud load balancer.
     annotations: {}
   ingress:
-    # Route websites through an Ingress of their own, of the class `ingress.className`.
+    # Route websites through a separate Ingress of class `ingress.className`.
     enabled: false
-    # Annotations.
+    # Ingress annotations.
     annotations: {}
-    # Host names: of buckets, or `*.DOMAIN`.
+    # Host names of the Ingress: one per bucket, or `*.DOMAIN`.
     hosts: []
-    # TLS of the ingress, as `[{secretName: …, hosts: [...]}]`.
+    # TLS settings of the Ingress, as `[{secretName: …, hosts: [...]}]`.
     tls: []
   httpRoute:
     # Route websites through a Gateway API HTTPRoute, attached to `httpRoute.parentRefs`.
     enabled: false
-    # Host names: of buckets, or `*.DOMAIN`.
+    # Host names of the HTTPRoute: one per bucket, or `*.DOMAIN`.
     hostnames: []
-    # Annotations.
+    # HTTPRoute annotations.
     annotations: {}
 
-# The web console: buckets, objects, settings and drives in a browser, on a service RELEASE-console. In mode `single` the store's pod serves it, in mode `cluster` pods of its own.
+# The web console for buckets, objects, settings and drives, on the service RELEASE-console. In mode
+# `single` it runs in the store's pod. In mode `cluster` it has its own pods.
 console:
-  # Have it.
+  # Run the web console.
   enabled: false
-  # Where browsers reach S3 for downloads and links, like `https://s3.example.org`. Empty: the first host of `ingress`. Without that in mode `single` port 9000 of the console's host, in mode `cluster` the S3 service, which only Kubernetes finds.
+  # S3 URL that browsers use for downloads and links, such as `https://s3.example.org`. If empty,
+  # the first host of `ingress` is used. Without an ingress, mode `single` uses port 9000 of the
+  # console's host, and mode `cluster` uses the S3 service, which resolves only inside Kubernetes.
   publicEndpoint: ""
-  # Mode `cluster`: secret with the key `session.key`: 32 random bytes that seal sessions, the same for all replicas. Empty: made at the first install, kept over upgrades.
+  # In mode `cluster`, secret with the key `session.key`: 32 random bytes with which all replicas
+  # encrypt sessions. If empty, a key is generated at the first install and kept across upgrades.
   existingSecret: ""
-  # Secret with the key `sign-in.json`: an OpenID Connect provider that people sign in with (`--sign-in`). It may hold the client's secret under a key of its own.
+  # Secret with the key `sign-in.json`, which configures an OpenID Connect provider for signing in
+  # (`--sign-in`). It may hold the client secret under a separate key.
   signInSecret: ""
   service:
-    # Kind of the service.
+    # Service type.
     type: ClusterIP
-    # Its port.
+    # Service port.
     port: 9002
-    # Port on every node of Kubernetes, for type NodePort or LoadBalancer; null: any.
+    # Node port, for type NodePort or LoadBalancer. If null, Kubernetes chooses one.
     nodePort: null
-    # Annotations, for example of a cloud's load balancer.
+    # Service annotations, for example for a cloud load balancer.
     annotations: {}
   ingress:
-    # Route the console through an Ingress of its own, of the class `ingress.className`.
+    # Route the console through a separate Ingress of class `ingress.className`.
     enabled: false
-    # For ingress-nginx these let large uploads through unbuffered.
+    # Ingress annotations. The defaults make ingress-nginx pass large uploads without buffering.
     annotations:
       nginx.ingress.kubernetes.io/proxy-body-size: "0"
       nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
       nginx.ingress.kubernetes.io/proxy-read-timeout: "600"
-    # Host names.
+    # Host names of the Ingress.
     hosts: []
-    # TLS of the ingress, as `[{secretName: …, hosts: [...]}]`. Secret keys are typed into the console: have it.
+    # TLS settings of the Ingress, as `[{secretName: …, hosts: [...]}]`. Set this, because users
+    # enter secret keys in the console.
     tls: []
   httpRoute:
     # Route the console through a Gateway API HTTPRoute, attached to `httpRoute.parentRefs`.
     enabled: false
-    # Host names.
+    # Host names of the HTTPRoute.
     hostnames: []
-    # Annotations.
+    # HTTPRoute annotations.
     annotations: {}
-  # Consoles, in mode `cluster`, as all that follows.
+  # Number of console pods. This and the following console values apply only in mode `cluster`.
   replicas: 1
-  # How a node or zone that has more consoles than others is treated.
+  # What the scheduler does if it cannot spread the pods evenly over hosts or zones: ScheduleAnyway
+  # or DoNotSchedule.
   spread: {host: ScheduleAnyway, zone: ScheduleAnyway}
-  # Requests and limits.
+  # Resource requests and limits.
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 512Mi}
-  # Node labels that the pods need.
+  # Node selector of the pods.
   nodeSelector: {}
-  # Taints that they bear.
+  # Tolerations of the pods.
   tolerations: []
-  # Affinity, as in a pod.
+  # Affinity rules of the pods.
   affinity: {}
-  # Priority class.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Annotations of the pods.
+  # Pod annotations.
   podAnnotations: {}
-  # Labels of the pods.
+  # Pod labels.
   podLabels: {}
-  # Arguments added to the command.
+  # Additional command-line arguments.
   extraArgs: []
 
-# Mode `single`: the whole store in one pod.
+# In mode `single`, the pod that runs the whole store.
 store:
-  # Gateway processes; null: one a core of the machine.
+  # Number of gateway worker processes. If null, there is one per core of the machine.
   workers: 2
   metadata:
-    # Size of the volume for metadata, keys and credentials. It is not erasure-coded: choose a class that you trust.
+    # Size of the volume for metadata, keys and credentials. This volume is not erasure-coded, so
+    # choose a reliable storage class.
     size: 10Gi
-    # Its class; empty: the cluster's default.
+    # Storage class of the metadata volume. If empty, the default class is used.
     storageClass: ""
   drives:
-    # Volumes, one a drive; at least `data + parity` for the full scheme.
+    # Number of drives, each with its own volume. It must be at least `scheme.data + scheme.parity`.
     count: 6
-    # Size of each.
+    # Size of each drive's volume.
     size: 100Gi
-    # Their class; empty: the cluster's default.
+    # Storage class of the drives. If empty, the default class is used.
     storageClass: ""
-  # Requests and limits.
+  # Resource requests and limits.
   resources:
     requests: {cpu: "1", memory: 1Gi}
     limits: {memory: 4Gi}
-  # How long a pod may take to drain and stop: four kinds of processes one after the other, up to 30 s each.
+  # Seconds that the pod has to drain and stop. Its four kinds of processes stop one after the
+  # other, and each may take 30 seconds.
   terminationGracePeriodSeconds: 150
-  # Node labels that the pod needs.
+  # Node selector of the pods.
   nodeSelector: {}
-  # Taints that it bears.
+  # Tolerations of the pods.
   tolerations: []
-  # Affinity, as in a pod.
+  # Affinity rules of the pods.
   affinity: {}
-  # Priority class.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Annotations of the pod.
+  # Pod annotations.
   podAnnotations: {}
-  # Labels of the pod.
+  # Pod labels.
   podLabels: {}
-  # Environment variables.
+  # Additional environment variables.
   extraEnv: []
-  # Volumes.
+  # Additional volumes.
   extraVolumes: []
-  # Mounts in the main container.
+  # Additional volume mounts of the main container.
   extraVolumeMounts: []
-  # Containers beside the main one.
+  # Additional containers that run next to the main container.
   sidecars: []
-  # Containers before it.
+  # Additional init containers.
   initContainers: []
-  # Arguments added to the command.
+  # Additional command-line arguments.
   extraArgs: []
 
-# Mode `cluster`: S3 gateways, which hold no state.
+# In mode `cluster`, the stateless S3 gateways.
 gateway:
-  # Gateways, where autoscaling is off.
+  # Number of gateway pods if autoscaling is disabled.
   replicas: 2
-  # Gateway processes a pod.
+  # Number of worker processes per pod.
   workers: 2
   autoscaling:
-    # Scale by CPU.
+    # Scale the gateways by CPU utilization.
     enabled: false
-    # Least gateways.
+    # Minimum number of gateway pods.
     minReplicas: 2
-    # Most gateways.
+    # Maximum number of gateway pods.
     maxReplicas: 8
-    # Share of the requested CPU that is aimed at.
+    # Target CPU utilization, as a percentage of the requested CPU.
     targetCPUUtilizationPercentage: 70
-  # How a node or zone that has more gateways than others is treated: ScheduleAnyway or DoNotSchedule.
+  # What the scheduler does if it cannot spread the pods evenly over hosts or zones: ScheduleAnyway
+  # or DoNotSchedule.
   spread: {host: ScheduleAnyway, zone: ScheduleAnyway}
-  # Requests and limits.
+  # Resource requests and limits.
   resources:
     requests: {cpu: "1", memory: 512Mi}
     limits: {memory: 2Gi}
-  # Seconds between the start of termination and SIGTERM: load balancers take the gateway out.
+  # Seconds between the start of termination and SIGTERM, during which load balancers remove the
+  # gateway.
   preStopSleepSeconds: 10
-  # How long a pod may take to drain and stop; transfers that are longer are cut.
+  # Seconds that a pod has to drain and stop. Transfers that take longer are aborted.
   terminationGracePeriodSeconds: 90
-  # Node labels that the pods need.
+  # Node selector of the pods.
   nodeSelector: {}
-  # Taints that they bear.
+  # Tolerations of the pods.
   tolerations: []
-  # Affinity, as in a pod.
+  # Affinity rules of the pods.
   affinity: {}
-  # Priority class.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Annotations of the pods.
+  # Pod annotations.
   podAnnotations: {}
-  # Labels of the pods.
+  # Pod labels.
   podLabels: {}
-  # Environment variables.
+  # Additional environment variables.
   extraEnv: []
-  # Volumes.
+  # Additional volumes.
   extraVolumes: []
-  # Mounts in the main container.
+  # Additional volume mounts of the main container.
   extraVolumeMounts: []
-  # Containers beside the main one.
+  # Additional containers that run next to the main container.
   sidecars: []
-  # Containers before it.
+  # Additional init containers.
   initContainers: []
-  # Arguments added to the command.
+  # Additional command-line arguments.
   extraArgs: []
 
-# Mode `cluster`: storage nodes, each with its drives.
+# In mode `cluster`, the storage nodes and their drives.
 node:
-  # Nodes: at most as many as there are machines for them.
+  # Number of storage nodes. With the default `node.spread`, each needs its own machine.
   replicas: 6
   drives:
-    # Volumes a node, one a drive.
+    # Number of drives per storage node, each with its own volume.
     count: 2
-    # Size of each.
+    # Size of each drive's volume.
     size: 100Gi
-    # Their class; local disks are best. Empty: the cluster's default.
+    # Storage class of the drives, preferably local disks. If empty, the default class is used.
     storageClass: ""
-  # Port for gateways, keepers and other nodes.
+  # Port on which gateways, keepers and other nodes reach a storage node.
   port: 9100
-  # Most nodes that a voluntary disruption may take at once. null: from `scheme.parity`, one failure left in reserve where it allows that.
+  # Maximum number of storage nodes that voluntary disruptions may stop at once. If null, it is
+  # computed from `scheme.parity`, leaving room for one unplanned failure where possible.
   maxUnavailable: null
   zone:
-    # Where the failure domain of a node's drives comes from. `nodeLabel`: an init container reads the label of the Kubernetes node (it may get nodes, nothing else). `podLabel`: Kubernetes 1.35 and newer copy the node's topology labels to the pod. `fixed`: `value`.
+    # Source of a storage node's zone. With `nodeLabel`, an init container reads the label of the
+    # Kubernetes node; its only permission is to get nodes. `podLabel` uses the topology labels that
+    # Kubernetes 1.35 and later copy from the node to the pod. `fixed` uses `node.zone.value`.
     from: nodeLabel
-    # The label.
+    # Label that contains the zone.
     label: topology.kubernetes.io/zone
-    # For `fixed`.
+    # Zone name, if `node.zone.from` is `fixed`.
     value: ""
   tls:
-    # TLS on the wire to the nodes. Without it the wire is authenticated by the cluster key, but not encrypted.
+    # Use TLS for connections to the storage nodes. Without TLS, connections are authenticated with
+    # the cluster key but not encrypted.
     enabled: false
-    # Have cert-manager issue the certificate from a CA of the release's own.
+    # Issue the certificate with cert-manager, from a CA that belongs to this release.
     certManager: true
-    # Or a secret with `ca.crt`, `tls.crt`, `tls.key`, valid for *.RELEASE-node.NAMESPACE.svc.
+    # Without cert-manager, a secret with `ca.crt`, `tls.crt` and `tls.key`, valid for
+    # `*.RELEASE-node.NAMESPACE.svc`.
     secret: ""
-  # How a node or zone that has more storage nodes than others is treated: DoNotSchedule or ScheduleAnyway.
+  # What the scheduler does if it cannot spread the pods evenly over hosts or zones: ScheduleAnyway
+  # or DoNotSchedule.
   spread: {host: DoNotSchedule, zone: ScheduleAnyway}
-  # Requests and limits.
+  # Resource requests and limits.
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 4Gi}
   # Seconds between the start of termination and SIGTERM.
   preStopSleepSeconds: 5
-  # How long a pod may take to finish what it has begun.
+  # Seconds that a pod has to finish its work in progress and stop.
   terminationGracePeriodSeconds: 120
-  # Node labels that the pods need.
+  # Node selector of the pods.
   nodeSelector: {}
-  # Taints that they bear.
+  # Tolerations of the pods.
   tolerations: []
-  # Affinity, as in a pod.
+  # Affinity rules of the pods.
   affinity: {}
-  # Priority class.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Annotations of the pods.
+  # Pod annotations.
   podAnnotations: {}
-  # Labels of the pods.
+  # Pod labels.
   podLabels: {}
-  # Environment variables.
+  # Additional environment variables.
   extraEnv: []
-  # Volumes.
+  # Additional volumes.
   extraVolumes: []
-  # Mounts in the main container.
+  # Additional volume mounts of the main container.
   extraVolumeMounts: []
-  # Containers beside the main one.
+  # Additional containers that run next to the main container.
   sidecars: []
-  # Containers before it.
+  # Additional init containers.
   initContainers: []
-  # Arguments added to the command.
+  # Additional command-line arguments.
   extraArgs: []
 
-# Mode `cluster`: keepers: repair, rebalance, garbage. Each duty has one leader; the second keeper stands by.
+# In mode `cluster`, the keepers, which run background jobs such as repair, rebalancing and garbage
+# collection. One keeper leads each job, and the others are on standby.
 keeper:
-  # Keepers.
+  # Number of keeper pods.
   replicas: 2
-  # How long a drive or node may be away before its shards are rebuilt elsewhere. Longer than a machine takes to restart.
+  # Seconds that a drive or node may be offline before its shards are rebuilt on other drives. This
+  # should be longer than a machine takes to restart.
   graceSeconds: 600
-  # How a node or zone that has more keepers than others is treated.
+  # What the scheduler does if it cannot spread the pods evenly over hosts or zones: ScheduleAnyway
+  # or DoNotSchedule.
   spread: {host: ScheduleAnyway, zone: ScheduleAnyway}
-  # Requests and limits.
+  # Resource requests and limits.
   resources:
     requests: {cpu: 250m, memory: 512Mi}
     limits: {memory: 2Gi}
-  # How long a pod may take to finish what it has begun.
+  # Seconds that a pod has to finish its work in progress and stop.
   terminationGracePeriodSeconds: 60
-  # Node labels that the pods need.
+  # Node selector of the pods.
   nodeSelector: {}
-  # Taints that they bear.
+  # Tolerations of the pods.
   tolerations: []
-  # Affinity, as in a pod.
+  # Affinity rules of the pods.
   affinity: {}
-  # Priority class.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Annotations of the pods.
+  # Pod annotations.
   podAnnotations: {}
-  # Labels of the pods.
+  # Pod labels.
   podLabels: {}
-  # Environment variables.
+  # Additional environment variables.
   extraEnv: []
-  # Volumes.
+  # Additional volumes.
   extraVolumes: []
-  # Mounts in the main container.
+  # Additional volume mounts of the main container.
   extraVolumeMounts: []
-  # Containers beside the main one.
+  # Additional containers that run next to the main container.
   sidecars: []
-  # Containers before it.
+  # Additional init containers.
   initContainers: []
-  # Arguments added to the command.
+  # Additional command-line arguments.
   extraArgs: []
 
-# Mode `cluster`: the metadata store.
+# In mode `cluster`, the metadata store.
 etcd:
-  # Run etcd with the chart.
+  # Run etcd as part of this release.
   bundled: true
-  # URLs of an etcd of your own, where `bundled` is off.
+  # URLs of your own etcd, if `etcd.bundled` is false.
   externalEndpoints: []
-  # Secret with `ca.crt`, `tls.crt` and `tls.key` for the external etcd; empty: no TLS.
+  # Secret with `ca.crt`, `tls.crt` and `tls.key` for your own etcd. If empty, TLS is not used.
   externalTLSSecret: ""
   image:
-    # etcd's image. It needs no shell.
+    # Repository of the etcd image. The image needs no shell.
     repository: quay.io/coreos/etcd
-    # Its version: 3.5.28, 3.6.9 or newer.
+    # etcd version: at least 3.5.28 in the 3.5 series, or 3.6.9 or later.
     tag: v3.6.14
-    # When the kubelet asks the registry.
+    # Image pull policy.
     pullPolicy: IfNotPresent
-  # Members: 1, 3 or 5. More of them join the running cluster; fewer need a word to it first (`ops/docs/kubernetes.md`).
+  # Number of members: 1, 3 or 5. Additional members join the running cluster. Before you lower the
+  # number, remove the members from etcd (see `ops/docs/kubernetes.md`).
   replicas: 3
-  # Most bytes of the database (8 GiB is etcd's own advice); the headroom alert looks at it.
+  # Maximum size of the database in bytes. etcd recommends at most 8 GiB. The alert
+  # OstrakaEtcdHeadroom compares the size with this quota.
   quotaBytes: 8589934592
-  # How long old revisions are kept.
+  # How long etcd keeps old revisions.
   compactionRetention: 1h
-  # Size of a member's volume: the quota, as much again for a snapshot, and the log.
+  # Size of each member's volume. Allow for the quota, the same again for a snapshot, and the log.
   size: 20Gi
-  # Class of its volume: the latency of a flush here is the latency of every write. Empty: the default.
+  # Storage class of the members' volumes. Every write waits for a flush on these volumes, so choose
+  # low latency. If empty, the default class is used.
   storageClass: ""
-  # How a node or zone that has more members than others is treated.
+  # What the scheduler does if it cannot spread the pods evenly over hosts or zones: ScheduleAnyway
+  # or DoNotSchedule.
   spread: {host: DoNotSchedule, zone: ScheduleAnyway}
-  # Requests and limits.
+  # Resource requests and limits.
   resources:
     requests: {cpu: 500m, memory: 2Gi}
     limits: {memory: 10Gi}
-  # Node labels that the pods need.
+  # Node selector of the pods.
   nodeSelector: {}
-  # Taints that they bear.
+  # Tolerations of the pods.
   tolerations: []
-  # Affinity, as in a pod.
+  # Affinity rules of the pods.
   affinity: {}
-  # Priority class.
+  # Priority class of the pods.
   priorityClassName: ""
-  # Annotations of the pods.
+  # Pod annotations.
   podAnnotations: {}
-  # Labels of the pods.
+  # Pod labels.
   podLabels: {}
   tls:
-    # TLS with client certificates between members and to clients.
+    # Use TLS with client certificates between the members and for clients.
     enabled: false
-    # Have cert-manager issue the certificates from a CA of the release's own. Off: the two secrets below.
+    # Issue the certificates with cert-manager, from a CA that belongs to this release. If false,
+    # set `etcd.tls.serverSecret` and `etcd.tls.clientSecret`.
     certManager: true
-    # Secret with `ca.crt`, `tls.crt`, `tls.key` of the members.
+    # Secret with `ca.crt`, `tls.crt` and `tls.key` for the members.
     serverSecret: ""
-    # Secret with `ca.crt`, `tls.crt`, `tls.key` of Ostraka as etcd's client.
+    # Secret with `ca.crt`, `tls.crt` and `tls.key` for Ostraka as a client of etcd.
     clientSecret: ""
   snapshots:
-    # Save a snapshot of the metadata regularly.
+    # Save etcd snapshots on a schedule.
     enabled: true
-    # When, as cron.
+    # Schedule in cron format.
     schedule: "17 * * * *"
-    # How many are kept; fewer where the volume has no room for them.
+    # Number of snapshots to keep. Fewer are kept if the volume runs out of space.
     keep: 48
-    # Size of the volume for them.
+    # Size of the snapshot volume.
     size: 50Gi
-    # Class of this volume; empty: the default.
+    # Storage class of the snapshot volume. If empty, the default class is used.
     storageClass: ""
 
 provisioning:
-  # A job after each install and upgrade makes what is missing of the lists below and sets the policies that they name; it removes nothing: no user, key, policy or membership that the lists no longer name.
+  # Run a job after each install and upgrade that creates the accounts, buckets, groups and users
+  # listed below and sets their policies. The job never removes a user, key, policy or membership,
+  # even if it is no longer listed.
   enabled: false
-  # Accounts, as `[{name: …, email: …, existingSecret: …}]`. The secret holds `access-key` and `secret-key`; without one random keys are made in the secret RELEASE-account-NAME.
+  # Accounts, as `[{name: …, email: …, existingSecret: …}]`. The secret holds `access-key` and
+  # `secret-key`. Without a secret, random credentials are generated in the secret
+  # RELEASE-account-NAME.
   accounts: []
-  # Buckets, as `[{name: …, account: …, versioning: true, policy: {…}}]`. Without account root owns it; policy is a bucket policy document.
+  # Buckets, as `[{name: …, account: …, versioning: true, policy: {…}}]`. The account defaults to
+  # root. `policy` is a bucket policy document.
   buckets: []
-  # Groups of IAM, as `[{name: …, account: …, policies: {NAME: {…}}}]`. Without account they are in the store's root account; policies are inline policy documents by name.
+  # IAM groups, as `[{name: …, account: …, policies: {NAME: {…}}}]`. The account defaults to root.
+  # `policies` maps names to inline policy documents.
   groups: []
-  # Users of IAM, as `[{name: …, account: …, existingSecret: …, policies: {NAME: {…}}, groups: [...]}]`, groups being some of the list above. The secret holds `access-key` and `secret-key`; without one random keys are made in the secret RELEASE-user-NAME, or RELEASE-user-ACCOUNT.NAME. Another key in the secret becomes the user's second (two at most); the first goes on until you delete it.
+  # IAM users, as `[{name: …, account: …, existingSecret: …, policies: {NAME: {…}}, groups:
+  # [...]}]`. The groups must be listed in `provisioning.groups`. The secret holds `access-key` and
+  # `secret-key`. Without a secret, random credentials are generated in the secret RELEASE-user-NAME
+  # or RELEASE-user-ACCOUNT.NAME. If you change the key in the secret, it is added as the user's
+  # second key (two is the limit), and the first stays valid until you delete it.
   users: []
-  # How long the job waits for the store.
+  # Seconds that the job waits for the store to become ready.
   waitSeconds: 600
 
 monitoring:
-  # Annotations on pods for Prometheus without its operator.
+  # Add `prometheus.io` annotations to the pods, for a Prometheus without the operator.
   scrapeAnnotations: true
   serviceMonitor:
-    # A ServiceMonitor of the Prometheus operator.
+    # Create a ServiceMonitor for the Prometheus operator.
     enabled: false
-    # How often.
+    # Scrape interval.
     interval: 30s
-    # With a certificate of your own whose secret has `ca.crt`: Prometheus trusts that. Certificates of cert-manager are trusted so anyway.
+    # Make Prometheus trust the `ca.crt` in `tls.existingSecret`. The CA of a certificate from
+    # cert-manager is always trusted.
     caFromSecret: false
-    # Labels by which your Prometheus selects it.
+    # Labels by which your Prometheus selects the ServiceMonitor.
     labels: {}
   rules:
-    # The alert rules as a PrometheusRule.
+    # Create a PrometheusRule with the alert rules.
     enabled: false
-    # Labels by which your Prometheus selects it.
+    # Labels by which your Prometheus selects the PrometheusRule.
     labels: {}
-    # Where the runbooks are read, without the last slash; the alert's page is appended.
+    # Base URL of the runbooks, without a trailing slash. Each alert's file name is appended.
     runbookUrl: ""
   dashboards:
-    # The Grafana dashboards as ConfigMaps for its sidecar.
+    # Create ConfigMaps with the dashboards for Grafana's sidecar.
     enabled: false
-    # Label and value that the sidecar looks for.
+    # Labels by which the sidecar selects the ConfigMaps.
     labels: {grafana_dashboard: "1"}
-    # Annotations, for example the folder.
+    # ConfigMap annotations, for example to choose a Grafana folder.
     annotations: {}
 
 networkPolicy:
-  # Let only those talk to a process who need to.
+  # Create NetworkPolicies that allow only the connections that each component needs.
   enabled: true
-  # Who may use S3, as a list of peers of a NetworkPolicy; empty: everybody.
+  # NetworkPolicy peers that may reach the S3 port. If empty, everyone may.
   s3From: []
-  # Who may look at websites, as a list of peers; empty: everybody.
+  # NetworkPolicy peers that may reach the websites. If empty, everyone may.
   websitesFrom: []
-  # Who may use the console, as a list of peers; empty: everybody.
+  # NetworkPolicy peers that may reach the console. If empty, everyone may.
   consoleFrom: []
-  # Who may use the admin port (metrics, health; its API asks for root's signature), as a list of peers; empty: the namespace's pods. Kubelets always may.
+  # NetworkPolicy peers that may reach the admin port, which serves metrics, health checks and the
+  # admin API (the API requires root's signature). If empty, the pods of this namespace may.
+  # Kubelets always have access.
   adminFrom: []
 
 serviceAccount:
-  # Make service accounts. None of them can do anything, save that of the storage nodes with `node.zone.from: nodeLabel`.
+  # Create service accounts. They have no permissions, except that the storage nodes' account may
+  # get nodes if `node.zone.from` is `nodeLabel`.
   create: true
-  # Name of an existing account, where `create` is off.
+  # Name of an existing service account, if `serviceAccount.create` is false.
   name: ""
-  # Annotations.
+  # Service account annotations.
   annotations: {}
 
 podSecurity:
-  # User of every container.
+  # User ID of every container.
   runAsUser: 10001
-  # Group of every container.
+  # Group ID of every container.
   runAsGroup: 10001
-  # Group of the volumes' files.
+  # Group ID that owns the files on the volumes.
   fsGroup: 10001
 
-# `helm test`: writes, reads and deletes an object.
+# The pod for `helm test`, which writes, reads and deletes an object.
 tests:
-  # Have it.
+  # Include the test pod.
   enabled: true
 
-# Further objects, rendered as templates.
+# Additional Kubernetes resources, rendered as templates.
 extraObjects: []

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Builds a Debian package for this machine's Python and architecture: build.sh DIR. Needs python3-venv, dpkg-deb.
-# The program is in /opt/ostraka, with the versions of requirements/all.txt. That includes the clients
-# of message brokers, because the package has no pip to add them with.
+# Usage: build.sh DIR
+# Builds a Debian package for this machine's Python and architecture. Needs python3-venv and dpkg-deb.
+# The package installs into /opt/ostraka, with the versions in requirements/all.txt. It includes the
+# message broker clients, because it has no pip with which to add them later.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 out=$(realpath -m "${1:-dist}")
@@ -18,13 +19,13 @@ pip=("$home/bin/python" -m pip install --quiet --disable-pip-version-check --no-
 install -D -m 0644 "$work/ostraka.1" "$tree/usr/share/man/man1/ostraka.1"
 gzip -9n "$tree/usr/share/man/man1/ostraka.1"
 "$home/bin/python" -m pip uninstall --quiet --yes --disable-pip-version-check pip
-# What was made here runs there: launchers name their interpreter in full.
+# Launchers contain the absolute path of their interpreter, so replace the build path with the final one.
 grep -rlIF "$home" "$home" | xargs -r sed -i "s#$home#/opt/ostraka#g"
 find "$home" -name __pycache__ -prune -exec rm -rf {} +
 mkdir -p "$tree/usr/bin"
 ln -s /opt/ostraka/bin/ostraka "$tree/usr/bin/ostraka"
 install -D -m 0644 -t "$tree/lib/systemd/system" ops/docs/systemd/ostraka*
-# Nothing starts by itself, also not when an image with this package boots for the first time.
+# The preset keeps the services disabled, even on the first boot of an image that contains this package.
 install -D -m 0644 ops/debian/ostraka.preset "$tree/lib/systemd/system-preset/50-ostraka.preset"
 install -D -m 0755 -t "$tree/usr/lib/ostraka" ops/debian/control-services
 install -D -m 0644 LICENSE "$tree/usr/share/doc/ostraka/copyright"

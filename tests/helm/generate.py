@@ -181,7 +181,7 @@ def schema() -> dict[str, Any]:
     made = _schema_of("", yaml.safe_load(text), documented(text))
     made["properties"]["global"] = {
         "type": "object",
-        "description": "Set by parent charts; unused.",
+        "description": "Values shared by a parent chart. This chart does not use them.",
     }
     return {"$schema": "http://json-schema.org/draft-07/schema#", "title": "Ostraka", **made}
 
@@ -223,7 +223,7 @@ def readme() -> str:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     head = (Path(__file__).parent / "readme_head.md").read_text()
     lines = [head.replace("VERSION", chart["version"]), "## Values", ""]
-    lines += ["| value | default | meaning |", "|---|---|---|"]
+    lines += ["| Value | Default | Description |", "|---|---|---|"]
     for value in values():
         if isinstance(value.default, dict) and value.name.rpartition(".")[2] not in (
             FREE_MAPS | {"spread", "issuerRef"}

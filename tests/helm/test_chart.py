@@ -253,7 +253,7 @@ def test_the_budget_of_nodes_follows_from_m(
     prefix = "jar" if name == "cluster-small" else "pots-ostraka"
     found = the(rendered, name, "PodDisruptionBudget", f"{prefix}-node")
     assert found["spec"]["maxUnavailable"] == budget
-    assert ("no node may be away" in rendered[name]["notes"]) == (budget == 0)
+    assert ("no node may be offline" in rendered[name]["notes"]) == (budget == 0)
 
 
 def test_etcd_never_loses_its_quorum_to_a_drain(rendered: dict[str, Any]) -> None:
@@ -443,8 +443,8 @@ def test_etcd_with_tls_trusts_nobody_without_a_certificate(rendered: dict[str, A
         (mounted,) = [m["mountPath"] for m in container["volumeMounts"] if m["name"] == "etcd-tls"]
         for variable, file in (("CA", "ca.crt"), ("CERT", "tls.crt"), ("KEY", "tls.key")):
             assert named[f"OSTRAKA_ETCD_{variable}"] == f"{mounted}/{file}"
-    assert "etcd speaks without TLS" in rendered["cluster"]["notes"]
-    assert "etcd speaks without TLS" not in rendered["cluster-full"]["notes"]
+    assert "etcd runs without TLS" in rendered["cluster"]["notes"]
+    assert "etcd runs without TLS" not in rendered["cluster-full"]["notes"]
 
 
 def test_only_nodes_hold_the_private_key_of_nodes(rendered: dict[str, Any]) -> None:

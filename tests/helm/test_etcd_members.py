@@ -206,7 +206,7 @@ def test_another_pod_joins_the_cluster_that_is_there(pods: Pods) -> None:
     pods.kill(0)
     (pods.folder / "members").write_text("2\n")
     pods.start(1)
-    pods.until(lambda: "the cluster may be at" in pods.log(1))
+    pods.until(lambda: "a cluster may already exist at" in pods.log(1))
     pods.scale(2)
     pods.until(pods.settled)
     assert pods.members() == voting(2)
@@ -287,7 +287,7 @@ def test_nobody_founds_a_cluster_while_another_pod_may_hold_it(pods: Pods) -> No
     (pods.folder / "members").write_text("3\n")
     for number in (0, 1):
         pods.start(number)
-        pods.until(lambda number=number: "the cluster may be at" in pods.log(number))  # type: ignore[misc]
+        pods.until(lambda number=number: "a cluster may already exist at" in pods.log(number))  # type: ignore[misc]
     pods.until(lambda: pods.log(0).strip().endswith(f"{address_of(2)}:{pods.peer}"))
     assert [len(processes) for processes in pods.running.values()] == [1, 1]
 

@@ -131,7 +131,7 @@ def test_what_runs_is_neither_cut_off_nor_scaled_down() -> None:
         {"gateway": {"autoscaling": {"enabled": True, "minReplicas": 6}}, "extraObjects": show},
         {"extraObjects": show},
     )
-    assert "etcd.replicas is 1, but 3 members run" in fewer
+    assert "etcd.replicas is 1, but 3 members are running" in fewer
     for error in (same, more):
         assert "openapi" in error, "the chart is rendered; only then is more of Kubernetes needed"
     assert "5 gateways" in kept
@@ -146,8 +146,8 @@ def test_a_forgotten_value_ends_no_store() -> None:
         {"mode": "single", "fullnameOverride": "bowl"}, {}, {"fullnameOverride": "bowl"},
         namespace="kiln",
     )  # fmt: skip
-    assert "bowl-node runs, with its data, and would be replaced by bowl-store" in single
-    assert "bowl-node runs, with its data, and would be replaced by pots-ostraka-node" in renamed
+    assert "bowl-node holds data and would be replaced by bowl-store" in single
+    assert "bowl-node holds data and would be replaced by pots-ostraka-node" in renamed
     assert "openapi" in same
     (fewer,) = told({"node": {"replicas": 6}})
     assert "openapi" in fewer, "nodes that were emptied may go"

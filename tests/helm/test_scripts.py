@@ -111,11 +111,11 @@ def test_provisioning_makes_what_is_missing_and_nothing_twice(
     environment = {**environment_of(store), "ACCOUNTS_FOLDER": str(keys)}
     first = run("provision.py", str(document), **environment)
     assert first.returncode == 0, first.stderr
-    assert first.stdout.count(": made") == 5
+    assert first.stdout.count(": created") == 5
     again = run("provision.py", str(document), **environment)
     assert again.returncode == 0, again.stderr
-    assert ": made" not in again.stdout
-    assert again.stdout.count(": is there") == 5
+    assert ": created" not in again.stdout
+    assert again.stdout.count(": already exists") == 5
 
     loki = store.client("ACCESSKEY0", "a-very-secret-key-0")
     loki.put_object(Bucket="logs", Key="k", Body=b"x")
@@ -161,11 +161,11 @@ def test_users_groups_and_policies_are_made_once_and_policies_follow(
         return done.stdout
 
     first = provision()
-    assert [first.count(words) for words in (": made", " set", "put into", "has the access")] == [
+    assert [first.count(words) for words in (": created", " set", "added to", "added access")] == [
         5, 2, 1, 2,
     ]  # fmt: skip
     again = provision().splitlines()
-    assert [line for line in again if not line.endswith(": is there")] == []
+    assert [line for line in again if not line.endswith(": already exists")] == []
     user = store.client("PROVISIONED1", "a-very-secret-key-1")
     user.put_object(Bucket="blocks", Key="k", Body=b"x")
     assert user.list_objects_v2(Bucket="blocks")["KeyCount"] == 1

@@ -190,7 +190,7 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
         {"tls": {"enabled": True, "existingSecret": "a", "certManager": {"enabled": True}}},
         "choose one",
     ),
-    "no etcd": ({**CLUSTER, "etcd": {"bundled": False}}, "name your etcd"),
+    "no etcd": ({**CLUSTER, "etcd": {"bundled": False}}, "list the URLs of your etcd"),
     "two etcds": ({**CLUSTER, "etcd": {"externalEndpoints": ["http://e:2379"]}}, "choose one"),
     "etcd secrets that lack": (
         {**CLUSTER, "etcd": {"tls": {"enabled": True, "certManager": False}}},
@@ -222,7 +222,7 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
             "ingress": {"enabled": True, "hosts": ["a.example.org"]},
             "console": {"enabled": True, "ingress": {"enabled": True, "hosts": ["a.example.org"]}},
         },
-        "the console needs one of its own",
+        "the console needs its own host name",
     ),
     "a bucket of nobody": (
         {"provisioning": {"enabled": True, "buckets": [{"name": "logs", "account": "loki"}]}},
@@ -248,11 +248,11 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
     ),
     "a user twice": (
         {"provisioning": {"users": [{"name": "ann"}, {"name": "ann"}]}},
-        "a user of an account twice",
+        "the same user twice in one account",
     ),
     "a group twice": (
         {"provisioning": {"groups": [{"name": "team"}, {"name": "team"}]}},
-        "a group of an account twice",
+        "the same group twice in one account",
     ),
     "a user's policy without statements": (
         {"provisioning": {"users": [{"name": "ann", "policies": {"read": {}}}]}},
@@ -284,6 +284,6 @@ REFUSED: dict[str, tuple[dict[str, Any], str]] = {
                 "ingress": {"enabled": True, "hosts": ["a.example.org"]},
             },
         },
-        "one host is S3 or a website",
+        "a host can serve S3 or websites, but not both",
     ),
 }

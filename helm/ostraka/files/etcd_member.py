@@ -1,12 +1,17 @@
-"""Makes a pod a member of etcd: `join FILE` writes etcd's configuration before it starts, `promote FILE`
-runs beside it until it votes.
+"""Adds a pod of the chart's etcd StatefulSet to the etcd cluster.
 
-Only the first pod founds a cluster, alone, and only when every other pod says that it holds nothing; all
-others are added to the cluster that is there. So raising the number of pods never founds a second
-cluster. A new member learns first and votes when it has caught up, so it cannot cost the quorum.
+`join FILE` writes etcd's configuration before etcd starts. `promote FILE` runs next to etcd and
+creates FILE once the member can vote.
 
-Environment: POD_NAME; ETCD_CONFIG, the rest of the configuration as JSON; PEER_URL and CLIENT_URL of a
-member, with `%d` for its number; MEMBERS_FILE, which says how many pods there are.
+Only the first pod creates a cluster, and only when every other pod reports that it has no data.
+All other pods join the existing cluster, so adding pods never creates a second one. A new member
+is a learner until it has caught up, so it cannot break the quorum.
+
+Environment variables:
+    POD_NAME: the name of this pod, which ends in its number.
+    ETCD_CONFIG: the rest of etcd's configuration, as JSON.
+    PEER_URL, CLIENT_URL: the URLs of a member, with `%d` for its number.
+    MEMBERS_FILE: a file that contains the number of pods.
 """
 
 import http.client
@@ -28,6 +33,7 @@ from urllib.parse import urlsplit
 
 TIMEOUT_SECONDS = 3
 PAUSE_SECONDS = 1
+# Pods of different chart versions compare this response, so it must not change.
 EMPTY = b"holds nothing"
 
 CONFIG = json.loads(os.environ["ETCD_CONFIG"])
@@ -37,102 +43,108 @@ DATA = Path(CONFIG["data-dir"])
 
 
 Member = dict[str, Any]
-"""As the member API tells it."""
+"""An etcd member in the JSON format of etcd's member API."""
 
 
-class Refused(Exception):
-    """etcd answered, but did not do it now."""
+class MemberApiError(Exception):
+    """etcd responded to a member API call with an error. A retry may succeed."""
 
 
 def peer_url(number: int) -> str:
-    """Where the other members reach that one."""
+    """Return the URL at which other members reach the etcd pod with the given number."""
     return os.environ["PEER_URL"] % number
 
 
-def others() -> list[int]:
-    """Numbers of the other pods."""
+def other_pods() -> list[int]:
+    """Return the numbers of all etcd pods except this one."""
     count = int(Path(os.environ["MEMBERS_FILE"]).read_text())
     return [number for number in range(max(count, NUMBER + 1)) if number != NUMBER]
 
 
-def is_own(member: Member) -> bool:
-    """Whether it is this pod; by its host, since the scheme changes with TLS."""
+def is_this_pod(member: Member) -> bool:
+    """Return whether the member belongs to this pod.
+
+    Only host names are compared, because the URL scheme changes when TLS is enabled.
+    """
     own = urlsplit(peer_url(NUMBER)).hostname
     return any(urlsplit(url).hostname == own for url in member["peerURLs"])
 
 
-def tls(purpose: ssl.Purpose) -> ssl.SSLContext | None:
-    """With the member's own certificate; None without TLS."""
+def create_tls_context(purpose: ssl.Purpose) -> ssl.SSLContext | None:
+    """Create a TLS context with this member's peer certificate, or return None without TLS."""
     security = CONFIG.get("peer-transport-security")
     if not security:
         return None
     context = ssl.create_default_context(purpose, cafile=security["trusted-ca-file"])
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # private authorities may lack extensions
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # private CAs may lack extensions
     context.load_cert_chain(security["cert-file"], security["key-file"])
     return context
 
 
-def ask(url: str, body: Any = None) -> bytes:
-    """The answer. Raises OSError."""
+def fetch(url: str, body: Any = None) -> bytes:
+    """GET the URL, or POST `body` as JSON, and return the response body. Raises OSError."""
     data = None if body is None else json.dumps(body).encode()
-    context = tls(ssl.Purpose.SERVER_AUTH)
+    context = create_tls_context(ssl.Purpose.SERVER_AUTH)
     try:
-        with urllib.request.urlopen(url, data, TIMEOUT_SECONDS, context=context) as answer:
-            return bytes(answer.read())
+        with urllib.request.urlopen(url, data, TIMEOUT_SECONDS, context=context) as response:
+            return bytes(response.read())
     except http.client.HTTPException as error:
         raise OSError(f"{url} does not speak HTTP: {error!r}") from error
 
 
-def call(number: int, what: str, **arguments: Any) -> Any:
-    """One call of the member API. Raises Refused, and OSError where nobody answers."""
+def call_member_api(number: int, method: str, **arguments: Any) -> Any:
+    """Call a method of etcd's member API on the given pod and return the decoded response.
+
+    Raises MemberApiError if etcd rejects the call, and OSError if the pod is unreachable.
+    """
     try:
         return json.loads(
-            ask(f"{os.environ['CLIENT_URL'] % number}/v3/cluster/member/{what}", arguments)
+            fetch(f"{os.environ['CLIENT_URL'] % number}/v3/cluster/member/{method}", arguments)
         )
     except urllib.error.HTTPError as error:
-        raise Refused(error.read().decode(errors="replace").strip()) from error
+        raise MemberApiError(error.read().decode(errors="replace").strip()) from error
 
 
-def cluster_of(numbers: Iterable[int]) -> tuple[int, list[Member]] | None:
-    """Who answers for a quorum, and the members; None where nobody does."""
+def find_cluster(numbers: Iterable[int]) -> tuple[int, list[Member]] | None:
+    """Return the first of the given pods that has a quorum, and its member list, or None."""
     for number in numbers:
         try:
-            return number, call(number, "list", linearizable=True)["members"]
-        except (OSError, Refused):
+            return number, call_member_api(number, "list", linearizable=True)["members"]
+        except (OSError, MemberApiError):
             continue
     return None
 
 
-def says_empty(number: int) -> bool:
-    """Whether that pod runs `join` too, and holds nothing."""
+def is_pod_empty(number: int) -> bool:
+    """Return whether the given pod is also running `join` and reports that it has no data."""
     try:
-        return ask(f"{peer_url(number)}/") == EMPTY
+        return fetch(f"{peer_url(number)}/") == EMPTY
     except OSError:
         return False
 
 
-class Empty(http.server.BaseHTTPRequestHandler):
-    """What a pod without data answers where etcd will listen for its peers."""
+class EmptyPodHandler(http.server.BaseHTTPRequestHandler):
+    """Reports on etcd's peer port, before etcd starts, that this pod has no data."""
 
     timeout = TIMEOUT_SECONDS
 
     def do_GET(self) -> None:
-        """Whatever the path."""
+        """Send the EMPTY response for every path."""
         self.send_response(200)
         self.send_header("Content-Length", str(len(EMPTY)))
         self.end_headers()
         self.wfile.write(EMPTY)
 
     def log_message(self, *_: Any) -> None:
-        """Silence."""
+        """Suppress the request log."""
 
 
 @contextmanager
-def saying_empty() -> Iterator[None]:
-    """Meanwhile others can ask."""
+def advertise_empty() -> Iterator[None]:
+    """Report to other pods that this pod has no data, for the duration of the context."""
     listen = urlsplit(CONFIG["listen-peer-urls"])
-    server = http.server.ThreadingHTTPServer((listen.hostname, listen.port), Empty)
-    context = tls(ssl.Purpose.CLIENT_AUTH)
+    server = http.server.ThreadingHTTPServer((listen.hostname, listen.port), EmptyPodHandler)
+    context = create_tls_context(ssl.Purpose.CLIENT_AUTH)
     if context:
         server.socket = context.wrap_socket(
             server.socket, server_side=True, do_handshake_on_connect=False
@@ -146,62 +158,79 @@ def saying_empty() -> Iterator[None]:
 
 
 def join() -> tuple[str, str]:
-    """What etcd must be told about its cluster: the state, and the members as NAME=URL."""
-    said = ""
+    """Wait until this pod can join an etcd cluster or create one.
+
+    Return etcd's `initial-cluster-state` and `initial-cluster` settings.
+    """
+    last_reason = ""
     while True:
         try:
-            if found := cluster_of(others()):
-                return "existing", ",".join(map(listed, become_member(*found)))
-            missed = [0] if NUMBER else [number for number in others() if not says_empty(number)]
-            if not missed:
+            if found := find_cluster(other_pods()):
+                return "existing", ",".join(map(format_member, become_member(*found)))
+            possible_members = (
+                [0] if NUMBER else [number for number in other_pods() if not is_pod_empty(number)]
+            )
+            if not possible_members:
                 return "new", f"{NAME}={peer_url(NUMBER)}"
-            why = f"the cluster may be at {', '.join(map(peer_url, missed))}"
-        except (OSError, Refused) as error:
-            why = str(error)
-        if why != said:
-            said = why
-            print(f"waiting: {why}", flush=True)
+            reason = f"a cluster may already exist at {', '.join(map(peer_url, possible_members))}"
+        except (OSError, MemberApiError) as error:
+            reason = str(error)
+        if reason != last_reason:
+            last_reason = reason
+            print(f"waiting: {reason}", flush=True)
         time.sleep(PAUSE_SECONDS)
 
 
-def listed(member: Member) -> str:
-    """A member in the list that a new one starts with: one that never started has no name yet."""
-    name = NAME if is_own(member) else member.get("name") or f"member-{member['ID']}"
+def format_member(member: Member) -> str:
+    """Format a member as NAME=URL for `initial-cluster`.
+
+    A member that has never started has no name yet, so it gets a placeholder.
+    """
+    name = NAME if is_this_pod(member) else member.get("name") or f"member-{member['ID']}"
     return ",".join(f"{name}={url}" for url in member["peerURLs"])
 
 
-def become_member(there: int, members: list[Member]) -> list[Member]:
-    """The members, this one among them. Raises Refused, OSError."""
+def become_member(contact_pod: int, members: list[Member]) -> list[Member]:
+    """Add this pod to the cluster as a learner, and return the new member list.
+
+    If the pod was a member and has lost its data, its old membership is removed first. Raises
+    MemberApiError or OSError.
+    """
     for member in members:
-        if is_own(member):
+        if is_this_pod(member):
             if not member.get("name"):
                 return members  # added before, and never started
-            print(f"{NAME} lost its data: it is replaced", flush=True)
-            call(there, "remove", ID=member["ID"])
+            print(f"{NAME} has lost its data; replacing its etcd member", flush=True)
+            call_member_api(contact_pod, "remove", ID=member["ID"])
     print(f"adding {NAME}", flush=True)
-    added: list[Member] = call(there, "add", peerURLs=[peer_url(NUMBER)], isLearner=True)["members"]
+    added: list[Member] = call_member_api(
+        contact_pod, "add", peerURLs=[peer_url(NUMBER)], isLearner=True
+    )["members"]
     return added
 
 
 def has_data() -> bool:
-    """Whether a member lives here. What was removed from the cluster is put aside."""
+    """Return whether this pod's volume holds the data of a current etcd member.
+
+    If the member was removed from the cluster, rename its data directory and return False.
+    """
     if not any(DATA.glob("member/wal/*.wal")):
         return False
-    found = cluster_of(others())
-    if found is None or any(map(is_own, found[1])):
+    found = find_cluster(other_pods())
+    if found is None or any(map(is_this_pod, found[1])):
         return True
-    aside = DATA.with_name(f"{DATA.name}.removed-{int(time.time())}")
-    print(f"{NAME} was removed from the cluster: its former data is in {aside}", flush=True)
-    DATA.rename(aside)
+    old_data = DATA.with_name(f"{DATA.name}.removed-{int(time.time())}")
+    print(f"{NAME} was removed from the cluster; its old data was moved to {old_data}", flush=True)
+    DATA.rename(old_data)
     return False
 
 
 def configure(file: Path) -> None:
-    """Write etcd's configuration."""
+    """Write etcd's configuration file, after joining the cluster if this pod has no data."""
     if has_data():
-        state, members = "existing", f"{NAME}={peer_url(NUMBER)}"  # etcd goes by its data
+        state, members = "existing", f"{NAME}={peer_url(NUMBER)}"  # etcd uses its stored list
     else:
-        with saying_empty():
+        with advertise_empty():
             state, members = join()
     CONFIG.update(
         {
@@ -217,27 +246,32 @@ def configure(file: Path) -> None:
 
 
 def promote(file: Path) -> None:
-    """Until this member votes, and the others know its present address; FILE tells so. With TLS members are
-    reached at other URLs: etcd keeps the former ones, and the last restart would cost the quorum."""
+    """Promote this member to a voter and update its peer URL, then create `file`.
+
+    Enabling TLS changes the peer URLs. etcd would otherwise keep the old ones, and restarting the
+    last member would break the quorum.
+    """
     while not file.exists():
-        there, members = cluster_of([NUMBER, *others()]) or (0, [])
+        contact_pod, members = find_cluster([NUMBER, *other_pods()]) or (0, [])
         for member in members:
-            if member.get("name") and is_own(member):
-                known = member["peerURLs"] == [peer_url(NUMBER)]
-                if known and not member.get("isLearner"):
-                    print(f"{NAME} votes", flush=True)
+            if member.get("name") and is_this_pod(member):
+                has_current_url = member["peerURLs"] == [peer_url(NUMBER)]
+                if has_current_url and not member.get("isLearner"):
+                    print(f"{NAME} is a voting member", flush=True)
                     file.touch()
                     return
-                with suppress(OSError, Refused):  # it may not have caught up yet
-                    if not known:  # TLS was switched on
-                        call(there, "update", ID=member["ID"], peerURLs=[peer_url(NUMBER)])
+                with suppress(OSError, MemberApiError):  # it may not have caught up yet
+                    if not has_current_url:  # TLS was switched on
+                        call_member_api(
+                            contact_pod, "update", ID=member["ID"], peerURLs=[peer_url(NUMBER)]
+                        )
                     if member.get("isLearner"):
-                        call(there, "promote", ID=member["ID"])
+                        call_member_api(contact_pod, "promote", ID=member["ID"])
         time.sleep(PAUSE_SECONDS)
 
 
 if __name__ == "__main__":
-    # Without a handler the first process of a container ignores it.
+    # A container's first process ignores SIGTERM unless it installs a handler.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     match sys.argv[1]:
         case "join":

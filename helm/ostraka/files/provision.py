@@ -1,7 +1,9 @@
-"""Makes the accounts, users, groups and buckets that the chart's values list, where missing.
+"""Creates the accounts, users, groups and buckets that are listed in the chart's values.
 
-Usage: provision.py WANTED.json. Policies are set to what the values say, versioning is enabled. Run
-twice it changes nothing; it never removes anything.
+Usage: provision.py CONFIG.json
+
+The script also sets the listed policies and enables versioning where requested. It is idempotent
+and never removes anything.
 """
 
 import json
@@ -27,20 +29,22 @@ ADMIN = os.environ["ADMIN_ENDPOINT"].rstrip("/")
 ROOT = (os.environ["OSTRAKA_ROOT_ACCESS_KEY"], os.environ["OSTRAKA_ROOT_SECRET_KEY"])
 
 
-def trusted() -> ssl.SSLContext:
-    """The authority that the chart mounts, if there is one; else those that everybody trusts."""
+def create_tls_context() -> ssl.SSLContext:
+    """Create a TLS context that trusts the CA mounted by the chart, or else the system's CAs."""
     ca_file = os.environ.get("CA_FILE", "")
     context = ssl.create_default_context(cafile=ca_file if os.path.exists(ca_file) else None)
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # private authorities may lack extensions
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # private CAs may lack extensions
     return context
 
 
 def wait_until_ready(seconds: float) -> None:
-    """Until the write quorum is reachable."""
+    """Wait until the store reports that it is ready, and exit with an error on timeout."""
     end = time.monotonic() + seconds
     while True:
         try:
-            with urllib.request.urlopen(f"{ADMIN}/health/ready", timeout=5, context=trusted()):
+            with urllib.request.urlopen(
+                f"{ADMIN}/health/ready", timeout=5, context=create_tls_context()
+            ):
                 return
         except OSError as error:
             if time.monotonic() > end:
@@ -48,8 +52,8 @@ def wait_until_ready(seconds: float) -> None:
             time.sleep(2)
 
 
-def admin(method: str, path: str, document: Any = None) -> Any:
-    """A signed request to the admin API; its decoded answer."""
+def call_admin_api(method: str, path: str, document: Any = None) -> Any:
+    """Send a signed request to the admin API and return the decoded JSON response."""
     body = b"" if document is None else json.dumps(document).encode()
     signed = AWSRequest(method, ADMIN + path, {"content-type": "application/json"}, data=body)
     signed.context["payload_signing_enabled"] = True
@@ -57,32 +61,32 @@ def admin(method: str, path: str, document: Any = None) -> Any:
     request = urllib.request.Request(
         ADMIN + path, body or None, dict(signed.headers.items()), method=method
     )
-    with urllib.request.urlopen(request, timeout=60, context=trusted()) as answer:
-        return json.load(answer)
+    with urllib.request.urlopen(request, timeout=60, context=create_tls_context()) as response:
+        return json.load(response)
 
 
 class IamError(Exception):
-    """The store refused an action of IAM."""
+    """The store rejected an IAM action."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{code}: {message}")
         self.code = code
 
 
-def iam(account: str, action: str, **parameters: str) -> Any:
-    """An action of IAM in that account; its result. Raises IamError."""
+def call_iam(account: str, action: str, **parameters: str) -> Any:
+    """Run an IAM action in the given account and return its result. Raises IamError."""
     document = {"account": account, "action": action, "parameters": parameters}
     try:
-        return admin("POST", "/api/v1/iam", document)
+        return call_admin_api("POST", "/api/v1/iam", document)
     except urllib.error.HTTPError as error:
-        told = json.loads(error.read())
-        raise IamError(told["code"], told["message"]) from None
+        body = json.loads(error.read())
+        raise IamError(body["code"], body["message"]) from None
 
 
-def missing(account: str, action: str, **parameters: str) -> bool:
-    """Whether IAM does not know what is asked for. Raises IamError."""
+def is_missing(account: str, action: str, **parameters: str) -> bool:
+    """Return whether an IAM action fails with NoSuchEntity. Other failures raise IamError."""
     try:
-        iam(account, action, **parameters)
+        call_iam(account, action, **parameters)
     except IamError as error:
         if error.code != "NoSuchEntity":
             raise
@@ -90,8 +94,8 @@ def missing(account: str, action: str, **parameters: str) -> bool:
     return False
 
 
-def client(keys: tuple[str, str]) -> Any:
-    """An S3 client of whoever has these keys."""
+def create_s3_client(keys: tuple[str, str]) -> Any:
+    """Create an S3 client from an access key and its secret key."""
     ca_file = os.environ.get("CA_FILE", "")
     return botocore.session.get_session().create_client(
         "s3",
@@ -104,92 +108,94 @@ def client(keys: tuple[str, str]) -> Any:
     )
 
 
-def keys_in(folder: Path) -> tuple[str, str]:
-    """Access key and secret, as a mounted secret has them."""
-    return ((folder / "access-key").read_text(), (folder / "secret-key").read_text())
+def read_credentials(directory: Path) -> tuple[str, str]:
+    """Read the access key and the secret key from a mounted Kubernetes secret."""
+    return ((directory / "access-key").read_text(), (directory / "secret-key").read_text())
 
 
-def keys_of_account(account: str) -> list[str]:
-    """Those of its root: two, while they are being exchanged."""
-    held = iam(account, "ListAccessKeys")["AccessKeyMetadata"]
-    return [key["AccessKeyId"] for key in held]
+def list_root_keys(account: str) -> list[str]:
+    """Return the access key IDs of the account's root. There are two during a key rotation."""
+    existing_keys = call_iam(account, "ListAccessKeys")["AccessKeyMetadata"]
+    return [key["AccessKeyId"] for key in existing_keys]
 
 
-def make_account(account: dict[str, str]) -> tuple[str, str]:
-    """The account's keys, as its secret has them."""
-    keys = keys_in(Path(os.environ["ACCOUNTS_FOLDER"]) / account["name"])
-    known = {found["name"]: found for found in admin("GET", "/api/v1/accounts")}
+def ensure_account(account: dict[str, str]) -> tuple[str, str]:
+    """Create the account if it is missing, and return the credentials from its mounted secret."""
+    keys = read_credentials(Path(os.environ["ACCOUNTS_FOLDER"]) / account["name"])
+    known = {found["name"]: found for found in call_admin_api("GET", "/api/v1/accounts")}
     found = known.get(account["name"])
     if found is None:
         document = {"name": account["name"], "email": account.get("email", "")}
         document |= {"access_key": keys[0], "secret_key": keys[1]}
-        admin("POST", "/api/v1/accounts", document)
-        print(f"account {account['name']}: made")
-    elif keys[0] not in {found["access_key"], *keys_of_account(account["name"])}:
+        call_admin_api("POST", "/api/v1/accounts", document)
+        print(f"account {account['name']}: created")
+    elif keys[0] not in {found["access_key"], *list_root_keys(account["name"])}:
         raise SystemExit(f"account {account['name']} exists with another access key")
     else:
-        print(f"account {account['name']}: is there")
+        print(f"account {account['name']}: already exists")
     return keys
 
 
 def set_policies(kind: str, entry: dict[str, Any], account: str) -> None:
-    """The inline policies of a user or group, each where it is missing or another."""
+    """Set each inline policy of a user or group that is missing or differs from the entry."""
     for name, document in (entry.get("policies") or {}).items():
-        which = {f"{kind}Name": entry["name"], "PolicyName": name}
-        if not missing(account, f"Get{kind}Policy", **which):
-            found = iam(account, f"Get{kind}Policy", **which)["PolicyDocument"]
+        policy_id = {f"{kind}Name": entry["name"], "PolicyName": name}
+        if not is_missing(account, f"Get{kind}Policy", **policy_id):
+            found = call_iam(account, f"Get{kind}Policy", **policy_id)["PolicyDocument"]
             if json.loads(unquote(found)) == document:
                 continue
-        iam(account, f"Put{kind}Policy", **which, PolicyDocument=json.dumps(document))
+        call_iam(account, f"Put{kind}Policy", **policy_id, PolicyDocument=json.dumps(document))
         print(f"{kind.lower()} {entry['name']}: policy {name} set")
 
 
-def make_group(group: dict[str, Any]) -> None:
-    """The group with its policies."""
+def ensure_group(group: dict[str, Any]) -> None:
+    """Create the IAM group if it is missing, and set its policies."""
     account, name = group.get("account") or "root", group["name"]
-    there = not missing(account, "GetGroup", GroupName=name)
-    if not there:
-        iam(account, "CreateGroup", GroupName=name)
-    print(f"group {name}: {'is there' if there else 'made'}")
+    exists = not is_missing(account, "GetGroup", GroupName=name)
+    if not exists:
+        call_iam(account, "CreateGroup", GroupName=name)
+    print(f"group {name}: {'already exists' if exists else 'created'}")
     set_policies("Group", group, account)
 
 
-def make_user(user: dict[str, Any]) -> None:
-    """The user with its policies, its groups and the key that its secret has."""
+def ensure_user(user: dict[str, Any]) -> None:
+    """Create the IAM user if it is missing, and set its policies, groups and access key."""
     account, name = user.get("account") or "root", user["name"]
-    there = not missing(account, "GetUser", UserName=name)
-    if not there:
-        iam(account, "CreateUser", UserName=name)
-    print(f"user {name}: {'is there' if there else 'made'}")
+    exists = not is_missing(account, "GetUser", UserName=name)
+    if not exists:
+        call_iam(account, "CreateUser", UserName=name)
+    print(f"user {name}: {'already exists' if exists else 'created'}")
     set_policies("User", user, account)
-    groups = iam(account, "ListGroupsForUser", UserName=name)["Groups"]
+    groups = call_iam(account, "ListGroupsForUser", UserName=name)["Groups"]
     for group in set(user.get("groups") or []) - {found["GroupName"] for found in groups}:
-        iam(account, "AddUserToGroup", UserName=name, GroupName=group)
-        print(f"user {name}: put into group {group}")
-    access_key, secret = keys_in(Path(os.environ["USERS_FOLDER"]) / account / name)
-    held = iam(account, "ListAccessKeys", UserName=name)["AccessKeyMetadata"]
-    # Also where it is held: the store compares the secret.
-    iam(account, "CreateAccessKey", UserName=name, AccessKeyId=access_key, SecretAccessKey=secret)
-    if access_key not in {key["AccessKeyId"] for key in held}:
-        print(f"user {name}: has the access key {access_key}")
+        call_iam(account, "AddUserToGroup", UserName=name, GroupName=group)
+        print(f"user {name}: added to group {group}")
+    access_key, secret = read_credentials(Path(os.environ["USERS_FOLDER"]) / account / name)
+    existing_keys = call_iam(account, "ListAccessKeys", UserName=name)["AccessKeyMetadata"]
+    # Call this even if the key exists, so that the store verifies that the secret key matches.
+    call_iam(
+        account, "CreateAccessKey", UserName=name, AccessKeyId=access_key, SecretAccessKey=secret
+    )
+    if access_key not in {key["AccessKeyId"] for key in existing_keys}:
+        print(f"user {name}: added access key {access_key}")
 
 
-def make_bucket(bucket: dict[str, Any], keys: tuple[str, str]) -> None:
-    """The bucket, with what its entry says of versioning and policy."""
-    s3, name = client(keys), bucket["name"]
-    place = (
+def ensure_bucket(bucket: dict[str, Any], keys: tuple[str, str]) -> None:
+    """Create the bucket if it is missing, and apply its versioning and policy settings."""
+    s3, name = create_s3_client(keys), bucket["name"]
+    location = (
         {}
         if REGION == "us-east-1"
         else {"CreateBucketConfiguration": {"LocationConstraint": REGION}}
     )
     try:
         s3.head_bucket(Bucket=name)
-        print(f"bucket {name}: is there")
+        print(f"bucket {name}: already exists")
     except ClientError as error:
         if error.response["ResponseMetadata"]["HTTPStatusCode"] != 404:
             raise SystemExit(f"bucket {name}: {error}") from None
-        s3.create_bucket(Bucket=name, **place)
-        print(f"bucket {name}: made")
+        s3.create_bucket(Bucket=name, **location)
+        print(f"bucket {name}: created")
     if (
         bucket.get("versioning")
         and s3.get_bucket_versioning(Bucket=name).get("Status") != "Enabled"
@@ -202,18 +208,18 @@ def make_bucket(bucket: dict[str, Any], keys: tuple[str, str]) -> None:
 
 
 def main() -> None:
-    """Everything in WANTED.json, accounts first, then who is named by policies of buckets."""
-    wanted = json.loads(Path(sys.argv[1]).read_text())
+    """Provision accounts, groups, users and finally buckets, whose policies may name the others."""
+    config = json.loads(Path(sys.argv[1]).read_text())
     wait_until_ready(float(os.environ.get("WAIT_SECONDS", "600")))
-    keys = {account["name"]: make_account(account) for account in wanted["accounts"] or []}
-    for make, kind in ((make_group, "group"), (make_user, "user")):
-        for entry in wanted.get(f"{kind}s") or []:
+    keys = {account["name"]: ensure_account(account) for account in config["accounts"] or []}
+    for ensure, kind in ((ensure_group, "group"), (ensure_user, "user")):
+        for entry in config.get(f"{kind}s") or []:
             try:
-                make(entry)
+                ensure(entry)
             except IamError as error:
                 raise SystemExit(f"{kind} {entry['name']}: {error}") from None
-    for bucket in wanted["buckets"] or []:
-        make_bucket(bucket, keys[bucket["account"]] if bucket.get("account") else ROOT)
+    for bucket in config["buckets"] or []:
+        ensure_bucket(bucket, keys[bucket["account"]] if bucket.get("account") else ROOT)
 
 
 if __name__ == "__main__":

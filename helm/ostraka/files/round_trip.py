@@ -1,4 +1,4 @@
-"""`helm test`: an object is written, read, listed and deleted through the service."""
+"""The check behind `helm test`: writes, reads, lists and deletes objects through the service."""
 
 import os
 import secrets
@@ -8,7 +8,7 @@ from botocore.config import Config
 
 
 def main() -> None:
-    """Exits with an exception at the first answer that is not as it should be."""
+    """Round-trip a small and a large object, and raise on the first unexpected response."""
     client = botocore.session.get_session().create_client(
         "s3",
         endpoint_url=os.environ["S3_ENDPOINT"],

@@ -1,6 +1,7 @@
-"""Makes room for a snapshot that etcdctl will write; then files it under its time, and removes the oldest.
+"""Rotates the etcd snapshots that the chart's CronJob saves.
 
-Usage: snapshots.py FOLDER before it is written, snapshots.py FOLDER KEEP after that.
+Run `snapshots.py DIR` before etcdctl writes DIR/new.db, to free space for it. Run
+`snapshots.py DIR KEEP` afterwards, to name the snapshot by its time and delete the oldest ones.
 """
 
 import os
@@ -13,50 +14,52 @@ from pathlib import Path
 NAME = re.compile(r"etcd-\d{8}T\d{6}Z\.db")
 
 
-def filed(folder: Path) -> list[Path]:
-    """The snapshots, oldest first."""
-    return sorted(path for path in folder.iterdir() if NAME.fullmatch(path.name))
+def list_snapshots(directory: Path) -> list[Path]:
+    """Return the finished snapshots in the directory, oldest first."""
+    return sorted(path for path in directory.iterdir() if NAME.fullmatch(path.name))
 
 
-def make_room(folder: Path, free: Callable[[Path], int]) -> None:
-    """Remove what an interrupted job left, and the oldest snapshots until one of twice the newest's size fits.
-    The newest stays."""
-    for unfinished in folder.glob("new.db*"):
+def make_room(directory: Path, free: Callable[[Path], int]) -> None:
+    """Delete unfinished and old snapshots until twice the newest snapshot's size is free.
+
+    The oldest snapshots are deleted first, and the newest is never deleted.
+    """
+    for unfinished in directory.glob("new.db*"):
         unfinished.unlink()
-    snapshots = filed(folder)
+    snapshots = list_snapshots(directory)
     for old in snapshots[:-1]:
-        if free(folder) >= 2 * snapshots[-1].stat().st_size:
+        if free(directory) >= 2 * snapshots[-1].stat().st_size:
             return
         old.unlink()
-        print(f"removed {old.name}: the next snapshot needs its room")
+        print(f"removed {old.name} to free space for the next snapshot")
 
 
-def free_bytes(folder: Path) -> int:
-    """Of the volume."""
-    volume = os.statvfs(folder)
+def free_bytes(directory: Path) -> int:
+    """Return the free space of the filesystem that contains the directory."""
+    volume = os.statvfs(directory)
     return volume.f_bavail * volume.f_frsize
 
 
-def file_snapshot(folder: Path, keep: int, now: float) -> Path:
-    """Name FOLDER/new.db for its time, make it durable, and keep the newest KEEP."""
-    new = folder / "new.db"
+def finish_snapshot(directory: Path, keep: int, now: float) -> Path:
+    """Flush new.db, rename it to its timestamp, and delete all but the newest `keep` snapshots."""
+    new = directory / "new.db"
     if new.stat().st_size == 0:
         raise SystemExit("the snapshot is empty")
     descriptor = os.open(new, os.O_RDONLY)
     os.fsync(descriptor)
     os.close(descriptor)
-    named = folder / time.strftime("etcd-%Y%m%dT%H%M%SZ.db", time.gmtime(now))
-    new.rename(named)
-    descriptor = os.open(folder, os.O_RDONLY)
+    final_path = directory / time.strftime("etcd-%Y%m%dT%H%M%SZ.db", time.gmtime(now))
+    new.rename(final_path)
+    descriptor = os.open(directory, os.O_RDONLY)
     os.fsync(descriptor)
     os.close(descriptor)
-    for old in filed(folder)[:-keep]:
+    for old in list_snapshots(directory)[:-keep]:
         old.unlink()
-    return named
+    return final_path
 
 
 if __name__ == "__main__":
     if len(sys.argv) == 2:
         make_room(Path(sys.argv[1]), free_bytes)
     else:
-        print(file_snapshot(Path(sys.argv[1]), int(sys.argv[2]), time.time()))
+        print(finish_snapshot(Path(sys.argv[1]), int(sys.argv[2]), time.time()))

@@ -1,7 +1,7 @@
-"""Writes a label of the Kubernetes node that this pod runs on to a file: the zone of its drives.
+"""Writes a storage node's zone to a file, taking it from a label of the Kubernetes node.
 
-Usage: zone.py LABEL FILE, with NODE_NAME in the environment. A node
-without the label is in the zone `default`, as one that was told none.
+Usage: zone.py LABEL FILE, with NODE_NAME in the environment. If the label is missing, the zone is
+`default`, the same as for a storage node that is started without a zone.
 """
 
 import json
@@ -18,8 +18,8 @@ IDENTITY = Path(os.environ.get("IDENTITY_FOLDER", "/var/run/secrets/kubernetes.i
 DEFAULT = "default"
 
 
-def zone_of(node: str, label: str) -> str:
-    """Ask the API server."""
+def fetch_zone(node: str, label: str) -> str:
+    """Read the node's label from the Kubernetes API, or return the default zone if it is unset."""
     host = os.environ["KUBERNETES_SERVICE_HOST"]
     port = os.environ["KUBERNETES_SERVICE_PORT"]
     where = f"[{host}]" if ":" in host else host
@@ -28,15 +28,15 @@ def zone_of(node: str, label: str) -> str:
         headers={"Authorization": "Bearer " + (IDENTITY / "token").read_text().strip()},
     )
     trusted = ssl.create_default_context(cafile=str(IDENTITY / "ca.crt"))
-    # Authorities of EKS, MicroK8s and older GKE lack key identifiers, which Python 3.13 asks for. Chain,
-    # name and dates are checked all the same.
+    # The CAs of EKS, MicroK8s and older GKE lack the key identifiers that Python 3.13 requires. The
+    # chain, the host name and the dates are still verified.
     trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    with urllib.request.urlopen(request, timeout=20, context=trusted) as answer:
-        labels = json.load(answer)["metadata"].get("labels", {})
+    with urllib.request.urlopen(request, timeout=20, context=trusted) as response:
+        labels = json.load(response)["metadata"].get("labels", {})
     return labels.get(label) or DEFAULT
 
 
 if __name__ == "__main__":
-    zone = zone_of(os.environ["NODE_NAME"], sys.argv[1])
+    zone = fetch_zone(os.environ["NODE_NAME"], sys.argv[1])
     Path(sys.argv[2]).write_text(zone)
     print(f"zone {zone}")

@@ -1,4 +1,4 @@
-{{/* How jobs reach the store: addresses, and the certificate authority where S3 is HTTPS. */}}
+{{/* Settings with which jobs reach the store: its endpoints and, with TLS, the CA certificate. */}}
 
 {{- define "ostraka.jobEnv" -}}
 - name: S3_ENDPOINT
@@ -13,7 +13,7 @@
 {{- end }}
 {{- end -}}
 
-{{/* Of the name of a provisioned user's secret. The dot keeps account and name apart. */}}
+{{/* Suffix of the name of a provisioned user's secret. A dot separates the account from the user. */}}
 {{- define "ostraka.userSuffix" -}}
 {{- printf "-user-%s%s" (.account | empty | ternary "" (printf "%s." .account)) .name -}}
 {{- end -}}
@@ -24,7 +24,7 @@
 {{- end }}
 {{- end -}}
 
-{{/* The private key stays where it is: a certificate that a public authority signed has no ca.crt. */}}
+{{/* Mounts only ca.crt, never the private key. It is optional because a secret from a public CA has none. */}}
 {{- define "ostraka.jobVolumes" -}}
 {{- if .Values.tls.enabled }}
 - name: tls

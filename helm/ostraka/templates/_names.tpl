@@ -1,4 +1,4 @@
-{{/* Names, labels and what every pod has in common. */}}
+{{/* Names, labels and metadata that all resources share. */}}
 
 {{- define "ostraka.fullname" -}}
 {{- if .Values.fullnameOverride -}}
@@ -63,7 +63,7 @@ annotations:
 {{- end -}}
 {{- end -}}
 
-{{/* The component that answers S3. */}}
+{{/* The component that serves S3. */}}
 {{- define "ostraka.front" -}}
 {{- ternary "store" "gateway" (eq .Values.mode "single") -}}
 {{- end -}}
@@ -78,7 +78,7 @@ annotations:
 {{- default (printf "%s-console" (include "ostraka.fullname" .)) .Values.console.existingSecret -}}
 {{- end -}}
 
-{{/* Where browsers reach S3; empty where nobody has said so. */}}
+{{/* The S3 URL for browsers, or empty if the values do not determine one. */}}
 {{- define "ostraka.publicEndpoint" -}}
 {{- if .Values.console.publicEndpoint -}}
 {{- .Values.console.publicEndpoint -}}

@@ -1,6 +1,6 @@
-{{/* Parts of pods. No pod gets service links: their variables would begin like Ostraka's own. */}}
+{{/* Shared parts of pod specs. Service links are disabled because their variables could start with OSTRAKA_. */}}
 
-{{/* Head of a pod's spec. Call with (list $ "component" $values). */}}
+{{/* Common fields of a pod spec. Call with (list $ "component" $values). */}}
 {{- define "ostraka.podHead" -}}
 {{- $root := index . 0 -}}
 {{- $values := index . 2 -}}
@@ -95,9 +95,11 @@ annotations:
       key: secret-key
 {{- end -}}
 
-{{/* Probes of what answers S3; its admin port has the same certificate. Ready: it reaches the metadata and m + 1 drives.
-     A gateway is alive at once, a store when its metadata is open: that may be upgraded first, or made anew from the
-     drives, and would begin again after each restart. A store ends by itself when a start has failed. */}}
+{{/* Probes of the component that serves S3. Its admin port uses the same certificate as S3. It is ready
+     when it reaches the metadata and m + 1 drives. A gateway is live immediately, but a store is live only
+     once its metadata is open. The store may first have to upgrade the metadata or rebuild it from the
+     drives, and a restart would begin that work again, so its startup probe allows a day. A store whose
+     start fails exits without help from the probe. */}}
 {{- define "ostraka.probes" -}}
 {{- $scheme := include "ostraka.endpointScheme" . | upper -}}
 startupProbe:
@@ -116,7 +118,7 @@ readinessProbe:
   failureThreshold: 2
 {{- end -}}
 
-{{/* How a process of the cluster finds etcd and the key. They are in the environment so that
+{{/* The etcd endpoints and the cluster key of a cluster process. They are environment variables so that
      `kubectl exec … ostraka admin …` in any of these pods needs no options. */}}
 {{- define "ostraka.clusterEnv" -}}
 - name: OSTRAKA_ETCD
@@ -206,7 +208,7 @@ readinessProbe:
 {{ default (printf "%s-etcd-server" (include "ostraka.fullname" .)) .Values.etcd.tls.serverSecret }}
 {{- end -}}
 
-{{/* Ports of what answers S3. */}}
+{{/* Ports of the component that serves S3. */}}
 {{- define "ostraka.frontPorts" -}}
 - {name: s3, containerPort: 9000}
 - {name: admin, containerPort: 9001}
@@ -229,7 +231,7 @@ readinessProbe:
 {{- end }}
 {{- end -}}
 
-{{/* Domains, ports and TLS of what answers S3. */}}
+{{/* Arguments of the component that serves S3: domains, ports and TLS. */}}
 {{- define "ostraka.frontArgs" -}}
 - --bind
 - 0.0.0.0
@@ -256,18 +258,18 @@ readinessProbe:
 {{- end }}
 {{- end -}}
 
-{{/* Shards of one object that a host may hold, and how many nodes may be away at will: one failure
-     stays in reserve wherever m allows it; none where a node holds more than m shards. */}}
-{{- define "ostraka.nodesAway" -}}
+{{/* Number of storage nodes that voluntary disruptions may stop at once. It leaves room for one unplanned
+     failure if m allows that, and is zero if a node holds more than m shards of an object. */}}
+{{- define "ostraka.maxUnavailableNodes" -}}
 {{- $width := add .Values.scheme.data .Values.scheme.parity -}}
 {{- $nodes := int .Values.node.replicas -}}
-{{- $held := div (sub (add $width $nodes) 1) $nodes -}}
-{{- $bearable := div .Values.scheme.parity $held -}}
+{{- $shardsPerNode := div (sub (add $width $nodes) 1) $nodes -}}
+{{- $tolerated := div .Values.scheme.parity $shardsPerNode -}}
 {{- if ne .Values.node.maxUnavailable nil -}}
 {{ .Values.node.maxUnavailable }}
-{{- else if gt (int $bearable) 1 -}}
-{{ sub $bearable 1 }}
+{{- else if gt (int $tolerated) 1 -}}
+{{ sub $tolerated 1 }}
 {{- else -}}
-{{ $bearable }}
+{{ $tolerated }}
 {{- end -}}
 {{- end -}}

@@ -32,7 +32,7 @@ spec:
 {{- $forNodes := and $cluster .Values.node.tls.enabled .Values.node.tls.certManager }}
 {{- if or $forEtcd $forNodes }}
 ---
-# A CA of the release's own, for etcd, its clients and the storage nodes only.
+# A CA that belongs to this release, for etcd, its clients and the storage nodes only.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
@@ -49,7 +49,7 @@ spec:
   commonName: {{ $name }}-internal-ca
   secretName: {{ $name }}-internal-ca
   duration: 87600h
-  # With the same key, what the former certificate signed is trusted by the renewed one, and the other way.
+  # Keep the key, so that the old and the renewed CA certificate verify the same certificates.
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {name: {{ $name }}-internal-root, kind: Issuer, group: cert-manager.io}
 ---
@@ -90,7 +90,7 @@ spec:
   duration: 2160h
   renewBefore: 720h
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
-  # Members are each other's clients.
+  # Members also connect to each other as clients.
   usages: [digital signature, key encipherment, server auth, client auth]
   issuerRef: {name: {{ $name }}-internal-ca, kind: Issuer, group: cert-manager.io}
   dnsNames:

@@ -50,12 +50,12 @@ spec:
             {{- end }}
           {{- if .Values.tls.enabled }}
           env:
-            # Beside the authorities that everybody trusts; the secret need not have one.
+            # Trusted in addition to the public CAs. The secret does not have to contain ca.crt.
             - {name: SSL_CERT_FILE, value: /etc/ostraka/tls/ca.crt}
           {{- end }}
           ports:
             - {name: console, containerPort: 9002}
-          # It has no state and waits for nothing: whoever answers is ready.
+          # The console is stateless, so it is ready as soon as it responds.
           {{- range $probe, $failures := dict "startupProbe" 60 "livenessProbe" 6 "readinessProbe" 2 }}
           {{ $probe }}:
             httpGet: {path: /health/live, port: console, scheme: {{ include "ostraka.endpointScheme" $ | upper }}}

@@ -1,5 +1,5 @@
 {{- if eq .Values.mode "single" }}
-# One pod is the whole store: an eviction stops it, so a drained machine waits for a person's word.
+# Evicting the only pod would stop the store, so draining its machine waits for an operator.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -16,7 +16,7 @@ kind: PodDisruptionBudget
 metadata:
   {{- include "ostraka.metadata" (list $ "node" "-node") | nindent 2 }}
 spec:
-  maxUnavailable: {{ include "ostraka.nodesAway" . }}
+  maxUnavailable: {{ include "ostraka.maxUnavailableNodes" . }}
   selector:
     matchLabels:
       {{- include "ostraka.selector" (list $ "node") | nindent 6 }}
@@ -47,7 +47,7 @@ kind: PodDisruptionBudget
 metadata:
   {{- include "ostraka.metadata" (list $ "etcd" "-etcd") | nindent 2 }}
 spec:
-  # Never more than leaves a quorum.
+  # Always leave a quorum.
   maxUnavailable: {{ div (sub (int .Values.etcd.replicas) 1) 2 }}
   selector:
     matchLabels:

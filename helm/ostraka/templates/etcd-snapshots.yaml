@@ -1,7 +1,7 @@
 {{- if and (eq .Values.mode "cluster") .Values.etcd.snapshots.enabled }}
 {{- $name := printf "%s-etcd-snapshots" (include "ostraka.fullname" .) }}
 {{- $endpoint := index (include "ostraka.etcdEndpoints" . | fromYamlArray) 0 }}
-{{- /* A CronJob's name has 52 letters at most. */}}
+{{- /* A CronJob's name is limited to 52 characters. */}}
 {{- $suffix := "-etcd-snapshots" | trunc (int (sub 52 (len (include "ostraka.fullname" .)))) | trimSuffix "-" }}
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -38,7 +38,7 @@ spec:
         spec:
           {{- include "ostraka.podHead" (list $ "jobs" dict) | nindent 10 }}
           restartPolicy: Never
-          # etcd's image has no shell: it writes one file. Containers before and after it keep the volume tidy.
+          # etcd's image has no shell, so it only writes the snapshot. The other containers rotate the files.
           initContainers:
             - name: room
               {{- include "ostraka.snapshotsScript" (list $ (list "/snapshots")) | nindent 14 }}
@@ -84,8 +84,8 @@ spec:
             {{- end }}
 {{- end }}
 
-{{/* Many storage classes make a volume only when a pod wants it, and `helm install --wait` waits for every volume:
-     this one would come with the first snapshot, up to an hour later. */}}
+{{/* A job that mounts the snapshot volume once. Many storage classes create a volume only when a pod uses
+     it, so `helm install --wait` would otherwise wait up to an hour for the first snapshot. */}}
 {{- define "ostraka.snapshotsClaim" }}
 {{- $name := printf "%s-etcd-snapshots" (include "ostraka.fullname" .) }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace $name | default dict }}
@@ -129,7 +129,7 @@ spec:
         claimName: {{ index . 1 }}
 {{- end -}}
 
-{{/* The rest of a container with the script. Call with (list $ arguments). */}}
+{{/* Remaining fields of a container that runs snapshots.py. Call with (list $ arguments). */}}
 {{- define "ostraka.snapshotsScript" -}}
 {{- $root := index . 0 -}}
 image: {{ include "ostraka.image" $root }}

@@ -27,7 +27,7 @@
 {{- $_ := set $config "client-transport-security" $security }}
 {{- $_ := set $config "peer-transport-security" $security }}
 {{- end }}
-# Names of the members; one that is not ready has its name too, or no quorum would ever form.
+# DNS names of the members. Unready members are included, or a quorum could never form.
 apiVersion: v1
 kind: Service
 metadata:
@@ -63,8 +63,8 @@ spec:
     spec:
       {{- include "ostraka.podHead" (list $ "etcd" .Values.etcd) | nindent 6 }}
       terminationGracePeriodSeconds: 30
-      # etcd's image has no shell. The number of members is in a mounted file, not here: to change it
-      # restarts none of them.
+      # etcd's image has no shell, so an init container writes its configuration. The number of members
+      # is in a mounted file so that changing it restarts no pods.
       initContainers:
         - name: join
           image: {{ include "ostraka.image" . }}
@@ -83,8 +83,9 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # Alive: the process answers, even without a leader or with an alarm; a restart mends neither.
-          # Ready: it has a quorum. Without space it serves reads, and a larger quota must be rolled out.
+          # A member is live if it responds, even without a leader or with an alarm, since a restart fixes
+          # neither. It is ready if it has a quorum. A full member stays ready, because it still serves
+          # reads and the rollout of a larger quota must not block.
           startupProbe:
             httpGet: {path: "/health?serializable=true&exclude=NOSPACE&exclude=CORRUPT", port: metrics}
             periodSeconds: 5
@@ -108,8 +109,8 @@ spec:
             {{- if .Values.etcd.tls.enabled }}
             - {name: tls, mountPath: /etc/etcd/tls, readOnly: true}
             {{- end }}
-        # A new member learns first; this has it vote once it has caught up. Until then the pod is not
-        # ready, so the disruption budget counts those that vote.
+        # A new member starts as a learner, and this container promotes it once it has caught up. Until
+        # then the pod is not ready, so the disruption budget counts only voting members.
         - name: member
           image: {{ include "ostraka.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -144,7 +145,8 @@ spec:
             storage: {{ .Values.etcd.size }}
 {{- end }}
 
-{{/* What both containers with the script are given. Call with (list $ $host $config). Mounts come last. */}}
+{{/* Settings of both containers that run etcd_member.py. Call with (list $ $host $config).
+     volumeMounts comes last so that callers can append to it. */}}
 {{- define "ostraka.etcdScript" -}}
 {{- $root := index . 0 -}}
 env:

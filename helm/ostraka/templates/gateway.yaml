@@ -7,7 +7,7 @@ spec:
   {{- with (include "ostraka.gatewayReplicas" .) }}
   replicas: {{ . }}
   {{- end }}
-  # A new gateway answers before an old one goes.
+  # A new gateway must be ready before an old one stops.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -45,7 +45,7 @@ spec:
           ports:
             {{- include "ostraka.frontPorts" . | nindent 12 }}
           {{- include "ostraka.probes" . | nindent 10 }}
-          # First the load balancers are told, then SIGTERM lets the requests under way finish.
+          # Give load balancers time to remove the pod. SIGTERM then lets running requests finish.
           lifecycle:
             preStop:
               exec:
@@ -96,7 +96,7 @@ spec:
         target:
           type: Utilization
           averageUtilization: {{ .Values.gateway.autoscaling.targetCPUUtilizationPercentage }}
-  # Up at once, down slowly: each gateway that goes ends long transfers.
+  # Scale up immediately but down slowly, because stopping a gateway aborts long transfers.
   behavior:
     scaleDown:
       stabilizationWindowSeconds: 600
@@ -105,8 +105,8 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* With autoscaling as many as run now: where the number is left out, Kubernetes goes down to one until
-     the autoscaler acts. */}}
+{{/* With autoscaling, keep the current number of replicas. If the field were omitted, Kubernetes would
+     scale down to one until the autoscaler acts. */}}
 {{- define "ostraka.gatewayReplicas" -}}
 {{- $scaling := .Values.gateway.autoscaling -}}
 {{- if not $scaling.enabled -}}

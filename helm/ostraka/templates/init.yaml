@@ -1,8 +1,8 @@
 {{- if eq .Values.mode "cluster" }}
 {{- $pod := include "ostraka.initPod" . }}
-# Makes the first cluster map once all drives are registered; later it finds the map and ends. It is
-# no hook: with `helm install --wait` a hook would wait for gateways that wait for the map. A job cannot be
-# changed, and for `helm template` and Argo CD each revision is the first: its name tells what it runs.
+# Creates the first cluster map once all drives are registered, and exits if a map exists. It is not a
+# hook, because with `helm install --wait` a hook would wait for gateways that wait for the map. Its name
+# includes a hash of the pod spec: jobs are immutable, and `helm template` and Argo CD always use revision 1.
 apiVersion: batch/v1
 kind: Job
 metadata:

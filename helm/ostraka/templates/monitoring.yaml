@@ -84,7 +84,7 @@ data:
 {{- end }}
 {{- end }}
 
-{{/* How Prometheus verifies an admin port. Gateways and keepers share one certificate. */}}
+{{/* TLS settings with which Prometheus verifies an admin port. Gateways and keepers share one certificate. */}}
 {{- define "ostraka.scrapeTLS" -}}
 scheme: https
 tlsConfig:

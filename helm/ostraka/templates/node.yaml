@@ -9,7 +9,7 @@ metadata:
 spec:
   replicas: {{ .Values.node.replicas }}
   serviceName: {{ $name }}-node
-  # All start together: the quorum of a cluster that was down needs them all. Updates go one by one.
+  # Start all pods together, which a stopped cluster needs to regain its quorum. Updates still go one by one.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -68,11 +68,11 @@ spec:
             - 0.0.0.0:{{ .Values.node.port }}
             - --advertise
             - $(POD_NAME).{{ $name }}-node.{{ .Release.Namespace }}.svc
-            # The pod's name, not the machine's: it stays when the pod moves, and with hard spreading
-            # there is one a machine.
+            # Use the pod's name because it stays the same when the pod moves. With DoNotSchedule
+            # spreading, there is one pod per machine.
             - --host-label
             - $(POD_NAME)
-            # Gateways may run on the same machine, but never see the drives' mounts.
+            # Gateways may run on the same machine, but cannot see the drives' mounts.
             - --wire-only
             - --bind
             - 0.0.0.0
@@ -160,7 +160,7 @@ spec:
         - name: scripts
           configMap:
             name: {{ $name }}-scripts
-        # Mounted in the init container only: the node itself cannot speak to Kubernetes.
+        # Mounted in the init container only: the storage node cannot call the Kubernetes API.
         - name: api-token
           projected:
             sources:

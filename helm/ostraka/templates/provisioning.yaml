@@ -3,7 +3,7 @@
 {{- $snapshots := and (eq .Values.mode "cluster") .Values.etcd.snapshots.enabled }}
 {{- $etcd := and (eq .Values.mode "cluster") .Values.etcd.bundled }}
 {{- if or $etcd .Values.provisioning.enabled .Values.tests.enabled $zone $snapshots }}
-# Scripts of jobs and init containers; they run in Ostraka's own image.
+# Scripts for jobs and init containers. They run in Ostraka's image.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -17,7 +17,7 @@
 {{- include "ostraka.httpRoute" (list $ "-console" .Values.console.service.port .Values.console.httpRoute) }}
 {{- end }}
 
-{{/* Call with (list $ "suffix" "port" $values). Where the port speaks TLS, ingress-nginx must be told. */}}
+{{/* Call with (list $ "suffix" "port" $values). ingress-nginx needs an annotation if the port uses TLS. */}}
 {{- define "ostraka.ingress" }}
 {{- $root := index . 0 }}
 {{- $suffix := index . 1 }}

@@ -1,4 +1,4 @@
-{{- include "ostraka.refusals" . -}}
+{{- include "ostraka.validate" . -}}
 {{- if not .Values.rootCredentials.existingSecret }}
 {{- $found := lookup "v1" "Secret" .Release.Namespace (include "ostraka.rootSecret" .) | default dict }}
 {{- $data := $found.data | default dict }}
@@ -27,7 +27,7 @@ data:
 {{- $found := lookup "v1" "Secret" .Release.Namespace (include "ostraka.consoleSecret" .) | default dict }}
 {{- $data := $found.data | default dict }}
 ---
-# Not the cluster's key: a console needs nothing of the store but its ports.
+# Separate from the cluster key, because the console needs only network access to the store.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -17,7 +17,7 @@ automountServiceAccountToken: false
 {{- end }}
 {{- if and (eq .Values.mode "cluster") (eq .Values.node.zone.from "nodeLabel") }}
 ---
-# A node's init container asks for the zone of the Kubernetes node that it runs on.
+# Lets a storage node's init container read the zone of the Kubernetes node that it runs on.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -68,7 +68,7 @@ spec:
       {{- end }}
 {{- end }}
 ---
-# Health, metrics and the signed admin API; never behind the ingress.
+# Health checks, metrics and the signed admin API. This service is never exposed through the Ingress.
 apiVersion: v1
 kind: Service
 metadata:
@@ -96,7 +96,7 @@ spec:
       targetPort: s3
 {{- else }}
 ---
-# Names of the storage nodes. A node that is not ready still has one: it must be found to become so.
+# DNS names of the storage nodes. Unready nodes are included, because they must be reachable to become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
 {{- if eq .Values.mode "single" }}
 {{- $drives := int .Values.store.drives.count }}
-# The whole store in one pod. Two would hold two stores: there is one replica, always.
+# The whole store in one pod. There is always one replica, because a second would be a separate store.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -134,13 +134,13 @@ spec:
     {{- end }}
 {{- end }}
 
-{{/* Kubernetes replaces no pod of this StatefulSet that never became ready, also when the reason is mended. */}}
+{{/* Kubernetes does not replace a StatefulSet's pod that never became ready, even after the cause is fixed. */}}
 {{- define "ostraka.stuckStore" -}}
 {{- if eq .Values.mode "single" -}}
 {{- $name := printf "%s-store" (include "ostraka.fullname" .) -}}
 {{- $store := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
 {{- if and $store (not (dig "status" "readyReplicas" 0 $store)) -}}
-Warning: the store was not ready before this upgrade, and Kubernetes leaves such a pod as it is. If it cannot start, delete it:
+Warning: the store was not ready before this upgrade, and Kubernetes does not replace an unready pod. If the pod cannot start, delete it:
 
   kubectl -n {{ .Release.Namespace }} delete pod {{ $name }}-0
 {{- end -}}

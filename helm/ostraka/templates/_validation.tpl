@@ -1,38 +1,38 @@
-{{/* What the schema cannot say: values that contradict each other, each refused with its reason. */}}
+{{/* Rejects combinations of values that the JSON schema cannot check. */}}
 
-{{- define "ostraka.refusals" -}}
+{{- define "ostraka.validate" -}}
 {{- $v := .Values -}}
 {{- $width := int (add $v.scheme.data $v.scheme.parity) -}}
-{{/* Values that an upgrade forgets fall back to the chart's, also names and the mode: that must not end a store. */}}
+{{/* Values omitted from an upgrade revert to their defaults, including names and the mode. That must not replace a running store. */}}
 {{- $own := printf "%s-%s" (include "ostraka.fullname" .) (ternary "store" "node" (eq $v.mode "single")) -}}
 {{- range dig "items" list (lookup "apps/v1" "StatefulSet" .Release.Namespace "") -}}
   {{- $labels := dig "metadata" "labels" dict . -}}
   {{- $drives := has (get $labels "app.kubernetes.io/component") (list "store" "node") -}}
   {{- $ours := and (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) (hasPrefix (printf "%s-" $.Chart.Name) (get $labels "helm.sh/chart")) -}}
   {{- if and $drives $ours (ne .metadata.name $own) -}}
-    {{- fail (printf "%s runs, with its data, and would be replaced by %s, which is empty: was a value forgotten, such as mode or fullnameOverride? `helm upgrade --reset-then-reuse-values` keeps them. For a new, empty store delete that StatefulSet first" .metadata.name $own) -}}
+    {{- fail (printf "StatefulSet %s holds data and would be replaced by %s, which is empty. Check for an omitted value such as mode or fullnameOverride; `helm upgrade --reset-then-reuse-values` keeps earlier values. To start a new, empty store, delete the existing StatefulSet first" .metadata.name $own) -}}
   {{- end -}}
 {{- end -}}
 {{- if eq $v.mode "single" -}}
   {{- if lt (int $v.store.drives.count) $width -}}
-    {{- fail (printf "store.drives.count is %d: the scheme %d+%d needs at least %d drives" (int $v.store.drives.count) (int $v.scheme.data) (int $v.scheme.parity) $width) -}}
+    {{- fail (printf "store.drives.count is %d, but the scheme %d+%d needs at least %d drives" (int $v.store.drives.count) (int $v.scheme.data) (int $v.scheme.parity) $width) -}}
   {{- end -}}
 {{- else -}}
   {{- if lt (int (mul $v.node.replicas $v.node.drives.count)) $width -}}
-    {{- fail (printf "node.replicas × node.drives.count is %d: the scheme %d+%d needs at least %d drives" (int (mul $v.node.replicas $v.node.drives.count)) (int $v.scheme.data) (int $v.scheme.parity) $width) -}}
+    {{- fail (printf "node.replicas × node.drives.count is %d, but the scheme %d+%d needs at least %d drives" (int (mul $v.node.replicas $v.node.drives.count)) (int $v.scheme.data) (int $v.scheme.parity) $width) -}}
   {{- end -}}
   {{- if and $v.etcd.bundled $v.etcd.externalEndpoints -}}
     {{- fail "etcd.externalEndpoints is set but etcd.bundled is on: choose one" -}}
   {{- end -}}
   {{- $members := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-etcd" (include "ostraka.fullname" .)) -}}
   {{- if and $v.etcd.bundled $members (lt (int $v.etcd.replicas) (int (dig "spec" "replicas" 0 $members))) -}}
-    {{- fail (printf "etcd.replicas is %d, but %d members run: a member must be removed from the cluster before its pod goes. Fewer members in ops/docs/kubernetes.md says how" (int $v.etcd.replicas) (int $members.spec.replicas)) -}}
+    {{- fail (printf "etcd.replicas is %d, but %d members are running. Remove a member from the etcd cluster before you remove its pod; see ops/docs/kubernetes.md" (int $v.etcd.replicas) (int $members.spec.replicas)) -}}
   {{- end -}}
   {{- if and $v.etcd.bundled (not $v.etcd.tls.enabled) (contains "/etc/etcd/tls" (toJson $members)) -}}
-    {{- fail "etcd.tls.enabled is off, but etcd runs with TLS: members with and without it would not find each other" -}}
+    {{- fail "etcd.tls.enabled is off, but etcd runs with TLS. Members with and without TLS cannot connect to each other, so keep etcd.tls.enabled on" -}}
   {{- end -}}
   {{- if and (not $v.etcd.bundled) (not $v.etcd.externalEndpoints) -}}
-    {{- fail "etcd.bundled is off: name your etcd in etcd.externalEndpoints" -}}
+    {{- fail "etcd.bundled is off: list the URLs of your etcd in etcd.externalEndpoints" -}}
   {{- end -}}
   {{- if and $v.etcd.bundled $v.etcd.tls.enabled (not $v.etcd.tls.certManager) (or (not $v.etcd.tls.serverSecret) (not $v.etcd.tls.clientSecret)) -}}
     {{- fail "etcd.tls without cert-manager needs etcd.tls.serverSecret and etcd.tls.clientSecret" -}}
@@ -41,7 +41,7 @@
     {{- fail "node.tls without cert-manager needs node.tls.secret" -}}
   {{- end -}}
   {{- if and $v.gateway.autoscaling.enabled (gt (int $v.gateway.autoscaling.minReplicas) (int $v.gateway.autoscaling.maxReplicas)) -}}
-    {{- fail "gateway.autoscaling.minReplicas is above maxReplicas" -}}
+    {{- fail "gateway.autoscaling.minReplicas is above gateway.autoscaling.maxReplicas" -}}
   {{- end -}}
   {{- if le (int $v.gateway.terminationGracePeriodSeconds) (int (add $v.gateway.preStopSleepSeconds 30)) -}}
     {{- fail "gateway.terminationGracePeriodSeconds must leave 30 s to drain after preStopSleepSeconds" -}}
@@ -60,7 +60,7 @@
   {{- fail "tls.enabled needs tls.existingSecret or tls.certManager.enabled" -}}
 {{- end -}}
 {{- if and $v.tls.certManager.enabled (not $v.tls.enabled) -}}
-  {{- fail "tls.certManager.enabled is on but tls.enabled is off" -}}
+  {{- fail "tls.certManager.enabled is on but tls.enabled is off: set tls.enabled" -}}
 {{- end -}}
 {{- if and $v.tls.certManager.enabled (not $v.tls.certManager.issuerRef.name) -}}
   {{- fail "tls.certManager needs issuerRef.name" -}}
@@ -75,22 +75,22 @@
   {{- fail "console.ingress.enabled needs console.ingress.hosts" -}}
 {{- end -}}
 {{- if and (or $v.httpRoute.enabled $v.websites.httpRoute.enabled $v.console.httpRoute.enabled) (not $v.httpRoute.parentRefs) -}}
-  {{- fail "httpRoute.enabled, that of websites and that of the console need httpRoute.parentRefs" -}}
+  {{- fail "httpRoute.enabled, websites.httpRoute.enabled and console.httpRoute.enabled need httpRoute.parentRefs" -}}
 {{- end -}}
 {{- if and (or $v.console.ingress.enabled $v.console.httpRoute.enabled) (not $v.console.enabled) -}}
-  {{- fail "the console is routed but console.enabled is off" -}}
+  {{- fail "the console has an Ingress or HTTPRoute but console.enabled is off: enable the console or disable the route" -}}
 {{- end -}}
 {{- range $v.console.ingress.hosts -}}
   {{- if or (and $v.ingress.enabled (has . $v.ingress.hosts)) (and $v.websites.ingress.enabled (has . $v.websites.ingress.hosts)) -}}
-    {{- fail (printf "%s is a host of console.ingress.hosts and of another ingress: the console needs one of its own" .) -}}
+    {{- fail (printf "%s is in console.ingress.hosts and in another Ingress: the console needs its own host name" .) -}}
   {{- end -}}
 {{- end -}}
 {{- if and (or $v.websites.ingress.enabled $v.websites.httpRoute.enabled) (not $v.websites.enabled) -}}
-  {{- fail "websites are routed but websites.enabled is off" -}}
+  {{- fail "websites have an Ingress or HTTPRoute but websites.enabled is off: enable websites or disable the route" -}}
 {{- end -}}
 {{- range $v.websites.ingress.hosts -}}
   {{- if and $v.ingress.enabled (has . $v.ingress.hosts) -}}
-    {{- fail (printf "%s is a host of ingress.hosts and of websites.ingress.hosts: one host is S3 or a website" .) -}}
+    {{- fail (printf "%s is in both ingress.hosts and websites.ingress.hosts: a host can serve S3 or websites, but not both" .) -}}
   {{- end -}}
 {{- end -}}
 {{- $accounts := list -}}
@@ -120,9 +120,9 @@
   {{- $users = append $users (printf "%s/%s" (.account | default "root") .name) -}}
 {{- end -}}
 {{- if ne (len $users) (len (uniq $users)) -}}
-  {{- fail "provisioning.users lists a user of an account twice" -}}
+  {{- fail "provisioning.users lists the same user twice in one account" -}}
 {{- end -}}
 {{- if ne (len $groups) (len (uniq $groups)) -}}
-  {{- fail "provisioning.groups lists a group of an account twice" -}}
+  {{- fail "provisioning.groups lists the same group twice in one account" -}}
 {{- end -}}
 {{- end -}}
