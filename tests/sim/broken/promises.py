@@ -98,7 +98,7 @@ PROMISES = (
     Promise(
         "nodes refuse puts of old epochs, and confirm new ones before a mover lists them",
         otherwise="not built so: movers list the metadata, fenced by the commits' compare"
-        " (ops/decisions/0014-moves-by-inventory.md); see commits_ignore_the_epoch",
+        " (ops/decisions/0014-moves-by-shard-scan.md); see commits_ignore_the_epoch",
     ),
     Promise(
         "an epoch closes only when its moves are verified",
