@@ -1,1 +1,1 @@
-"""The stateless S3 gateway: HTTP in, shards and one metadata commit out."""
+"""The stateless S3 gateway, which turns HTTP requests into shard I/O and metadata commits."""

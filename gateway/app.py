@@ -1,7 +1,7 @@
-"""Handles an S3 request: address, authenticate, route, run, answer, count.
+"""The S3 request pipeline: parse the address, authenticate, route, execute and record metrics.
 
-An operation states only what differs (`gateway.operation`); this is the one place where requests
-become operations, and where errors become answers.
+Each operation (`gateway.operation`) declares only what is specific to it. This module is the only
+place that dispatches requests to operations and converts exceptions to error responses.
 """
 
 from collections.abc import Awaitable, Sequence
@@ -44,15 +44,15 @@ from gateway.s3.unsupported_headers import refuse_unoffered
 _NANOSECONDS = 1_000_000_000
 _CREATE_BUCKET: Final = "CreateBucket"
 _OF_UPLOADS: Final = OF_INITIATORS | {PUT_OBJECT}
-"""Permissions of requests that go on with an upload."""
+"""Permissions needed by requests that continue a multipart upload."""
 HEALTH = "Health"
-"""Label of questions whether the port answers."""
+"""The operation label for health probes in logs and metrics."""
 UNROUTED = "Unrouted"
-"""Label of requests that failed before an operation was found."""
+"""The operation label for requests that failed before they were routed."""
 
 
 class Gateway:
-    """The application behind the S3 port of one process."""
+    """The application that serves the S3 port of one gateway process."""
 
     def __init__(
         self,
@@ -70,13 +70,13 @@ class Gateway:
         self._minio_admin = MinioAdmin(context, self._query_service.provider_keys)
 
     def __call__(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
-        """Answer one request, at once if nothing has to be waited for; errors are answers."""
+        """Handle one request, synchronously if no I/O is needed. Errors become error responses."""
         if "origin" in http.headers:
             return self._answer_across_origins(http)
         return self._respond(http)
 
     async def _answer_across_origins(self, http: HttpRequest) -> S3Response:
-        """The answer with what the bucket's rules tell a browser about it, refusals included."""
+        """Handle a request and add the bucket's CORS headers to the response, even to an error."""
         answer = self._respond(http)
         response = answer if isinstance(answer, S3Response) else await answer
         if http.bucket and http.operation != PREFLIGHT:
@@ -120,7 +120,11 @@ class Gateway:
         return self._answer_to_stranger(request, http, verified)
 
     def _authenticate(self, request: S3Request, http: HttpRequest) -> Verified | Claim | None:
-        """A proof, or the claim of a caller who has to be looked up first; None: nobody signed."""
+        """Verify the request's signature if the caller's identity is cached.
+
+        Return the unverified claim if the identity must be looked up first, and None if the request
+        is anonymous.
+        """
         claim = parse_claim(request, region=self._context.region)
         if claim is None:
             return None
@@ -131,7 +135,7 @@ class Gateway:
     async def _answer_to_stranger(
         self, request: S3Request, http: HttpRequest, claim: Claim
     ) -> S3Response:
-        """For a claim whose caller is not known yet."""
+        """Look up an identity that is not cached, verify the signature and route the request."""
         token = session_token_of(request)
         identity = await identify(self._context.metadata, claim.access_key, token)
         answer = self._route(request, http, self._verify(request, claim, identity))
@@ -166,7 +170,7 @@ class Gateway:
     def _carry_out_now(
         self, operation: AnyOperation, request: S3Request, http: HttpRequest, verified: Verified
     ) -> S3Response | None:
-        """The answer to a request without a body, if it is to be had without waiting."""
+        """Execute a request that has no body synchronously. Return None if it needs I/O."""
         assert operation.handle_now is not None
         if http.body.size_bytes != 0 or tells_of_body(request.headers, verified):
             return None
@@ -179,11 +183,11 @@ class Gateway:
     async def _carry_out_plain(
         self, operation: AnyOperation, request: S3Request, http: HttpRequest, verified: Verified
     ) -> S3Response:
-        """For what seems plainly the caller's own."""
+        """Execute a request on the owner fast path, falling back to full authorization."""
         try:
             return await self._carry_out(operation, request, http, verified)
         except NotBucketOwner:
-            # It is so no more, or never was.
+            # The cached bucket owner was wrong or has changed.
             return await self._admit_and_carry_out(operation, request, http, verified)
 
     async def _admit_and_carry_out(
@@ -193,7 +197,7 @@ class Gateway:
         http: HttpRequest,
         verified: Verified | None,
     ) -> S3Response:
-        """For a request that policies and lists must be asked about."""
+        """Execute a request that must be checked against policies and ACLs."""
         principal = request.principal
         if principal is None:
             refuse_of_anonymous(request, operation.name)
@@ -205,15 +209,15 @@ class Gateway:
             if "uploadId" in request.query and operation.permission in _OF_UPLOADS:
                 await recall_upload(request, principal)
             if operation.document_is_judged and principal.access_key:
-                pass  # who may is asked when the document is there
+                pass  # authorized after the XML body has been read
             elif operation.match.resource is Resource.SERVICE or operation.name == _CREATE_BUCKET:
                 demand_service(principal)
             elif operation.document_limit_bytes or http.body.size_bytes is None:
-                # No body is read before it is known that it may be sent.
+                # Authorize before reading the body.
                 await demand_admission(self._context, request, principal)
             return await self._carry_out(operation, request, http, verified)
         finally:
-            request.principal = None  # its admission refers to the request: a cycle
+            request.principal = None  # break the reference cycle through the authorizer
 
     async def _carry_out(
         self,
@@ -224,10 +228,10 @@ class Gateway:
     ) -> S3Response:
         assert verified is not None
         payload = request.body
-        # Carried out a second time, a request may have its body no more but here.
+        # On a second attempt, the existing Payload may hold the only copy of the body.
         if not isinstance(payload, Payload) or not payload.is_whole:
             raw: RawBody = http.body
-            # aws-chunked bodies tell their decoded length; others that HTTP's chunks hide are gathered.
+            # aws-chunked bodies declare their decoded length. Other chunked bodies are buffered.
             if raw.size_bytes is None and not verified.framed:
                 raw = await gather_unsized(raw)
             request.body = payload = make_payload(
@@ -254,7 +258,7 @@ class Gateway:
         http: HttpRequest,
         verified: Verified | None,
     ) -> S3Response:
-        """For an operation whose body says who asks."""
+        """Execute an operation that carries its credentials in a form body (PostObject)."""
         if verified is not None:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "Only one auth mechanism allowed")
         refuse_unoffered(operation.name, request.headers, request.query)
@@ -267,7 +271,7 @@ class Gateway:
             if request.principal is not None:
                 http.access_key = request.principal.access_key
                 http.key = request.key or ""
-                request.principal = None  # its admission refers to the request: a cycle
+                request.principal = None  # break the reference cycle through the authorizer
 
     def _address(self, http: HttpRequest) -> S3Request:
         raw_path, raw_query = split_target(http.target)
@@ -302,7 +306,7 @@ class Gateway:
         return S3Response(refusal.code.status, headers, document)
 
     def finished(self, http: HttpRequest) -> None:
-        """Count a request when its last byte has gone out."""
+        """Record a request's metrics after the last byte of its response has been sent."""
         if http.met_bug:
             self._counts.internal_errors += 1
         if http.met_unreadable:
@@ -317,28 +321,30 @@ class Gateway:
 
 
 class _NoBody:
-    """Stands in until the request is authenticated: nothing may read a body before."""
+    """A placeholder body that prevents reads until the request has been authenticated."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self.trailers: dict[str, str] = {}
 
     async def read_into(self, buffer: memoryview) -> int:
-        raise AssertionError("a body is read only after authentication")
+        raise AssertionError("the body must not be read before authentication")
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        raise AssertionError("a body is read only after authentication")
+        raise AssertionError("the body must not be read before authentication")
 
 
 NO_BODY: Final[Body] = _NoBody()
-"""Stands for the body of a request that has none."""
+"""The placeholder for a request body that is absent or must not be read yet."""
 
 _UNPROVED: Final = Verified(UNSIGNED_PAYLOAD)
-"""Stands for the header signature that a form does not have: nothing covers its bytes."""
+"""The signature state of a form upload, whose body is not covered by a header signature."""
 
 
 def _unproved(request: S3Request) -> Verified:
-    """The payload form of a request that nobody signed: a body in chunks is sent without a signature
-    too, and a hash may be told all the same."""
+    """Return the payload mode of an anonymous request.
+
+    An anonymous client can still send an aws-chunked body or declare the body's SHA-256.
+    """
     form = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     return Verified(form, framed=form == STREAMING_UNSIGNED_TRAILER)

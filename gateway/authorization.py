@@ -1,8 +1,9 @@
-"""Authorizes requests against the buckets and objects that were read, by `gateway.domain.access`.
+"""Authorizes S3 requests with the rules in `gateway.domain.access`.
 
-The pipeline gives a request an admission unless it is plainly its owner's; the metadata repository
-asks it with the very entries that the operation then works on, so that no decision is made on
-anything older.
+A request from the root of the account that owns the bucket takes the owner fast path and needs no
+policy evaluation. The pipeline attaches an authorizer to every other request. The metadata
+repository calls the authorizer with the same bucket and object entries that the operation then
+uses, so no decision is based on older data.
 """
 
 import re
@@ -37,7 +38,7 @@ _ACCOUNT_ID: Final = re.compile("[0-9]{12}")
 ANONYMOUS_ACCOUNT_ID: Final = "anonymous"
 ANONYMOUS: Final = Principal(
     account_id=ANONYMOUS_ACCOUNT_ID,
-    # The id that AWS shows for what nobody signed for.
+    # The canonical user ID that AWS shows for anonymous requests.
     canonical_id="65a011a29cdf8ec533ec3d1ccaae921c",
     name="anonymous",
     email="",
@@ -53,7 +54,7 @@ _OF_VERSIONS: Final = {
     "s3:GetObjectAttributes": "s3:GetObjectVersionAttributes",
     "s3:DeleteObject": "s3:DeleteObjectVersion",
 }
-"""The permission that the same operation needs when it names a version."""
+"""Maps a policy action to the action that is required when the request specifies a version."""
 _BESIDE_PUT: Final = {
     "x-amz-tagging": "s3:PutObjectTagging",
     "x-amz-acl": "s3:PutObjectAcl",
@@ -65,12 +66,14 @@ _BESIDE_PUT: Final = {
     "x-amz-object-lock-legal-hold": "s3:PutObjectLegalHold",
     REPLICA_HEADER: "s3:ReplicateObject",
 }
-"""What a PutObject with these headers needs besides."""
+"""Maps a PutObject header to the additional permission that it requires."""
 _OF_WRITERS: Final = frozenset({"s3:PutObjectTagging", "s3:PutObjectAcl"})
 PUT_OBJECT: Final = "s3:PutObject"
 OF_INITIATORS: Final = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
-"""What whoever began an upload may do to it, unless that is denied. Source: S3 User Guide, "Multipart upload
-API and permissions"."""
+"""Actions that the initiator of a multipart upload may perform unless explicitly denied.
+
+Source: S3 User Guide, "Multipart upload API and permissions".
+"""
 _DELETE_OBJECT: Final = "s3:DeleteObject"
 _DELETE_MANY: Final = "DeleteObjects"
 _AUTHENTICATE: Final = "Anonymous users cannot {}.  Please authenticate."
@@ -87,12 +90,14 @@ _NOT_ANONYMOUS: Final = {
         for verb, action in (("Get", "Get"), ("Put", "Put"), ("Delete", "Put"))
     },
 }
-"""Operations that need a signature whatever policies and lists grant to everybody, and S3's words."""
+"""Operations that reject anonymous callers regardless of policies and ACLs, with S3's messages."""
 
 
 class RequestAdmission:
-    """Implements `gateway.s3.message.Admission`. `action` is asked of `bucket`/`key`, or of the
-    bucket when `key` is None."""
+    """Checks one request against policies and ACLs. Implements `gateway.s3.message.Authorizer`.
+
+    `action` is checked on the request's object, or on its bucket if the request has no key.
+    """
 
     __slots__ = (
         "_begun",
@@ -130,7 +135,7 @@ class RequestAdmission:
         self.principal = principal
 
     def for_source(self, bucket: str, key: str, version_id: str | None = None) -> "Principal":
-        """Who reads the source of this request's copy."""
+        """Return the principal with an authorizer for reading the source object of a copy."""
         source = RequestAdmission(self._context, self._request, self.principal, "s3:GetObject")
         source._bucket, source._fixed_key, source._version_id = bucket, key, version_id
         source._expected_owner = self._request.told(EXPECTED_SOURCE_OWNER)
@@ -139,7 +144,9 @@ class RequestAdmission:
         return with_admission(self.principal, source)
 
     def for_key(self, key: str, action: str, version_id: str | None = None) -> "Principal":
-        """Who does something to one of the keys that this request names in its body."""
+        """Return the principal with an authorizer for one of the keys listed in the request
+        body.
+        """
         one = RequestAdmission(self._context, self._request, self.principal, action)
         one._fixed_key, one._version_id = key, version_id
         if version_id is not None:
@@ -147,8 +154,11 @@ class RequestAdmission:
         return with_admission(self.principal, one)
 
     async def recall_upload(self, upload_id: str) -> None:
-        """Policies that ask for headers which clients send only when they begin an upload are told
-        those, for the requests that go on with it; and who began it may do more. Raises NoSuchBucket."""
+        """Load the multipart upload that this request continues, for use in authorization.
+
+        Policy conditions can refer to headers that were sent only with CreateMultipartUpload, and
+        the upload's initiator has additional permissions. Raises NoSuchBucket.
+        """
         known, metadata = uploads.parse_upload_id(upload_id), self._context.metadata
         if known is None:
             return
@@ -159,29 +169,34 @@ class RequestAdmission:
         elif upload is not None and self.principal.account_id == upload.record.initiator:
             self._is_initiator = self.principal.identity_id in ("", upload.record.initiator_id)
 
-    # What the metadata repository asks
+    # Checks called by the metadata repository
 
     def to_service(self, action: str = "") -> None:
-        """To what concerns no bucket that exists: ListBuckets, CreateBucket; or to another `action`
-        that the same request comes to. Raises AccessDenied."""
+        """Raise AccessDenied unless an action that needs no existing bucket is allowed.
+
+        This covers ListBuckets and CreateBucket. `action` overrides the request's own action.
+        """
         account_id = self.principal.account_id
         if self.principal is ANONYMOUS:
             if self.action == "s3:ListAllMyBuckets":
-                return  # nobody's buckets: an empty list, which tells nothing
+                return  # anonymous callers get an empty list, which reveals nothing
             raise denied()
         resource = f"arn:aws:s3:::{self._bucket or '*'}"
         if not self._permits(BucketRules(account_id), action or self.action, resource, None):
             raise denied()
 
     def to_bucket(self, entry: BucketEntry) -> None:
-        """Raises AccessDenied."""
+        """Raise AccessDenied unless the request is allowed on this bucket."""
         self._demand_owner(entry)
         if self._per_key:
             return
         self._demand(entry, None)
 
     def to_object(self, entry: BucketEntry, current: ObjectEntry | None) -> None:
-        """Raises AccessDenied. Where there is no object, only those who may list learn so."""
+        """Raise AccessDenied unless the request is allowed on this object.
+
+        Only callers with s3:ListBucket may learn that the object does not exist.
+        """
         self._demand_owner(entry)
         if current is None and self.action in OF_OBJECTS:
             key = self._key or ""
@@ -192,14 +207,16 @@ class RequestAdmission:
         self._demand(entry, current)
 
     def may(self, entry: BucketEntry, action: str, key: str) -> bool:
-        """Whether another action on a key of the bucket is permitted as well."""
+        """Return whether the caller may also perform `action` on a key in the bucket."""
         return self._permits(rules_of(entry), action, f"arn:aws:s3:::{entry.name}/{key}", None)
 
     def may_copy_tags(
         self, source: BucketEntry, found: ObjectEntry, target: BucketEntry, *, by_version: bool
     ) -> bool:
-        """Whether the tags of a copy's source may be read there, which was named `by_version` or not,
-        and set here."""
+        """Return whether the caller may read the source object's tags and set them on the copy.
+
+        `by_version` is true if the request specified a version of the source.
+        """
         action, name = "s3:GetObjectTagging", f"arn:aws:s3:::{source.name}/{found.key}"
         action = _OF_VERSIONS[action] if by_version else action
         if not self._permits(rules_of(source), action, name, found):
@@ -236,8 +253,11 @@ class RequestAdmission:
             raise denied()
 
     def _demand_beside_put(self, rules: BucketRules, arn: str) -> None:
-        """What comes with an object. Whoever may write into another account's bucket is the
-        object's writer and may give it tags and a list, unless that is denied."""
+        """Check the additional permissions that the headers of a PutObject request require.
+
+        A caller who may write to another account's bucket is the object writer, and may set the
+        object's tags and ACL unless explicitly denied.
+        """
         headers, query = self._request.headers, self._request.query
         for header, action in _BESIDE_PUT.items():
             is_said = header in headers or header in query
@@ -293,7 +313,7 @@ class RequestAdmission:
 
 
 def caller_of(principal: Principal) -> Caller:
-    """The principal as policies know it."""
+    """Convert a principal to the `Caller` that policy evaluation uses."""
     if principal is ANONYMOUS or not principal.access_key:
         return ANYBODY
     return Caller(
@@ -307,7 +327,7 @@ def caller_of(principal: Principal) -> Caller:
 
 
 def rules_of(entry: BucketEntry) -> BucketRules:
-    """A bucket's rules as its record tells them."""
+    """Return the owner, policy, ACL and public access settings from a bucket entry."""
     record = entry.record
     block = record.public_access_block
     return BucketRules(
@@ -320,25 +340,29 @@ def rules_of(entry: BucketEntry) -> BucketRules:
 
 
 def owner_of(writer: str, bucket_owner: str) -> str:
-    """Whose an object is where objects are their writers': what nobody in particular wrote is the
-    bucket owner's, for else it would be out of everybody's reach."""
+    """Return the account that owns an object under the ObjectWriter ownership setting.
+
+    An anonymous upload belongs to the bucket owner, because nobody could access it otherwise.
+    """
     return bucket_owner if writer == ANONYMOUS_ACCOUNT_ID else writer
 
 
 def denied() -> S3Error:
-    """The answer to whoever may not."""
     return S3Error(ErrorCode.ACCESS_DENIED)
 
 
 def with_admission(principal: Principal, admission: RequestAdmission) -> Principal:
-    """The same principal, bringing its admission."""
+    """Return a copy of the principal that carries this authorizer and is off the fast path."""
     return msgspec.structs.replace(principal, admission=admission, plain_account="")
 
 
 def admit(
     context: Context, request: S3Request, principal: Principal, action: str, *, name: str = ""
 ) -> Principal:
-    """Who asks, with the admission that this request needs. Raises InvalidBucketOwnerAWSAccountID."""
+    """Return the principal with an authorizer that checks `action` for this request.
+
+    Raises InvalidBucketOwnerAWSAccountID if an expected-owner header is malformed.
+    """
     for header in (EXPECTED_OWNER, EXPECTED_SOURCE_OWNER):
         expected = request.told(header)
         if expected is not None and _ACCOUNT_ID.fullmatch(expected) is None:
@@ -348,27 +372,27 @@ def admit(
                 f"[{expected}]",
             )
     if request.query:
-        # Operations look for these among the arguments, too: policies must see what counts.
+        # Operations also read these headers from the query, so policies must see them too.
         adopt_query_headers(request)
     admission = RequestAdmission(context, request, principal, action, per_key=name == _DELETE_MANY)
     return with_admission(principal, admission)
 
 
 def may(principal: Principal, entry: BucketEntry, action: str, key: str) -> bool:
-    """Whether the caller may also do this to a key, beside what the operation's row demands."""
+    """Return whether the caller may perform an additional action on a key in the bucket."""
     admission = admission_of(principal)
     return admission is None or admission.may(entry, action, key)
 
 
 def admission_of(principal: Principal) -> RequestAdmission | None:
-    """The admission that a principal brings; None when all it asks for is plainly its own."""
+    """Return the principal's authorizer, or None if the request is on the owner fast path."""
     admission = principal.admission
     assert admission is None or isinstance(admission, RequestAdmission)
     return admission
 
 
 def as_now(principal: Principal, known: Principal) -> Principal:
-    """Who asked a while ago, with what the same identity is by now."""
+    """Return `known`, a freshly loaded identity, with the authorizer of the earlier `principal`."""
     admission = admission_of(principal)
     if admission is None:
         return known
@@ -377,8 +401,11 @@ def as_now(principal: Principal, known: Principal) -> Principal:
 
 
 def is_plain(context: Context, request: S3Request, principal: Principal) -> bool:
-    """Whether the request can go without an admission: its owner's root asks, and nothing says that
-    the owner should be another. A guess; the metadata repository knows better."""
+    """Return whether the request can take the owner fast path and skip policy evaluation.
+
+    The caller must be the root of the bucket's account, with no expected-owner header. The result
+    relies on the bucket cache, so the metadata repository checks the owner again.
+    """
     if request.bucket is None:
         return principal.plain_account == principal.account_id
     entry = context.metadata.buckets.cached.get(request.bucket)
@@ -396,8 +423,10 @@ def is_plain(context: Context, request: S3Request, principal: Principal) -> bool
 
 
 async def demand_admission(context: Context, request: S3Request, principal: Principal) -> None:
-    """Decide before the body is read, as the operation will again. Raises AccessDenied and what
-    looking up raises."""
+    """Authorize the request before its body is read. The operation authorizes it again later.
+
+    Raises AccessDenied, or the error from looking up the bucket or object.
+    """
     assert request.bucket is not None
     metadata, key, version_id = context.metadata, request.key, request.query.get("versionId")
     asked = version_asked(version_id)
@@ -411,15 +440,17 @@ async def demand_admission(context: Context, request: S3Request, principal: Prin
 
 
 async def recall_upload(request: S3Request, principal: Principal) -> None:
-    """For a request that goes on with an upload: see `RequestAdmission.recall_upload`."""
+    """Load the multipart upload that the request continues into the principal's authorizer."""
     admission = admission_of(principal)
     assert admission is not None
     await admission.recall_upload(request.query["uploadId"])
 
 
 def refuse_of_anonymous(request: S3Request, name: str) -> None:
-    """AccessDenied or InvalidRequest for what S3 takes from nobody who did not sign, whomever policies
-    and lists let in. `name` is the operation's."""
+    """Reject an anonymous request that S3 forbids regardless of policies and ACLs.
+
+    `name` is the name of the operation. Raises AccessDenied or InvalidRequest.
+    """
     message = _NOT_ANONYMOUS.get(name)
     if message is not None:
         raise S3Error(ErrorCode.ACCESS_DENIED, message)
@@ -432,14 +463,14 @@ def refuse_of_anonymous(request: S3Request, name: str) -> None:
 
 
 def demand_service(principal: Principal) -> None:
-    """For what concerns no bucket that exists. Raises AccessDenied."""
+    """Raise AccessDenied unless the caller may run this ListBuckets or CreateBucket request."""
     admission = admission_of(principal)
     assert admission is not None
     admission.to_service()
 
 
 def demand_service_too(principal: Principal, action: str) -> None:
-    """The same for what such a request does besides. Raises AccessDenied."""
+    """Raise AccessDenied unless the caller may perform an additional action of CreateBucket."""
     admission = admission_of(principal)
     if admission is not None:
         admission.to_service(action)

@@ -1,4 +1,4 @@
-"""Identifies the caller by access key: account root, user or session."""
+"""Looks up the account root, user or session that an access key belongs to."""
 
 from gateway.metadata.identities.accounts import Identity
 from gateway.metadata.store import Metadata
@@ -7,7 +7,7 @@ from gateway.s3.message import S3Request
 
 
 def session_token_of(request: S3Request) -> str | None:
-    """The token that comes with temporary credentials, wherever the signature is."""
+    """Return the session token from the request's headers or query string, if there is one."""
     token = request.headers.get("x-amz-security-token")
     if token is None and request.query:
         query = request.query
@@ -16,7 +16,10 @@ def session_token_of(request: S3Request) -> str | None:
 
 
 async def identify(metadata: Metadata, access_key: str, token: str | None) -> Identity:
-    """Raises S3Error (InvalidAccessKeyId, InvalidToken), SessionExpired and what reading raises."""
+    """Return the principal and secret key for an access key and optional session token.
+
+    Raises S3Error (InvalidAccessKeyId, InvalidToken), SessionExpired, or a metadata store error.
+    """
     if token is None:
         identity = await metadata.identity(access_key)
         if identity is None:

@@ -1,4 +1,4 @@
-"""The condition keys of S3 requests, looked up when a policy asks for them.
+"""Computes the policy condition keys of an S3 request on demand.
 
 Sources: IAM User Guide, "AWS global condition context keys"; Service Authorization Reference,
 "Condition keys for Amazon S3".
@@ -53,34 +53,35 @@ _OF_NEW_OBJECTS: Final = (
     *("x-amz-tagging", "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date"),
     "x-amz-object-lock-legal-hold",
 )
-"""Headers that a client sends when it begins an upload, and not with its parts."""
+"""Headers that a client sends with CreateMultipartUpload but not with the upload's parts."""
 _EXISTING_TAG: Final = "s3:existingobjecttag/"
 _REQUEST_TAG: Final = "s3:requestobjecttag/"
 _PRINCIPAL_TAG: Final = "aws:principaltag/"
 _BUCKET_TAG: Final = "aws:requesttag/"
 _CREATE_BUCKET: Final = "s3:CreateBucket"
 _MAKING_BUCKETS: Final = frozenset({_CREATE_BUCKET, "s3:TagResource"})
-"""Actions that a request with a CreateBucketConfiguration comes to."""
+"""Policy actions that are checked for a request with a CreateBucketConfiguration body."""
 _FORM_DATE: Final = "x-amz-date"
-"""When a form was signed. PostObject makes a header of the field; version 2 has none."""
+"""The signing time of a SigV4 form. PostObject copies the form field into this header."""
 _SOURCE_VERSION: Final = "?versionId="
 _DAY_MS: Final = 24 * 60 * 60 * 1000
 _PREPARING: Final = frozenset({"uploads", "partNumber"})
-"""Arguments of what needs s3:PutObject, and makes no object yet."""
+"""Query parameters of requests that need s3:PutObject but do not create an object yet."""
 
 
 def begun_with(request: S3Request) -> tuple[tuple[str, str], ...]:
-    """What a request that begins an upload says of the object, as policies may ask about it."""
+    """Return the CreateMultipartUpload headers that policies may test on later requests."""
     told = ((name, request.told(name)) for name in _OF_NEW_OBJECTS)
     return tuple((name, value) for name, value in told if value is not None)
 
 
 @dataclass(frozen=True, slots=True)
 class RequestConditionKeys:
-    """Implements `gateway.domain.policy.access_request.Facts` for one request and the object it finds.
+    """Provides the values of policy condition keys for one request and the object it addresses.
 
-    `prefix` stands for the query's own where the question is whether a key may be listed. `action` is
-    what is asked. `begun` are the headers with which the upload was begun that the request goes on with.
+    `prefix` overrides the query's prefix when checking whether a key may be listed. `action` is the
+    policy action being checked. `begun` holds the CreateMultipartUpload headers of the upload that
+    the request continues.
     """
 
     request: S3Request
@@ -95,7 +96,7 @@ class RequestConditionKeys:
     begun: Mapping[str, str] | None = None
 
     def values(self, key: str) -> Sequence[str] | None:
-        """The values of a condition key; None when the request has no such key."""
+        """Return the values of a condition key, or None if the request does not have the key."""
         if key.startswith(_EXISTING_TAG):
             return _one(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
         if key.startswith(_REQUEST_TAG):
@@ -123,14 +124,14 @@ class RequestConditionKeys:
         return self.request.told(name)
 
     def _told_by_update(self, name: str) -> str | None:
-        """What UpdateObjectEncryption says in its document, and writes in a header."""
+        """Return the value that an UpdateObjectEncryption body gives for an encryption header."""
         asked = self.request
         if name not in (ENCRYPTION, KEY_ID) or not asked.key or "encryption" not in asked.query:
             return None
         try:
             update = parse_encryption_update(asked.document)
         except S3Error:
-            return None  # refused as soon as it is decoded
+            return None  # the operation rejects the body when it decodes it
         return update.key_arn or None if name == KEY_ID else KMS
 
     def _request_tags(self) -> Tags:
@@ -142,26 +143,26 @@ class RequestConditionKeys:
         try:
             return tuple(parse_tagging(self.request.document))
         except (S3Error, ValueError):
-            return ()  # refused as soon as it is decoded
+            return ()  # the operation rejects the body when it decodes it
 
     def lock(self) -> tuple[str | None, str | None]:
-        """The retention that the request sets: its mode, and the date when it ends."""
+        """Return the retention mode and the retain-until date that the request sets."""
         if "retention" not in self.request.query:
             until = self._header("x-amz-object-lock-retain-until-date")
             return self._header("x-amz-object-lock-mode"), until
         try:
             retention = parse_retention(self.request.document)
         except S3Error:
-            return None, None  # refused as soon as it is decoded
+            return None, None  # the operation rejects the body when it decodes it
         return (None, None) if retention is None else (retention[0], format_iso8601(retention[1]))
 
     def retention_days(self) -> Sequence[str] | None:
-        """How many days from now that retention ends; a day that has begun counts."""
+        """Return the number of days until the requested retention ends, rounded up."""
         until_ms = parse_iso8601(self.lock()[1] or "")
         return None if until_ms is None else (str(-((self._now_ms - until_ms) // _DAY_MS)),)
 
     def legal_hold(self) -> str | None:
-        """ON or OFF, as the request sets it."""
+        """Return the legal hold status that the request sets: ON, OFF or None."""
         if "legal-hold" not in self.request.query:
             return self._header("x-amz-object-lock-legal-hold")
         try:
@@ -170,45 +171,47 @@ class RequestConditionKeys:
             return None
 
     def creates_object(self) -> Sequence[str] | None:
-        """Whether there is an object afterwards, of what needs s3:PutObject."""
+        """Return whether an s3:PutObject request creates an object, as a condition value."""
         if self.action != "s3:PutObject":
             return None
         return ("false",) if _PREPARING & self.request.query.keys() else ("true",)
 
     def _new_bucket(self) -> BucketConfiguration:
-        """What is asked for a new bucket; nothing of any other request."""
+        """Return the configuration of a CreateBucket request, or an empty one for other
+        requests.
+        """
         if self.action in _MAKING_BUCKETS:
-            with suppress(S3Error):  # refused as soon as it is decoded
+            with suppress(S3Error):  # the operation rejects the body when it decodes it
                 return parse_create_bucket(self.request.document)
         return BucketConfiguration()
 
     def location(self) -> Sequence[str] | None:
-        """The region that is asked for a new bucket."""
+        """Return the location constraint of a CreateBucket request."""
         if self.action != _CREATE_BUCKET:
             return None
         return _text(self._new_bucket().location_constraint or "")
 
     def bucket_tag_keys(self) -> Sequence[str] | None:
-        """The keys of the tags that a new bucket gets."""
+        """Return the tag keys of a CreateBucket request."""
         return tuple(key for key, _ in self._new_bucket().tags) or None
 
     def inventory_fields(self) -> Sequence[str] | None:
-        """What an inventory is to tell beside each object's name."""
+        """Return the optional fields of the inventory configuration that the request sets."""
         if self.action != "s3:PutInventoryConfiguration":
             return None
         asked, known = self.request, frozenset(OPTIONAL_FIELDS)
         try:
             found = parse_inventory(asked.document, asked.query.get("id", ""), known)
         except S3Error:
-            return None  # refused as soon as it is decoded; or one is deleted
+            return None  # a delete request, or a body that the operation will reject
         return found["fields"] or None
 
     def request_tag_keys(self) -> Sequence[str] | None:
-        """The keys of the tags that the request sets."""
+        """Return the keys of the object tags that the request sets."""
         return tuple(key for key, _ in self._request_tags()) or None
 
     def copy_source(self) -> Sequence[str] | None:
-        """bucket/key of a copy's source."""
+        """Return the source of a copy as "bucket/key"."""
         value = self._header("x-amz-copy-source")
         if value is None:
             return None
@@ -217,7 +220,7 @@ class RequestConditionKeys:
         return (unquote_plus(text).lstrip("/"),)
 
     def signature(self) -> tuple[str, str]:
-        """(version, where it was) of the request's signature; empty for an unsigned one."""
+        """Return the signature version and authentication type, both empty if anonymous."""
         if not self.principal.access_key:
             return "", ""
         query, authorization = self.request.query, self.request.headers.get("authorization", "")
@@ -231,7 +234,7 @@ class RequestConditionKeys:
         return version, "REST-HEADER"
 
     def signature_age(self) -> Sequence[str] | None:
-        """Milliseconds since a presigned URL or a form was signed; version 2 does not tell."""
+        """Return the age in milliseconds of a presigned URL or form. SigV2 always yields 0."""
         version, where = self.signature()
         if version == "AWS":
             return ("0",)
@@ -246,7 +249,7 @@ class RequestConditionKeys:
         return self.now_ns // 1_000_000
 
     def principal_type(self) -> str:
-        """Account, User, AssumedRole or Anonymous."""
+        """Return the value of aws:PrincipalType: Account, User, AssumedRole or Anonymous."""
         if not self.principal.access_key:
             return "Anonymous"
         if self.principal.role_arn:
@@ -306,15 +309,15 @@ _RULES: Final[dict[str, Callable[[RequestConditionKeys], Sequence[str] | None]]]
     "aws:principalaccount": lambda facts: (
         (facts.principal.account_id,) if facts.principal.access_key else None
     ),
-    # Policies deny "all but services" and "sessions from before" by these.
+    # Policies use these keys to deny all callers except services, and to revoke old sessions.
     "aws:principalisawsservice": lambda facts: ("false",) if facts.principal.access_key else None,
     "aws:viaawsservice": lambda facts: ("false",),
     "aws:multifactorauthpresent": lambda facts: (
         None if facts.principal.session is None else ("false",)
     ),
     "aws:tokenissuetime": _issued,
-    # Not AWS's: tells temporary credentials from lasting ones, as users of Ceph's gateway know it.
+    # A Ceph RGW extension that distinguishes temporary from long-term credentials.
     "sts:authentication": lambda facts: ("false" if facts.principal.session is None else "true",),
     "aws:principaltype": lambda facts: (facts.principal_type(),),
 }
-"""Keys that are neither a header nor a query argument."""
+"""Functions that compute the condition keys that are not a header or a query parameter."""

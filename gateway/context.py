@@ -1,4 +1,4 @@
-"""The ports and settings that a gateway process hands to every operation."""
+"""The services and settings that a gateway process passes to every operation."""
 
 from dataclasses import dataclass
 
@@ -10,11 +10,11 @@ from placement.runtime.clock import Clock, Randomness
 
 @dataclass(frozen=True, slots=True)
 class Encryption:
-    """Where keys come from, and what the operator decided.
+    """The key services and the operator's encryption settings.
 
-    `store_keys` serve SSE-S3 and encryption at rest, `kms` SSE-KMS. `at_rest`: what nobody asked to
-    encrypt is encrypted all the same. `customer_keys_over_http`: keys of clients are taken from
-    other hosts without TLS too.
+    `store_keys` provides keys for SSE-S3 and encryption at rest, and `kms` for SSE-KMS. With
+    `at_rest`, objects are encrypted even if no client requested it. With `customer_keys_over_http`,
+    SSE-C keys are accepted from remote hosts without TLS.
     """
 
     store_keys: KeyService
@@ -25,7 +25,7 @@ class Encryption:
 
 @dataclass(slots=True)
 class Context:
-    """One per process. Handlers see ports, never adapters."""
+    """The per-process dependencies of operation handlers, which see only interfaces."""
 
     metadata: Metadata
     objects: Objects
@@ -33,16 +33,18 @@ class Context:
     randomness: Randomness
     region: str
     encryption: Encryption | None = None
-    """None: this process has no keys, requests to encrypt are refused."""
+    """None if this process has no keys, in which case requests for encryption are rejected."""
 
     @property
     def encrypts_everything(self) -> bool:
-        """Whether objects are encrypted all the same that neither requests nor buckets ask for."""
+        """Whether objects are encrypted even if neither the request nor the bucket requires it."""
         return bool(self.metadata.quotas.settings.default_encryption) or (
             self.encryption is not None and self.encryption.at_rest
         )
 
     @property
     def default_encryption(self) -> str:
-        """What buckets without a rule of their own have, by the store's settings: AES256, or ""."""
+        """The store-wide encryption for buckets without their own rule: "AES256", or "" for
+        none.
+        """
         return self.metadata.quotas.settings.default_encryption

@@ -1,7 +1,10 @@
-"""Checks that logs and inventories of one bucket may be written to another.
+"""Checks that one bucket's access logs and inventory reports may be written to another bucket.
 
-Source: S3 User Guide, "Enabling Amazon S3 server access logging" and "Granting permissions for Amazon S3
-Inventory": the target's policy lets the service. Here whoever may write there himself needs no policy.
+In AWS, the destination bucket's policy must allow the delivery service. Ostraka also accepts a
+caller who may write to the destination directly.
+
+Source: S3 User Guide, "Enabling Amazon S3 server access logging" and "Granting permissions for
+Amazon S3 Inventory".
 """
 
 from collections.abc import Sequence
@@ -19,7 +22,7 @@ _WRITING: Final = "s3:PutObject"
 
 
 class _Facts:
-    """What a policy may ask about a service that writes what it knows of `source`."""
+    """The condition keys of a service that delivers logs or reports about the `source` bucket."""
 
     def __init__(self, service: str, source: BucketEntry) -> None:
         self._told = {
@@ -31,7 +34,6 @@ class _Facts:
         }
 
     def values(self, key: str) -> Sequence[str] | None:
-        """The value of a condition key."""
         found = self._told.get(key)
         return None if found is None else (found,)
 
@@ -39,7 +41,7 @@ class _Facts:
 def demand_target(
     principal: Principal, service: str, source: BucketEntry, target: BucketEntry, key: str
 ) -> None:
-    """Raises AccessDenied unless who asks, or the service itself, may write such a key there."""
+    """Raise AccessDenied unless the caller or the delivery service may write `key` to `target`."""
     if may(principal, target, _WRITING, key):
         return
     resource = f"arn:aws:s3:::{target.name}/{key}"

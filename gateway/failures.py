@@ -1,4 +1,4 @@
-"""Turns whatever a request failed with into an error that S3 knows; notes bugs and lost data."""
+"""Converts a request's exception to an S3 error, and logs bugs and unreadable data."""
 
 import logging
 
@@ -12,7 +12,7 @@ log = logging.getLogger("ostraka.gateway")
 
 
 def refusal_of(http: HttpRequest, error: Exception) -> S3Error:
-    """The error as one of S3's. Bugs and data that cannot be read are logged and noted."""
+    """Convert an exception to an S3Error. Log bugs and unreadable data, and flag them on `http`."""
     if isinstance(error, S3Error):
         return error
     if isinstance(error, BodyTooLargeError):
@@ -20,7 +20,7 @@ def refusal_of(http: HttpRequest, error: Exception) -> S3Error:
     known = to_s3_error(error)
     if known is not None and isinstance(error, DataUnreadable | ObjectRecordDamaged):
         http.met_unreadable = True
-        log.warning("request %s: data cannot be read: %s", http.request_id, error)
+        log.warning("request %s: cannot read stored data: %s", http.request_id, error)
     elif known is None or known.code is ErrorCode.INTERNAL_ERROR:
         http.met_bug = True
         log.error("request %s failed", http.request_id, exc_info=error)

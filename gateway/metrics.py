@@ -1,6 +1,6 @@
-"""Request counters of a gateway process, cheap enough for every request.
+"""Request counters of a gateway process, cheap enough to update on every request.
 
-The admin process collects one snapshot from each worker and adds them up (`ops/monitoring/metrics.py`).
+The admin process collects a snapshot from each worker and sums them (`ops.monitoring.metrics`).
 """
 
 from bisect import bisect_left
@@ -13,29 +13,29 @@ LATENCY_BOUNDS_SECONDS = (
 
 
 class Histogram(msgspec.Struct, array_like=True):
-    """Counts by upper bound (the last one is +Inf) and the sum of what was observed."""
+    """A latency histogram: one count per upper bound (the last is +Inf) and the sum of all
+    values.
+    """
 
     counts: list[int]
     total: float = 0.0
 
     @classmethod
     def empty(cls) -> "Histogram":
-        """All zero."""
         return cls([0] * (len(LATENCY_BOUNDS_SECONDS) + 1))
 
     def observe(self, value: float) -> None:
-        """Count one value."""
         self.counts[bisect_left(LATENCY_BOUNDS_SECONDS, value)] += 1
         self.total += value
 
     def add(self, other: "Histogram") -> None:
-        """Add another process's counts."""
+        """Add another histogram's counts to this histogram."""
         self.counts = [a + b for a, b in zip(self.counts, other.counts, strict=True)]
         self.total += other.total
 
 
 class OperationCounts(msgspec.Struct, array_like=True):
-    """One operation's totals. `codes` maps "200" or an S3 error code to requests."""
+    """Request totals for one S3 operation. `codes` counts requests by status or S3 error code."""
 
     codes: dict[str, int]
     latency: Histogram
@@ -45,7 +45,7 @@ class OperationCounts(msgspec.Struct, array_like=True):
 
 
 class DriveReads(msgspec.Struct, array_like=True):
-    """Shards that a process read from a drive by itself, without asking its owner."""
+    """Totals of the shard reads that a process made directly from a drive, bypassing its node."""
 
     reads: int = 0
     read_bytes: int = 0
@@ -53,8 +53,10 @@ class DriveReads(msgspec.Struct, array_like=True):
 
 
 class RequestCounts(msgspec.Struct, array_like=True):
-    """A gateway process's snapshot. `drive_reads` by the drive's id in hexadecimal; `instance`
-    differs for every process that ever ran."""
+    """A snapshot of one gateway process's request counters.
+
+    `drive_reads` is keyed by hexadecimal drive ID. `instance` is unique to each run of a process.
+    """
 
     operations: dict[str, OperationCounts] = {}
     inflight: int = 0
@@ -66,12 +68,12 @@ class RequestCounts(msgspec.Struct, array_like=True):
     instance: bytes = b""
     slowed_commits: int = 0
     refused_commits: int = 0
-    """Because of the backlog of garbage."""
+    """Commits rejected because of the garbage collection backlog."""
     unreadable_reads: int = 0
-    """Requests for data that cannot be read."""
+    """Requests that failed because the stored data could not be read."""
 
     def operation(self, name: str) -> OperationCounts:
-        """The counts of an operation, made at its first request. Names come from the registry."""
+        """Return the counters for an operation in the registry, creating them on first use."""
         counts = self.operations.get(name)
         if counts is None:
             counts = OperationCounts({}, Histogram.empty(), Histogram.empty())
@@ -79,7 +81,7 @@ class RequestCounts(msgspec.Struct, array_like=True):
         return counts
 
     def add(self, other: "RequestCounts") -> None:
-        """Add another process's snapshot."""
+        """Add another process's snapshot to this snapshot."""
         for name, theirs in other.operations.items():
             ours = self.operation(name)
             for code, count in theirs.codes.items():

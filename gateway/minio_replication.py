@@ -1,11 +1,11 @@
-"""Translates requests of MinIO servers that replicate to this store.
+"""Translates the requests of MinIO servers that replicate to this store.
 
-Versions that a MinIO server brings are taken as those of another Ostraka store are. MinIO names a version
-by a UUID, and tells the nanosecond in which it was made: from both follows an id of ours, so that versions
-keep their order and their dates, and are there once however often they are sent. Large objects come as
-uploads, whose beginning tells the UUID and whose end the time.
+Versions from MinIO are stored like replicas from another Ostraka store. MinIO identifies a version
+by a UUID and sends its creation time in nanoseconds. The local version ID is derived from both, so
+versions keep their order and dates, and a version that is sent twice is stored once. Large objects
+arrive as multipart uploads: the first request carries the UUID and the last carries the time.
 
-Sources: MinIO's client for Go, `AdvancedPutOptions` and `AdvancedRemoveOptions`; MinIO's documentation,
+Sources: MinIO's Go client, `AdvancedPutOptions` and `AdvancedRemoveOptions`; MinIO's documentation,
 "Healthcheck API".
 """
 
@@ -34,20 +34,23 @@ _TIME: Final = re.compile(
 
 
 def is_health_probe(request: S3Request) -> bool:
-    """Whether a request that nobody signed is MinIO's question whether a server is there. It refuses to
-    replicate to one that does not say so, and many a container's health check asks it."""
+    """Return whether an anonymous request is a MinIO health probe.
+
+    MinIO replicates only to servers that respond to the probe, and many container health checks use
+    it too.
+    """
     return (
         request.bucket == "minio" and request.key in _HEALTH and request.method in ("GET", "HEAD")
     )
 
 
 def translate_request(request: S3Request) -> None:
-    """Say in our own words which version a request brings. Those without a time bring none: they begin
-    an upload, send a part of it, or end a version.
+    """Translate MinIO's replication headers into Ostraka's replica header, in place.
 
-    MinIO tells the time with deletes, too. Those that speak of no delete marker end the version that
-    they name. The others make a marker, or end one that is there: they keep its name (DeleteObject
-    looks which). Raises InvalidArgument.
+    Requests without a modification time create no version: they start an upload, send a part or
+    delete a version. MinIO also sends a time with deletes. A delete without the delete-marker
+    header removes the specified version. Other deletes create a delete marker or remove an existing
+    one, so they keep their versionId and DeleteObject decides. Raises InvalidArgument.
     """
     text = request.headers.get(_MODIFIED)
     is_delete = request.method == "DELETE"
@@ -55,7 +58,7 @@ def translate_request(request: S3Request) -> None:
         return
     order = _nanoseconds(text)
     random = source_version(request)
-    if not random:  # of the end of an upload, or of a null version
+    if not random:  # CompleteMultipartUpload, or a null version
         told = request.headers.get(_ETAG, "").encode() + order.to_bytes(8, "big")
         random = sha256(told).digest()[:RANDOM_SIZE_BYTES]
     if not is_delete:
@@ -65,7 +68,7 @@ def translate_request(request: S3Request) -> None:
 
 
 def source_version(request: S3Request) -> bytes:
-    """The UUID of the version that a MinIO server brings by a request, as 16 bytes; b"" for none."""
+    """Return the 16-byte UUID of the version that a MinIO request replicates, or b"" if none."""
     version = request.query.get(_VERSION, "")
     if SENT_BY_MINIO not in request.headers or not is_foreign(version):
         return b""
@@ -73,7 +76,9 @@ def source_version(request: S3Request) -> bytes:
 
 
 def named_anew(cause: Cause, source_version: bytes) -> Cause:
-    """The cause of an upload's end, which knows by its beginning which version it brings."""
+    """Return `cause` with a replica version ID built from the UUID saved when the upload
+    started.
+    """
     if cause.replica is None or not source_version:
         return cause
     version_id = id_at(order_of(cause.replica.version_id), source_version)
@@ -81,7 +86,7 @@ def named_anew(cause: Cause, source_version: bytes) -> Cause:
 
 
 def _nanoseconds(text: str) -> int:
-    """Since 1970, of a time in RFC 3339's form. Servers tell that of their own time zone."""
+    """Parse an RFC 3339 time, in any time zone, into nanoseconds since the epoch."""
     found = _TIME.fullmatch(text)
     try:
         seconds = -1 if found is None else timegm(strptime(found[1], "%Y-%m-%dT%H:%M:%S"))

@@ -1,4 +1,4 @@
-"""An S3 operation as a value: what it matches, the permission it needs and its handler."""
+"""The description of an S3 operation: the requests it matches, its permission and its handler."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -18,7 +18,10 @@ Out = TypeVar("Out")
 
 
 class Resource(StrEnum):
-    """What the path names. Of text, whose hash Python keeps: each request is looked up by it."""
+    """The kind of resource that a request path addresses.
+
+    This is a StrEnum because strings cache their hash, and the router hashes it for every request.
+    """
 
     SERVICE = "service"
     BUCKET = "bucket"
@@ -27,10 +30,11 @@ class Resource(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """Method, resource, and the query arguments and headers that must be present.
+    """The method, resource, query parameters and headers that select an operation.
 
-    An entry "list-type=2" demands that value, "events=s3:*" one that begins so, "uploads" mere presence. Rows are ranked by how much
-    they require; two rows of equal rank that both match answer InvalidArgument.
+    The entry "list-type=2" requires that value, "events=s3:*" requires a prefix, and "uploads"
+    requires only presence. The match with the most requirements wins. A tie is an InvalidArgument
+    error.
     """
 
     method: str
@@ -41,46 +45,51 @@ class Match:
 
 @dataclass(frozen=True, slots=True)
 class Operation(Generic[In, Out]):
-    """One row of the registry. `name` is S3's own and labels logs and metrics.
+    """An entry in the registry of S3 operations.
 
-    `document_limit_bytes` > 0: the body is read whole (and its checksums verified) before `decode`;
-    `document_is_judged`: of who signed, also before it is known whether he may: policies ask about it.
-    `permission` is the policy action. Authorisation: the pipeline gives the principal an admission
-    (`gateway.authorization`) unless it is plainly the owner; handlers read buckets and objects
-    through `Context.metadata`, which asks it about what was read. `length_required`: a body without Content-Length
-    is refused. `body_checksums` is false where x-amz-checksum-* describe something else than the
-    request's body (CompleteMultipartUpload: the object). `authenticates_itself`: the body says who
-    asks (PostObject's form), so anonymous requests reach `handle`, which demands a proof before it
-    acts, and then sets the request's principal and key. `handle_now` is for requests without a body
-    that are plainly the caller's own: the same as `handle` without waiting, or None, and then nothing
-    was done.
+    The pipeline attaches an authorizer (`gateway.authorization`) to the principal unless the
+    request is on the owner fast path. Handlers read buckets and objects through `Context.metadata`,
+    which calls the authorizer on what it has read.
     """
 
     name: str
+    """S3's name for the operation, used as the label in logs and metrics."""
     match: Match
     permission: str
+    """The policy action that the operation requires."""
     decode: Callable[[S3Request], In]
     handle: Callable[["Context", In], Awaitable[Out]]
     encode: Callable[[Out], S3Response]
     document_limit_bytes: int = 0
+    """If positive, the whole body is read and verified before `decode` runs."""
     document_is_judged: bool = False
+    """Policies can test the body, so a signed request's body is read before authorization."""
     length_required: bool = False
+    """Reject a request without Content-Length."""
     body_checksums: bool = True
+    """False if x-amz-checksum-* headers do not describe the body (CompleteMultipartUpload)."""
     authenticates_itself: bool = False
+    """The body carries the credentials (PostObject), so anonymous requests reach `handle`. The
+    handler verifies them before acting, and sets the request's principal and key."""
     handle_now: Callable[["Context", In], Out | None] | None = None
+    """A synchronous `handle` for requests without a body on the owner fast path. It returns None,
+    with no side effects, if it would have to wait."""
 
 
 AnyOperation = Operation[Any, Any]
 
 
 def principal_of(request: S3Request) -> Principal:
-    """Who asks; the pipeline has put somebody there, be it the anonymous principal."""
+    """Return the request's principal, which is the anonymous principal for an unsigned request."""
     assert request.principal is not None
     return request.principal
 
 
 def cause_of(request: S3Request, event: str) -> Cause:
-    """What notifications tell of a change that the request makes. Raises InvalidArgument."""
+    """Describe the request's change for event notifications and replication.
+
+    Raises InvalidArgument if the replica header is malformed.
+    """
     principal = principal_of(request)
     identity = principal.user_id or principal.account_id
     replica, told = None, request.headers.get(REPLICA_HEADER)

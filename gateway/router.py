@@ -1,4 +1,4 @@
-"""Finds the operation that a request matches, the most specific first."""
+"""Routes a request to the most specific operation that matches it."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
@@ -18,15 +18,18 @@ _PLAIN_ARGUMENTS: Final = frozenset(
         *("AWSAccessKeyId", "Expires", "Signature", "allow-unordered"),
     }
 )
-"""Arguments that qualify a request and may be empty; other names without a value may be subresources,
-and one that is not offered must not become an operation on the resource itself."""
+"""Ordinary query parameters, which may be empty.
+
+Any other parameter without a value may be a subresource. A request for an unsupported subresource
+must not be executed on the resource itself.
+"""
 
 _READS: Final = ("GET", "HEAD")
 _NOT_OF_KEYS: Final = {
     "uploads": "Key is not expected for the GET method ?uploads subresource",
     "versions": "There is no such thing as the ?versions sub-resource for a key",
 }
-"""S3's words to who lists a key as if it were a bucket."""
+"""S3's error messages for listing subresources that are requested on an object key."""
 
 
 class _Row(NamedTuple):
@@ -35,18 +38,18 @@ class _Row(NamedTuple):
     headers: tuple[tuple[str, str | None], ...]
     name: str
     operation: AnyOperation | None
-    """None: known to S3, not offered here."""
+    """None for an S3 operation that Ostraka does not support."""
 
     def matches(self, query: Mapping[str, str], headers: Mapping[str, str]) -> bool:
         return _holds(self.query, query) and _holds(self.headers, headers)
 
 
 class _Plain(NamedTuple):
-    """What a request without arguments asks for, as nearly all do, if it has none of the headers."""
+    """The route for requests with no query and no routing header, which is the common case."""
 
     row: _Row
     headers: frozenset[str]
-    """Those that other rows require."""
+    """Headers that select a different route."""
 
 
 def _holds(required: tuple[tuple[str, str | None], ...], present: Mapping[str, str]) -> bool:
@@ -58,7 +61,7 @@ def _holds(required: tuple[tuple[str, str | None], ...], present: Mapping[str, s
 
 
 def _begins(found: str, value: str) -> bool:
-    """Whether the value is a pattern that demands only how the other begins."""
+    """Return whether `value` is a pattern ending in "*" whose prefix matches `found`."""
     return value.endswith("*") and found.startswith(value[:-1])
 
 
@@ -78,7 +81,7 @@ def _requirement(text: str) -> tuple[str, str | None]:
 
 
 class Router:
-    """Built once from the registry; refuses two rows with the same requirements."""
+    """Maps requests to operations. No two operations may have the same requirements."""
 
     def __init__(
         self,
@@ -99,7 +102,7 @@ class Router:
                 frozenset(match.headers),
             )
             other = seen.setdefault(identity, name)
-            assert other == name, f"{other} and {name} require the same"
+            assert other == name, f"{other} and {name} match the same requests"
             groups.setdefault((match.method, match.resource), []).append(
                 _row(match, name, operation)
             )
@@ -127,9 +130,9 @@ class Router:
         query: Mapping[str, str],
         headers: Mapping[str, str],
     ) -> AnyOperation:
-        """The operation of a request.
+        """Return the operation that matches a request.
 
-        Raises NotImplemented, MethodNotAllowed, InvalidArgument (two subresources at once).
+        Raises NotImplemented, MethodNotAllowed, or InvalidArgument for conflicting subresources.
         """
         if key is not None:
             resource = Resource.OBJECT
@@ -151,11 +154,11 @@ class Router:
     def _refuse_subresources(
         self, method: str, resource: Resource, query: Mapping[str, str]
     ) -> None:
-        """Raises NotImplemented for names without a value that ask for something.
+        """Raise NotImplemented if the query names an unsupported subresource.
 
-        Of reads these are S3's subresources alone. It passes over all else: web pages add a word or
-        a time to the URLs of files, to get past caches. A write may ask for a subresource that is
-        newer than this program, and would overwrite or delete the object.
+        Reads reject only known S3 subresources, because web pages append arbitrary cache-busting
+        parameters to URLs. Writes reject every unknown parameter without a value: it may be a
+        subresource newer than this program, and ignoring it would overwrite or delete the object.
         """
         for name, value in query.items():
             if value or name in _PLAIN_ARGUMENTS or name.startswith("X-Amz-"):
@@ -168,7 +171,7 @@ class Router:
     def _best(
         self, method: str, resource: Resource, query: Mapping[str, str], headers: Mapping[str, str]
     ) -> _Row:
-        """The row that requires most of what the request has."""
+        """Return the matching route that has the most requirements."""
         best: _Row | None = None
         for row in self._groups.get((method, resource), ()):
             if best is not None and row.rank < best.rank:
@@ -201,7 +204,7 @@ def _no_row(method: str, resource: Resource, query: Mapping[str, str]) -> S3Erro
 
 
 def _refuse_stray_arguments(query: Mapping[str, str]) -> None:
-    """Half an UploadPart, or a write to a version, must not become a write of the object."""
+    """Reject an incomplete UploadPart or a PUT to a version, which must not run as PutObject."""
     for name, without in (
         ("uploadId", " without partNumber"),
         ("partNumber", " without uploadId"),

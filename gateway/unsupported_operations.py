@@ -1,7 +1,7 @@
-"""S3 operations that are not supported. The router answers NotImplemented for them.
+"""Unsupported S3 operations, for which the router returns NotImplemented.
 
-Without these rows a request like `PUT /bucket/key?retention` would be taken for PutObject. A row is
-taken out when its operation is offered, be it in part. Source: the S3 API's service model.
+Without these entries, a request such as `PUT /bucket/key?annotation` would be routed to PutObject.
+Remove an entry when its operation is implemented, even in part. Source: the S3 API's service model.
 """
 
 from typing import Final, NamedTuple
@@ -10,7 +10,7 @@ from gateway.operation import Match, Resource
 
 
 class UnsupportedOperation(NamedTuple):
-    """An operation of S3 by name, and what selects it."""
+    """The name of an unsupported S3 operation and the requests that select it."""
 
     name: str
     match: Match
@@ -68,7 +68,7 @@ ALIASES: Final = {
     "PutBucketLifecycle": "PutBucketLifecycleConfiguration",
     "PutBucketNotification": "PutBucketNotificationConfiguration",
 }
-"""Older names of the same requests."""
+"""Maps deprecated operation names to the current names of the same requests."""
 
 ELSEWHERE: Final = frozenset({"ListDirectoryBuckets", "WriteGetObjectResponse"})
-"""Operations of other endpoints than a region's."""
+"""Operations that AWS serves on endpoints other than the regional S3 endpoint."""

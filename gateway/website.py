@@ -1,6 +1,7 @@
-"""The website port: serves buckets as websites to anonymous readers.
+"""The website endpoint, which serves buckets as static websites to anonymous readers.
 
-The bucket is BUCKET in a host BUCKET.DOMAIN of the domains that are served, else the host itself.
+For a host BUCKET.DOMAIN under a configured domain, the bucket is BUCKET. For any other host, the
+bucket name is the host name.
 """
 
 import html
@@ -32,21 +33,22 @@ from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 
 WEBSITE: Final = "Website"
-"""Label of the website port's requests in logs and metrics."""
+"""The operation label for website requests in logs and metrics."""
 _READS: Final = {operation.match.method: operation for operation in OPERATIONS}
 _HOST: Final = re.compile(r"[a-z0-9][a-z0-9._-]{1,253}")
 
 
 class WebsitePort:
-    """The application behind the website port of one process."""
+    """The application that serves the website port of one gateway process."""
 
     def __init__(self, context: Context, *, domains: Sequence[str]) -> None:
         self._context = context
         self._domains = tuple(domain.lower() for domain in domains)
 
     async def __call__(self, http: HttpRequest) -> S3Response:
-        """Answer one request; errors are pages. The bucket's rules tell browsers which other websites may
-        use an answer."""
+        """Handle one request, rendering errors as HTML pages and applying the bucket's CORS
+        rules.
+        """
         http.operation = WEBSITE
         try:
             response = await self._answer(http)
@@ -68,7 +70,7 @@ class WebsitePort:
         http.bucket = bucket
         if _HOST.fullmatch(bucket) is None:
             raise S3Error(ErrorCode.NO_SUCH_BUCKET, details={"BucketName": bucket})
-        # Browsers send a plus as it is, and S3's websites take it so; its API reads a space.
+        # S3 websites treat "+" in a path literally, whereas the S3 API decodes it as a space.
         path = raw_path.replace(b"+", b"%2B")
         key = locate(b"/" + bucket.encode() + path, "").key or ""
         http.key = key
@@ -92,7 +94,7 @@ class WebsitePort:
             return await self._instead(http, website, key, refusal)
 
     async def _document(self, http: HttpRequest, key: str) -> S3Response:
-        """The object, or where it says that it is, whatever part of it or conditions are asked for."""
+        """Return the object, or its redirect, which takes precedence over ranges and conditions."""
         moved = _moved(await self._read(http, "HEAD", key, {}))
         if moved is not None:
             return moved
@@ -101,7 +103,7 @@ class WebsitePort:
     async def _instead(
         self, http: HttpRequest, website: Website, key: str, refusal: S3Error
     ) -> S3Response:
-        """What is answered when the document cannot be: a redirect, or the page for errors."""
+        """Return a redirect or an error page for a document that could not be served."""
         status = refusal.code.status
         missing = refusal.code in (ErrorCode.NO_SUCH_KEY, ErrorCode.ACCESS_DENIED)
         if missing and key and not key.endswith("/"):
@@ -123,7 +125,7 @@ class WebsitePort:
                 refusal_of(http, error)
             else:
                 http.error_code = refusal.code.code
-                moved = _moved(page)  # S3 follows the word of the page for errors, too
+                moved = _moved(page)  # S3 also follows a redirect set on the error document
                 if moved is not None:
                     return moved
                 page.status = status
@@ -133,7 +135,7 @@ class WebsitePort:
     async def _read(
         self, http: HttpRequest, method: str, key: str, headers: dict[str, str]
     ) -> S3Response:
-        """An object of the bucket as somebody who did not sign reads it."""
+        """Read an object from the bucket as an anonymous caller."""
         request = S3Request(
             method=method,
             bucket=http.bucket,
@@ -152,18 +154,18 @@ class WebsitePort:
             self._context, request, ANONYMOUS, operation.permission, name=operation.name
         )
         asked = operation.decode(request)
-        request.principal = None  # its admission refers to the request: a cycle
+        request.principal = None  # break the reference cycle through the authorizer
         return operation.encode(await operation.handle(self._context, asked))
 
 
 def _moved(found: S3Response) -> S3Response | None:
-    """The redirect of an object that says that it is elsewhere."""
+    """Return a redirect if the object has a website redirect location, otherwise None."""
     target = dict(found.headers).get(WEBSITE_REDIRECT)
     return None if target is None else S3Response(MOVED, [("Location", target)])
 
 
 def _is_readers(name: str) -> bool:
-    """Headers that a browser sends of itself; no signatures, no keys."""
+    """Return whether a header is passed on to the read. Signatures and keys are not."""
     return not name.startswith("x-amz-") and name != "authorization"
 
 
@@ -180,7 +182,7 @@ def _redirect(http: HttpRequest, rule: RoutingRule, key: str) -> S3Response:
 
 
 def _page(http: HttpRequest, refusal: S3Error) -> S3Response:
-    """A page of our own that says what was refused."""
+    """Render the built-in HTML page for an error."""
     http.error_code = refusal.code.code
     status = refusal.code.status
     title = f"{status} {HTTPStatus(status).phrase}"

@@ -1,1 +1,1 @@
-"""The S3 protocol without I/O."""
+"""The S3 wire protocol, implemented without I/O."""

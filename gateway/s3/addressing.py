@@ -1,4 +1,4 @@
-"""Parses bucket, key and query arguments from the raw path and the Host header."""
+"""Parses the bucket, key and query parameters from the request target and the Host header."""
 
 import re
 from collections.abc import Sequence
@@ -11,13 +11,15 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
 
 MAX_KEY_BYTES: Final = 1024
-"""Longest object key in UTF-8. Source: S3 User Guide, "Naming Amazon S3 objects"."""
+"""Maximum size of an object key in UTF-8. Source: S3 User Guide, "Naming Amazon S3 objects"."""
 MAX_QUERY_ARGUMENTS: Final = 128
-"""Bound on query arguments; S3's richest request has about twenty."""
+"""Maximum number of query parameters. No S3 request needs more than about twenty."""
 
 
 class Address(msgspec.Struct, frozen=True, gc=False):
-    """What a request points at. `virtual_host`: the bucket came from the Host header."""
+    """The bucket and key of a request. `virtual_host` is true if the Host header named the
+    bucket.
+    """
 
     bucket: str | None
     key: str | None
@@ -26,26 +28,26 @@ class Address(msgspec.Struct, frozen=True, gc=False):
 
 _SERVICE: Final = Address(None, None)
 _PERCENT: Final = ord("%")
-"""As a number: to look for bytes in bytes, Python first tries whether they are one."""
+"""An int, because `x in bytes` tries to treat x as an int first, which makes bytes slower."""
 _PLUS: Final = ord("+")
 _BAD_ESCAPE: Final = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 
 
 def split_target(target: bytes) -> tuple[bytes, bytes]:
-    """Raw path and raw query (without "?") of an origin-form request target."""
+    """Split an origin-form request target into the raw path and the raw query (without "?")."""
     path, _, query = target.partition(b"?")
     return path, query
 
 
 def locate(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> Address:
-    """The bucket and key of a request. Raises InvalidURI, KeyTooLongError.
+    """Return the bucket and key of a request. Raises InvalidURI or KeyTooLongError.
 
-    `host` is the Host header; `domains` are lower-case names under which `bucket.domain` is a
-    bucket. Nothing is normalised: `//`, `.` and `..` are parts of a key like any other.
+    `host` is the Host header. `domains` are the lowercase domains for virtual-hosted-style
+    requests. The path is not normalized: `//`, `.` and `..` are ordinary parts of a key.
     """
     if raw_path[:1] != b"/":
         raise S3Error(ErrorCode.INVALID_URI)
-    if _PLUS in raw_path:  # S3 decodes paths as it does a form's fields, where `+` is a space
+    if _PLUS in raw_path:  # S3 decodes "+" in a path as a space, as in form fields
         raw_path = raw_path.replace(b"+", b" ")
     path = decode_escapes(raw_path)
     bucket = bucket_of_host(host, domains) if domains else None
@@ -56,7 +58,7 @@ def locate(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> Address:
         bucket, _, key = path[1:].partition("/")
         virtual_host = False
         if not bucket:
-            if key:  # "//key" names a bucket without a name
+            if key:  # "//key" has an empty bucket name
                 raise S3Error(ErrorCode.INVALID_URI)
             return _SERVICE
     if not key:
@@ -67,7 +69,7 @@ def locate(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> Address:
 
 
 def demand_key_length(key: str) -> None:
-    """KeyTooLongError for a key that no object can have."""
+    """Raise KeyTooLongError if the key exceeds the maximum size."""
     size_bytes = len(key.encode())
     if size_bytes > MAX_KEY_BYTES:
         raise S3Error(
@@ -77,9 +79,11 @@ def demand_key_length(key: str) -> None:
 
 
 def bucket_of_host(host: str, domains: Sequence[str]) -> str | None:
-    """The bucket in a virtual-host name, or None when the host is none of ours or a bare domain."""
+    """Return the bucket in a virtual-hosted-style host, or None if it is under none of
+    `domains`.
+    """
     name = host.lower()
-    if name[-1:] != "]":  # an IPv6 literal without a port
+    if name[-1:] != "]":  # an IPv6 literal without a port ends in "]"
         head, colon, port = name.rpartition(":")
         if colon and (port.isdigit() or not port):
             name = head
@@ -89,14 +93,14 @@ def bucket_of_host(host: str, domains: Sequence[str]) -> str | None:
             return None
         if name.endswith(domain) and name[-len(domain) - 1 : -len(domain)] == ".":
             label = name[: -len(domain) - 1]
-            # Below two domains, one of which is below the other, the longer one counts.
+            # If the host is under two nested domains, the longer domain wins.
             if bucket is None or len(label) < len(bucket):
                 bucket = label
     return bucket or None
 
 
 def object_url(request: S3Request) -> str:
-    """Where the object that a request makes can be read."""
+    """Return the URL of the object that the request creates."""
     assert request.key is not None
     scheme = "https" if request.secure else "http"
     path = quote(request.key, safe="/-_.~")
@@ -106,9 +110,10 @@ def object_url(request: S3Request) -> str:
 
 
 def parse_query(raw_query: bytes) -> dict[str, str]:
-    """Decoded arguments; the first of a repeated name counts, "+" is a space.
+    """Decode a query string. "+" is a space, and the first value of a repeated name wins.
 
-    Raises InvalidURI for broken escapes or text that is not UTF-8, InvalidArgument for too many.
+    Raises InvalidURI for malformed escapes or invalid UTF-8, and InvalidArgument for too many
+    parameters.
     """
     if not raw_query:
         return {}
@@ -130,7 +135,7 @@ def parse_query(raw_query: bytes) -> dict[str, str]:
 
 
 def decode_escapes(raw: bytes, *, keep_escapes: bool = False) -> str:
-    """Percent-decoded UTF-8 text; InvalidURI when it is not that."""
+    """Decode percent-encoded UTF-8. Raises InvalidURI if the input is malformed."""
     if _PERCENT in raw:
         if _BAD_ESCAPE.search(raw) is not None:
             raise S3Error(ErrorCode.INVALID_URI)
@@ -151,7 +156,7 @@ _RESERVED_SUFFIXES: Final = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-
 
 
 def is_bucket_name(name: str) -> bool:
-    """Whether a general purpose bucket may be created under this name.
+    """Return whether the name is valid for a new general purpose bucket.
 
     Source: S3 User Guide, "General purpose bucket naming rules".
     """
@@ -167,16 +172,19 @@ def is_bucket_name(name: str) -> bool:
 
 
 def regional_namespace(name: str) -> tuple[str, str] | None:
-    """(account id, region) of the namespace that a bucket's name lies in, if it is one of an account:
-    only that account may create buckets in it. Source: S3 User Guide, "Namespaces for general purpose
-    buckets".
+    """Return (account ID, region) if the bucket name is in an account regional namespace.
+
+    Only that account may create such a bucket. Source: S3 User Guide, "Namespaces for general
+    purpose buckets".
     """
     match = _REGIONAL_NAME.fullmatch(name)
     return None if match is None else (match[1], match[2])
 
 
 def was_ever_bucket_name(name: str) -> bool:
-    """Whether S3 looks for a bucket of this name at all: until 2018 the rules were laxer, and those
-    buckets are still there. Source: S3 User Guide, "General purpose bucket naming rules".
+    """Return whether the name is valid under the looser rules that S3 used until 2018.
+
+    S3 still looks up buckets with such names. Source: S3 User Guide, "General purpose bucket naming
+    rules".
     """
     return _OLD_BUCKET_NAME.fullmatch(name) is not None

@@ -9,7 +9,7 @@ from gateway.s3.message import S3Request
 Claim = sigv4.Claim | sigv2.Claim
 
 TEMPORARY: Final = "ASIA"
-"""How access keys of sessions begin."""
+"""The prefix of temporary access keys."""
 
 _MECHANISMS: Final = (
     "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query "
@@ -18,10 +18,10 @@ _MECHANISMS: Final = (
 
 
 def parse_claim(request: S3Request, *, region: str) -> Claim | None:
-    """The request's claim, or None when it is anonymous.
+    """Parse the request's signature without verifying it. Return None if the request is anonymous.
 
-    Nothing is verified yet: `claim.access_key` names the secret to look up (InvalidAccessKeyId when there is none), then
-    `claim.verify(secret, now)` returns a `Verified` or raises.
+    The caller looks up the secret for `claim.access_key` (InvalidAccessKeyId if there is none) and
+    then calls `claim.verify(secret, now)`, which returns a `Verified` or raises.
     """
     authorization = request.headers.get("authorization")
     query = request.query
@@ -44,7 +44,7 @@ def parse_claim(request: S3Request, *, region: str) -> Claim | None:
             ErrorCode.NOT_IMPLEMENTED, "This signature algorithm is not implemented by this server."
         )
     else:
-        # The value may be another scheme's password: it is not repeated.
+        # Do not echo the value, which may be a password for another scheme.
         raise S3Error(
             ErrorCode.INVALID_ARGUMENT,
             "Unsupported Authorization Type",
@@ -67,7 +67,7 @@ def _query_claim(request: S3Request, region: str) -> Claim:
     if "X-Amz-Signature" in query:
         raise S3Error(
             ErrorCode.AUTHORIZATION_QUERY_PARAMETERS_ERROR,
-            "X-Amz-Signature needs the X-Amz-Algorithm parameter.",
+            "X-Amz-Signature requires the X-Amz-Algorithm parameter.",
         )
     claim = sigv2.parse_query(request)
     if "x-amz-security-token" in query:
@@ -76,6 +76,6 @@ def _query_claim(request: S3Request, region: str) -> Claim:
 
 
 def demand_temporary(access_key: str) -> None:
-    """InvalidToken when a session's token comes with an access key that is not a session's."""
+    """Raise InvalidToken unless the access key that came with a session token is temporary."""
     if not access_key.startswith(TEMPORARY):
         raise S3Error(ErrorCode.INVALID_TOKEN)

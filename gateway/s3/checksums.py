@@ -1,4 +1,4 @@
-"""S3 checksums: algorithms, headers, running digests and checksums over parts."""
+"""S3 checksums: algorithms, headers, running digests and multipart checksums."""
 
 import binascii
 import hashlib
@@ -18,13 +18,13 @@ Combine = Callable[[int, int, int], int]
 
 
 class Hash(Protocol):
-    """What hashlib's and xxhash's hashes have in common."""
+    """The interface shared by hashlib and xxhash objects."""
 
     def update(self, data: memoryview | bytes, /) -> None:
-        """Feed bytes."""
+        """Add bytes to the hash."""
 
     def digest(self) -> bytes:
-        """The hash of the bytes so far."""
+        """Return the hash of the bytes added so far."""
 
 
 _SIZES_BYTES: Final = {
@@ -42,7 +42,7 @@ _SIZES_BYTES: Final = {
 
 
 class ChecksumAlgorithm(StrEnum):
-    """The additional checksums of S3. The value is S3's name.
+    """An S3 additional checksum algorithm, with S3's name as its value.
 
     Source: S3 User Guide, "Checking object integrity in Amazon S3".
     """
@@ -66,7 +66,7 @@ class ChecksumAlgorithm(StrEnum):
         self.is_crc = text.startswith("CRC")
 
     def decode(self, value: str) -> bytes:
-        """Raw bytes of a header's or element's base64 value; InvalidRequest when it is invalid."""
+        """Decode a base64 checksum of this algorithm. Raises InvalidRequest if it is invalid."""
         raw = decode_base64(value)
         if raw is None or len(raw) != self.size_bytes:
             raise S3Error(ErrorCode.INVALID_REQUEST, f"Value for {self.header} header is invalid.")
@@ -74,7 +74,7 @@ class ChecksumAlgorithm(StrEnum):
 
 
 class ChecksumType(StrEnum):
-    """What a multipart object's checksum covers: the parts' checksums, or the bytes."""
+    """Whether a multipart object's checksum covers the part checksums or the object's bytes."""
 
     COMPOSITE = "COMPOSITE"
     FULL_OBJECT = "FULL_OBJECT"
@@ -102,11 +102,11 @@ _HASHES: Final[dict[ChecksumAlgorithm, Callable[[], Hash]]] = {
     ChecksumAlgorithm.XXHASH3: xxhash.xxh3_64,
     ChecksumAlgorithm.XXHASH128: xxhash.xxh3_128,
 }
-"""Those beside the CRCs and SHA-256. Digests of xxHash are in its canonical form, big-endian."""
+"""Hash constructors, except for the CRCs and SHA-256. xxHash digests are big-endian (canonical)."""
 
 
 def decode_base64(value: str) -> bytes | None:
-    """The bytes of strict base64, or None. Bits that belong to no byte must be 0, as at AWS."""
+    """Decode strict base64, or return None if it is invalid. As in AWS, unused bits must be 0."""
     try:
         raw = binascii.a2b_base64(value, strict_mode=True)
     except ValueError:
@@ -115,15 +115,14 @@ def decode_base64(value: str) -> bytes | None:
 
 
 def encode_base64(value: bytes) -> str:
-    """Base64 text as S3's headers carry it."""
     return b64encode(value).decode("ascii")
 
 
 class Digests:
-    """Running digests over one body, in two halves that two threads may feed at the same time.
+    """The running digests of one body, in two groups that two threads may update concurrently.
 
-    `update_md5` feeds MD5; `update_rest` everything else: the additional checksum and, when the
-    client signed the payload, its SHA-256. Each half must see all bytes in order.
+    `update_md5` updates MD5. `update_rest` updates the additional checksum and, for a signed
+    payload, SHA-256. Each method must see all bytes in order.
     """
 
     __slots__ = ("_crc", "_crc_update", "_hash", "_md5", "_sha256", "algorithm")
@@ -144,21 +143,20 @@ class Digests:
         )
         hash_maker = _HASHES.get(algorithm) if algorithm is not None else None
         if algorithm is ChecksumAlgorithm.MD5 and md5:
-            hash_maker = None  # One MD5 serves for both.
+            hash_maker = None  # The ETag's MD5 doubles as the checksum.
         self._hash = hash_maker() if hash_maker is not None else None
 
     def update(self, buffer: memoryview | bytes) -> None:
-        """Feed everything (small bodies)."""
+        """Update all digests in the calling thread. This is meant for small bodies."""
         self.update_md5(buffer)
         self.update_rest(buffer)
 
     def update_md5(self, buffer: memoryview | bytes) -> None:
-        """Feed MD5."""
         if self._md5 is not None:
             self._md5.update(buffer)
 
     def update_rest(self, buffer: memoryview | bytes) -> None:
-        """Feed the checksum and the payload's SHA-256."""
+        """Update the additional checksum and the payload's SHA-256."""
         if self._sha256 is not None:
             self._sha256.update(buffer)
         if self._crc_update is not None:
@@ -168,18 +166,18 @@ class Digests:
 
     @property
     def md5(self) -> bytes:
-        """MD5 so far: the ETag of a plain object."""
-        assert self._md5 is not None, "MD5 was not asked for"
+        """The MD5 of the bytes so far, which is the ETag of an unencrypted single-part object."""
+        assert self._md5 is not None, "MD5 was not requested"
         return self._md5.digest()
 
     @property
     def payload_sha256(self) -> bytes | None:
-        """SHA-256 so far, or None when nobody asked for it."""
+        """The SHA-256 of the bytes so far, or None if it was not requested."""
         return None if self._sha256 is None else self._sha256.digest()
 
     @property
     def checksum(self) -> bytes | None:
-        """Raw bytes of the additional checksum so far, or None without an algorithm."""
+        """The raw additional checksum of the bytes so far, or None if there is no algorithm."""
         if self.algorithm is None:
             return None
         if self._crc_update is not None:
@@ -193,7 +191,6 @@ class Digests:
 
 
 def checksum_of(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:
-    """The checksum of bytes at hand."""
     digests = Digests(algorithm, md5=False)
     digests.update_rest(data)
     result = digests.checksum
@@ -202,12 +199,12 @@ def checksum_of(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:
 
 
 def composite(algorithm: ChecksumAlgorithm, parts: Iterable[bytes]) -> bytes:
-    """The checksum of the parts' checksums; its text form ends with "-N"."""
+    """Return the composite checksum of a multipart object, computed over its part checksums."""
     return checksum_of(algorithm, b"".join(parts))
 
 
 def full_object(algorithm: ChecksumAlgorithm, parts: Sequence[tuple[bytes, int]]) -> bytes:
-    """The CRC of the whole object from (CRC, size in bytes) of its parts, without its bytes."""
+    """Compute a multipart object's full-object CRC from each part's (CRC, size in bytes)."""
     combine = _CRC_COMBINE[algorithm]
     total = 0
     for value, size_bytes in parts:
@@ -217,13 +214,13 @@ def full_object(algorithm: ChecksumAlgorithm, parts: Sequence[tuple[bytes, int]]
 
 
 def format_checksum(value: bytes, parts: int = 0) -> str:
-    """Base64 text, with "-N" for a composite of N parts."""
+    """Format a checksum as base64, with the suffix "-N" for a composite checksum of N parts."""
     text = encode_base64(value)
     return f"{text}-{parts}" if parts else text
 
 
 def algorithm_named(name: str) -> ChecksumAlgorithm:
-    """The algorithm of that name (case does not matter); InvalidRequest for any other name."""
+    """Return the algorithm with this case-insensitive name. Raises InvalidRequest if unknown."""
     algorithm = ALGORITHM_BY_NAME.get(name.strip().upper())
     if algorithm is None:
         raise S3Error(
@@ -237,9 +234,10 @@ def algorithm_named(name: str) -> ChecksumAlgorithm:
 def upload_checksum(
     headers: Mapping[str, str],
 ) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
-    """What CreateMultipartUpload's x-amz-checksum-algorithm and -type ask for, if anything.
+    """Return the checksum algorithm and type that CreateMultipartUpload requests, if any.
 
-    CRC64NVME is full object only; other CRCs default to composite, and hashes are nothing else.
+    CRC64NVME supports only FULL_OBJECT. Other CRCs default to COMPOSITE, and hashes support only
+    COMPOSITE.
     """
     kind = headers.get("x-amz-checksum-type")
     name = headers.get("x-amz-checksum-algorithm")
@@ -269,7 +267,7 @@ def upload_checksum(
 
 
 def checksum_type(value: str | None) -> ChecksumType | None:
-    """The value of an x-amz-checksum-type header; InvalidRequest when it is no such type."""
+    """Parse an x-amz-checksum-type header. Raises InvalidRequest for an unknown type."""
     if value is None:
         return None
     try:
@@ -281,7 +279,10 @@ def checksum_type(value: str | None) -> ChecksumType | None:
 
 
 def header_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str] | None:
-    """The one x-amz-checksum-* value header, as (algorithm, text); InvalidRequest for several."""
+    """Return (algorithm, base64 value) of the request's x-amz-checksum-* header, if it has one.
+
+    Raises InvalidRequest if there are several or the algorithm is unknown.
+    """
     named = [name for name in headers if name.startswith("x-amz-checksum-")]
     if not named:
         return None
@@ -302,8 +303,10 @@ _OTHER_CHECKSUM_HEADERS: Final = frozenset(
 
 
 def trailer_algorithm(headers: Mapping[str, str]) -> ChecksumAlgorithm | None:
-    """The algorithm that x-amz-trailer announces, if any; InvalidRequest for other trailers and for
-    several. Commas may follow it, as at AWS."""
+    """Return the checksum algorithm that x-amz-trailer declares, if any.
+
+    As in AWS, trailing commas are allowed. Raises InvalidRequest for other or multiple trailers.
+    """
     announced = headers.get("x-amz-trailer")
     if announced is None:
         return None

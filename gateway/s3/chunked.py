@@ -1,12 +1,11 @@
-"""Decodes aws-chunked bodies: chunk sizes, signatures and trailers. No I/O.
+"""Decodes aws-chunked bodies (chunk sizes, signatures and trailers) without I/O.
+
+aws-chunked is distinct from HTTP's chunked transfer coding, which has already been removed. The
+decoder is as lenient as AWS: the final line break may be missing, data after it is ignored, and the
+last of several trailers with the same name wins. Malformed framing raises IncompleteBody.
 
 Source: S3 API Reference, "Signature Calculations for the Authorization Header: Transferring Payload
-in Multiple Chunks" and "… including trailing headers". Not to be confused with HTTP's own chunked
-transfer coding, which is undone before.
-
-What AWS forgives is forgiven here too: the last line break may be missing, whatever follows it is
-passed over, the last of several equal trailers counts. Framing that cannot be read is an
-IncompleteBody.
+in Multiple Chunks" and "… including trailing headers".
 """
 
 import hashlib
@@ -39,12 +38,14 @@ _SIGNATURE_PARAMETER: Final = "chunk-signature"
 
 
 class ChunkedDecoder:
-    """Feed it raw bytes with `decode_into`, or let bytes of the current chunk be received in place
-    and report them with `account`.
+    """An incremental decoder for an aws-chunked body.
 
-    Data is handed out before its chunk's signature is checked (chunks may be of any size and are
-    not gathered); so a body counts as received only once `done` is true. Raises S3Error:
-    SignatureDoesNotMatch, IncompleteBody, InvalidChunkSizeError, MalformedTrailerError.
+    Pass raw bytes to `decode_into`, or receive the current chunk's data in place and report it with
+    `account`. Chunks can be of any size and are not buffered, so data is returned before its
+    signature is checked. A body is valid only once `done` is true.
+
+    Raises S3Error: SignatureDoesNotMatch, IncompleteBody, InvalidChunkSizeError or
+    MalformedTrailerError.
     """
 
     def __init__(self, decoded_size_bytes: int, verified: Verified, trailer: str | None) -> None:
@@ -52,9 +53,9 @@ class ChunkedDecoder:
         assert form in (STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
         self.trailers: dict[str, str] = {}
         self.chunk_left_bytes = 0
-        """Bytes of the current chunk's data still to come; while 0, lines of framing are due."""
+        """Data bytes remaining in the current chunk. When 0, the decoder expects a framing line."""
         self.done = False
-        """The closing empty line has been read and everything has been checked."""
+        """True once the final empty line has been read and all checks have passed."""
         self._signed = form != STREAMING_UNSIGNED_TRAILER
         self._trailer_signed = form == STREAMING_SIGNED_TRAILER
         self._trailer = trailer
@@ -64,7 +65,8 @@ class ChunkedDecoder:
         self._previous = verified.seed_signature
         self._decoded_size_bytes = self._undeclared_bytes = decoded_size_bytes
         self._handle_line: Callable[[ChunkedDecoder, bytes], None] = ChunkedDecoder._start_chunk
-        # Not bound: a decoder that refers to itself would wait for the collector of cycles.
+        # `_handle_line` is unbound to avoid a reference cycle, which would delay freeing the
+        # decoder.
         self._partial = b""
         self._chunk_signature = ""
         self._chunks = 0
@@ -73,7 +75,7 @@ class ChunkedDecoder:
         self._trailer_lines = 0
 
     def decode_whole(self, raw: bytes) -> bytes:
-        """All data of a raw body that is all there; nothing was decoded before."""
+        """Decode a complete raw body in one call. The decoder must not have been used yet."""
         data = self._decode_single(raw)
         if data is None:
             target = bytearray(min(self._undeclared_bytes, len(raw)))
@@ -84,8 +86,10 @@ class ChunkedDecoder:
         return data
 
     def _decode_single(self, raw: bytes) -> bytes | None:
-        """The same of what small bodies look like: one signed chunk and the last one, no trailers.
-        None: it looks otherwise."""
+        """Decode the usual small body: one signed data chunk, the final chunk and no trailers.
+
+        Return None if the body has any other form.
+        """
         if not self._signed or self._trailer_signed:
             return None
         head = _SIGNED_LINE.match(raw)
@@ -105,10 +109,10 @@ class ChunkedDecoder:
         return data
 
     def decode_into(self, source: memoryview, target: memoryview) -> tuple[int, int]:
-        """Decode as much as possible; (bytes consumed, bytes produced).
+        """Decode as much as possible, and return (bytes consumed, bytes produced).
 
-        Stops when the source is used up, or at data when the target is full; framing between chunks
-        and all that follows the last one is consumed as far as the source holds it.
+        Decoding stops when the source is exhausted, or when data remains and the target is full.
+        Framing and anything after the last chunk are consumed even if the target is full.
         """
         position = produced = 0
         size_bytes = len(source)
@@ -131,7 +135,7 @@ class ChunkedDecoder:
         return position, produced
 
     def account(self, piece: memoryview) -> None:
-        """Bytes of the current chunk (at most `chunk_left_bytes`) were received elsewhere."""
+        """Record data of the current chunk (at most `chunk_left_bytes`) that was read in place."""
         assert len(piece) <= self.chunk_left_bytes
         if self._signed:
             self._chunk_hash.update(piece)
@@ -142,8 +146,10 @@ class ChunkedDecoder:
             self._handle_line = ChunkedDecoder._end_chunk
 
     def finish(self) -> None:
-        """The raw body has ended: IncompleteBody unless the decoder is done, or lacks no more than
-        the last line break."""
+        """Signal the end of the raw body.
+
+        Raises IncompleteBody if more than the final line break is missing.
+        """
         if self.done:
             return
         if self._partial or self._handle_line is not ChunkedDecoder._handle_trailer_line:
@@ -151,7 +157,7 @@ class ChunkedDecoder:
         self._finish_trailers()
 
     def _take_line(self, source: memoryview, position: int) -> tuple[bytes | None, int]:
-        """The next line without its end, or None when the source ends before it does."""
+        """Return the next line (None if incomplete), without CRLF, and the new source position."""
         held_bytes = len(self._partial)
         room = MAX_LINE_BYTES - held_bytes
         window = self._partial + bytes(source[position : position + room])
@@ -179,7 +185,7 @@ class ChunkedDecoder:
             self._handle_line = ChunkedDecoder._handle_trailer_line
             return
         if self._last_size_bytes < MIN_CHUNK_BYTES:
-            # AWS names the chunk at which it notices, and the size of the one before.
+            # AWS reports the number of this chunk and the size of the previous one.
             raise S3Error(
                 ErrorCode.INVALID_CHUNK_SIZE,
                 details={"Chunk": str(self._chunks), "BadChunkSize": str(self._last_size_bytes)},
@@ -193,7 +199,7 @@ class ChunkedDecoder:
             self._chunk_hash = hashlib.sha256()
 
     def _signature_in(self, parameter: str) -> str:
-        """The signature that a chunk's head tells: its one parameter."""
+        """Extract the signature from a chunk header's only parameter."""
         name, _, signature = parameter.partition("=")
         signature = signature.strip(" \t")
         if signature and name.strip(" \t") != _SIGNATURE_PARAMETER:
@@ -208,7 +214,7 @@ class ChunkedDecoder:
         self._handle_line = ChunkedDecoder._start_chunk
 
     def _incomplete(self, size_bytes: int) -> S3Error:
-        """The chunks, with one more of this size, do not hold what was announced."""
+        """Return the error for a length mismatch, counting one more chunk of `size_bytes`."""
         provided = self._decoded_size_bytes - self._undeclared_bytes + size_bytes
         return incomplete(provided, self._decoded_size_bytes)
 
@@ -261,7 +267,7 @@ class ChunkedDecoder:
 
 
 def incomplete(provided_bytes: int, expected_bytes: int) -> S3Error:
-    """IncompleteBody that tells how many bytes came and how many were announced."""
+    """Return an IncompleteBody error that reports the received and the declared size."""
     return S3Error(
         ErrorCode.INCOMPLETE_BODY,
         details={

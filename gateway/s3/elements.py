@@ -1,6 +1,6 @@
-"""Strict, bounded parsing of XML elements, without entities.
+"""Strict, bounded parsing of XML elements, with entities disabled.
 
-What is off raises MalformedXML with a reason.
+Invalid input raises MalformedXML with a reason.
 """
 
 from collections.abc import Collection
@@ -14,18 +14,18 @@ MAX_ELEMENTS: Final = 100_000
 
 
 def malformed(reason: str) -> S3Error:
-    """MalformedXML, with what is wrong for whoever looks at the answer."""
+    """Return a MalformedXML error whose Reason element explains what is wrong."""
     return S3Error(ErrorCode.MALFORMED_XML, details={"Reason": reason})
 
 
 def parse(text: bytes, *roots: str) -> "etree._Element":
-    """The document's root element, which has one of these names.
+    """Parse an XML document and return its root element, whose name must be one of `roots`.
 
-    AWS accepts its own namespace, another one, or none: compare names with `name_of`. Depth is
-    bounded by libxml2 (256) and by the readers below, which refuse nested leaves.
+    AWS accepts any namespace or none, so compare names with `name_of`. Depth is limited by libxml2
+    (256) and by the functions in this module, which reject children in text elements.
     """
     if text.count(b"<") > 2 * MAX_ELEMENTS:
-        raise malformed("the document holds too many elements")
+        raise malformed("the document contains too many elements")
     parser = etree.XMLParser(
         resolve_entities=False,
         no_network=True,
@@ -48,30 +48,31 @@ def parse(text: bytes, *roots: str) -> "etree._Element":
 
 
 def name_of(node: "etree._Element") -> str:
-    """An element's name without its namespace."""
+    """Return an element's name without its namespace."""
     tag: object = node.tag
-    if not isinstance(tag, str):  # lxml gives entities, comments and instructions a function
+    # in lxml, the tag of an entity, comment or instruction is a function
+    if not isinstance(tag, str):
         raise malformed("only elements are allowed")
     return tag.rpartition("}")[2]
 
 
 def text_of(leaf: "etree._Element") -> str:
-    """The text of an element that holds nothing else."""
+    """Return the text of an element, which must have no children."""
     if len(leaf):
-        raise malformed(f"{name_of(leaf)} holds text")
+        raise malformed(f"{name_of(leaf)} must contain only text")
     return leaf.text or ""
 
 
 def boolean(text: str) -> bool:
-    """`true` or `false`, in any case."""
+    """Parse `true` or `false`, ignoring case."""
     value = text.strip().lower()
     if value not in ("true", "false"):
-        raise malformed("not a boolean")
+        raise malformed("expected true or false")
     return value == "true"
 
 
 def children_of(parent: "etree._Element", known: Collection[str]) -> dict[str, "etree._Element"]:
-    """The children by name: each at most once, none but those known."""
+    """Return an element's children by name, rejecting repeated and unknown names."""
     found: dict[str, etree._Element] = {}
     for child in parent:
         name = name_of(child)
@@ -82,18 +83,20 @@ def children_of(parent: "etree._Element", known: Collection[str]) -> dict[str, "
 
 
 def conditions_of(parent: "etree._Element", known: Collection[str]) -> list["etree._Element"]:
-    """What a Filter asks for: one condition at most, or the two or more that its And holds. Only a
-    condition that stands alone is checked to be a known one."""
+    """Return the conditions of a Filter: at most one, or the two or more inside its And element.
+
+    Conditions inside And are not checked against `known`.
+    """
     parts = children_of(parent, {*known, "And"})
     if len(parts) > 1:
-        raise malformed("a Filter holds one condition; an And holds several")
+        raise malformed("a Filter may contain only one condition; use And to combine several")
     if "And" not in parts:
         return list(parts.values())
     if len(parts["And"]) < 2:
-        raise malformed("an And holds two conditions or more")
+        raise malformed("an And must contain at least two conditions")
     return list(parts["And"])
 
 
 def texts_of(parent: "etree._Element", known: Collection[str]) -> dict[str, str]:
-    """The children's texts by name: each at most once, none but those known, none nested."""
+    """Return the text of each child by name, rejecting repeated, unknown and nested elements."""
     return {name: text_of(child) for name, child in children_of(parent, known).items()}

@@ -1,4 +1,4 @@
-"""S3 errors: the table of codes, the exception and its XML."""
+"""S3 error codes, the S3Error exception and the XML error response."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -8,17 +8,17 @@ from gateway.s3.xml import DECLARATION, escape
 
 
 class ClientDisconnected(Exception):
-    """The client went away or stalled past its deadline; there is nobody to answer."""
+    """The client disconnected or timed out, so no response can be sent."""
 
 
 class ErrorCode(Enum):
-    """Every error this gateway can answer with: code, HTTP status, default message.
+    """The errors that the gateway can return, each with a code, HTTP status and default message.
 
-    Source: Amazon S3 API Reference, "Error responses". Several rows share an S3 code where AWS
-    uses one code with different statuses or messages.
+    Several members share an S3 code where AWS uses one code with different statuses or messages.
+    Source: Amazon S3 API Reference, "Error responses".
     """
 
-    # Who is asking
+    # Authentication
     ACCESS_DENIED = ("AccessDenied", 403, "Access Denied")
     REQUEST_EXPIRED = ("AccessDenied", 403, "Request has expired")
     REQUEST_NOT_YET_VALID = ("AccessDenied", 403, "Request is not valid yet")
@@ -74,7 +74,7 @@ class ErrorCode(Enum):
         400,
         "The provided 'x-amz-content-sha256' header does not match what was computed.",
     )
-    # The request as such
+    # General request errors
     INVALID_ARGUMENT = ("InvalidArgument", 400, "Invalid Argument")
     INVALID_REQUEST = ("InvalidRequest", 400, "Invalid Request")
     INVALID_URI = ("InvalidURI", 400, "Couldn't parse the specified URI.")
@@ -264,7 +264,7 @@ class ErrorCode(Enum):
         "The unspecified location constraint is incompatible for the region specific endpoint "
         "this request was sent to.",
     )
-    # Not Amazon's: what Ceph's gateway answers, which clients know. 403 is not tried again by SDKs.
+    # Not an AWS code: clients know it from Ceph RGW. SDKs do not retry a 403.
     QUOTA_EXCEEDED = ("QuotaExceeded", 403, "The quota of the bucket or its account is exceeded.")
     INVALID_BUCKET_OWNER = (
         "InvalidBucketOwnerAWSAccountID",
@@ -391,7 +391,7 @@ class ErrorCode(Enum):
         "have been aborted or completed.",
     )
     NO_SUCH_VERSION = ("NoSuchVersion", 404, "The specified version does not exist.")
-    # Ours
+    # Server errors
     INTERNAL_ERROR = (
         "InternalError",
         500,
@@ -411,10 +411,10 @@ class ErrorCode(Enum):
 
 
 class S3Error(Exception):
-    """An answer to the client. `details` become extra XML elements, `headers` extra headers.
+    """An error response to the client. `details` become XML elements and `headers` HTTP headers.
 
-    `code` INTERNAL_ERROR is for the pipeline alone. 304 and other bodiless statuses are responses,
-    not errors.
+    Only the request pipeline uses INTERNAL_ERROR. Statuses without a body, such as 304, are
+    ordinary responses and not errors.
     """
 
     def __init__(
@@ -433,7 +433,7 @@ class S3Error(Exception):
 
 
 def invalid_argument(name: str, value: str, message: str) -> S3Error:
-    """InvalidArgument that names the culprit, as AWS does in ArgumentName and ArgumentValue."""
+    """Return an InvalidArgument error with ArgumentName and ArgumentValue elements, as AWS does."""
     return S3Error(
         ErrorCode.INVALID_ARGUMENT,
         message,
@@ -444,11 +444,11 @@ def invalid_argument(name: str, value: str, message: str) -> S3Error:
 BODY_REFUSED: Final = (
     "The request included a body. Requests of this type must not include a non-empty body."
 )
-"""S3's message to copies with a body."""
+"""S3's error message for a copy request that has a body."""
 
 
 def not_implemented_header(name: str, *, operation: str = "") -> S3Error:
-    """NotImplemented for a header that asks for something this gateway does not offer."""
+    """Return a NotImplemented error for a header that requests an unsupported feature."""
     return S3Error(
         ErrorCode.NOT_IMPLEMENTED,
         details={"Header": name, **({"Operation": operation} if operation else {})},
@@ -456,7 +456,7 @@ def not_implemented_header(name: str, *, operation: str = "") -> S3Error:
 
 
 def render_error(error: S3Error, resource: str, request_id: str, host_id: str) -> bytes:
-    """The XML body of an error answer (no namespace: AWS uses none for errors)."""
+    """Render the XML body of an error response. Like AWS's errors, it has no namespace."""
     parts = [
         DECLARATION,
         "<Error><Code>",

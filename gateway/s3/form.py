@@ -1,6 +1,7 @@
-"""Parses multipart/form-data uploads of browsers: fields first, then one streamed file.
+"""Parses multipart/form-data browser uploads: the fields first, then one streamed file.
 
-Source: RFC 7578, and S3 User Guide, "Browser-based uploads using POST". Nothing here knows policies.
+POST policies are checked elsewhere. Sources: RFC 7578; S3 User Guide, "Browser-based uploads using
+POST".
 """
 
 import re
@@ -11,9 +12,9 @@ from urllib.parse import unquote
 from gateway.s3.errors import ErrorCode, S3Error
 
 FORM_LIMIT_BYTES: Final = 20 * 1024
-"""Bound of everything but the file's content. Source: S3 API Reference, POST Object."""
+"""Maximum size of a form without the file's content. Source: S3 API Reference, POST Object."""
 BOUNDARY_LIMIT_BYTES: Final = 256
-"""RFC 2046 allows 70; some clients make longer ones."""
+"""RFC 2046 allows 70 bytes, but some clients generate longer boundaries."""
 FILE_FIELD: Final = "file"
 
 _PIECE_BYTES: Final = 4 * 1024
@@ -25,27 +26,26 @@ _ESCAPE: Final = re.compile(r'\\(["\\])')
 
 
 class SizedBody(Protocol):
-    """The request's body: of known size, and an S3Error when it ends before."""
+    """A request body of known size. Reading raises S3Error if the body ends early."""
 
     size_bytes: int
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes only at the end."""
+        """Fill the buffer and return the byte count, which is short only at the end of the body."""
         ...
 
 
 def malformed(reason: str) -> S3Error:
-    """MalformedPOSTRequest."""
+    """Return a MalformedPOSTRequest error whose Reason element explains what is wrong."""
     return S3Error(ErrorCode.MALFORMED_POST_REQUEST, details={"Reason": reason})
 
 
 def is_form(content_type: str) -> bool:
-    """Whether that is a form at all."""
     return content_type.partition(";")[0].strip().lower() == "multipart/form-data"
 
 
 def boundary_of(content_type: str) -> bytes:
-    """The boundary that a form's Content-Type names. Raises MalformedPOSTRequest."""
+    """Return the boundary in a form's Content-Type. Raises MalformedPOSTRequest."""
     _, parameters = _parse_parameters(content_type)
     boundary = parameters.get("boundary", "").encode("latin-1")
     if not 0 < len(boundary) <= BOUNDARY_LIMIT_BYTES or boundary != boundary.strip():
@@ -54,19 +54,19 @@ def boundary_of(content_type: str) -> bytes:
 
 
 def _parse_parameters(text: str) -> tuple[str, dict[str, str]]:
-    """`value; name=word; name="quoted"`: the value, and the parameters by lower-case name."""
+    """Split `value; name=word; name="quoted"` into the value and parameters by lowercase name."""
     value, semicolon, _ = text.partition(";")
     position = len(value)
     parameters: dict[str, str] = {}
     while semicolon and position < len(text) and text[position:].strip("; \t"):
         match = _PARAMETER.match(text, position)
         if match is None:
-            raise malformed("a header's parameters do not parse")
+            raise malformed("a header has malformed parameters")
         position = match.end()
         name = match[1].lower()
         if name in parameters:
-            raise malformed(f"a header has {name} twice")
-        # Only these two escapes: browsers of old send a path with single backslashes.
+            raise malformed(f"a header repeats the parameter {name}")
+        # Undo only \" and \\, because old browsers send paths with unescaped backslashes.
         quoted, word = match[2], match[3]
         parameters[name] = word if quoted is None else _ESCAPE.sub(r"\1", quoted)
     return value.strip().lower(), parameters
@@ -82,44 +82,44 @@ class _State(Enum):
 
 
 class FormParser:
-    """Fed with the form's bytes in any pieces; stops at the file's content, or at the form's end.
+    """An incremental form parser that stops at the file's content or at the end of the form.
 
-    Raises MalformedPOSTRequest, MaxPostPreDataLengthExceededError. `after_file`: a parser of what
-    follows the file's content, which begins right behind its delimiter; a further file raises
+    Raises MalformedPOSTRequest or MaxPostPreDataLengthExceededError. With `after_file`, it parses
+    the data after the file's closing delimiter, and a second file raises
     IncorrectNumberOfFilesInPostRequest.
     """
 
     def __init__(self, boundary: bytes, *, after_file: bool = False) -> None:
         self.fields: list[tuple[str, bytes]] = []
-        """Names in lower case (S3 takes them in any case) and values, in order."""
+        """The fields in order. Names are lowercased, because S3 ignores their case."""
         self.file_name: str | None = None
-        """The file's name as the client gave it; None for a file without any."""
+        """The file name that the client sent, or None if it sent none."""
         self._delimiter = b"\r\n--" + boundary
         self._after_file = after_file
         self._state = _State.DELIMITER if after_file else _State.PREAMBLE
-        # The first delimiter has no line break of its own before it.
+        # The first delimiter is not preceded by a line break, so supply one.
         self._data = bytearray(b"" if after_file else b"\r\n")
         self._form_bytes = 0
         self._name = ""
 
     @property
     def stopped(self) -> bool:
-        """At the file's content or the form's end: feed no more."""
+        """Whether the parser has reached the file or the end of the form and takes no more data."""
         return self._state in (_State.FILE, _State.END)
 
     @property
     def at_file(self) -> bool:
-        """Stopped at the file's content."""
+        """Whether the parser has stopped at the file's content."""
         return self._state is _State.FILE
 
     @property
     def rest(self) -> bytes:
-        """What was fed beyond: the first bytes of the file, or what follows the form."""
+        """The bytes fed but not parsed: the start of the file, or data after the form."""
         assert self.stopped
         return bytes(self._data)
 
     def feed(self, data: bytes) -> None:
-        """Go on with these bytes."""
+        """Parse the next bytes of the form."""
         assert not self.stopped
         self._data += data
         while not self.stopped and self._advance():
@@ -132,7 +132,7 @@ class FormParser:
             )
 
     def _advance(self) -> bool:
-        """One step; False when it needs more bytes."""
+        """Run one parsing step. Return False if more data is needed."""
         match self._state:
             case _State.PREAMBLE | _State.VALUE:
                 return self._to_delimiter()
@@ -169,7 +169,7 @@ class FormParser:
         end = self._data.find(b"\r\n")
         padding = self._data[: len(self._data) - 1 if end < 0 else end]
         if padding.strip(b" \t"):
-            raise malformed("the boundary is followed by something else")
+            raise malformed("the boundary is followed by unexpected data")
         if end < 0:
             return False
         self._take(end)
@@ -177,7 +177,7 @@ class FormParser:
         return True
 
     def _past_headers(self) -> bool:
-        # The line break before the first header is still there, so that a part without any is seen.
+        # The preceding line break is still in the buffer, so a part without headers is found too.
         end = self._data.find(b"\r\n\r\n")
         if end < 0:
             return False
@@ -194,7 +194,7 @@ class FormParser:
 
 
 def _parse_part_headers(block: bytes) -> tuple[str, str | None]:
-    """(name in lower case, file name, if any) of a part."""
+    """Return the lowercase field name and the file name, if any, from a part's headers."""
     try:
         text = block.decode("utf-8")
     except UnicodeDecodeError:
@@ -213,10 +213,11 @@ def _parse_part_headers(block: bytes) -> tuple[str, str | None]:
     kind, parameters = _parse_parameters(disposition)
     field = parameters.get("name", "")
     if kind != "form-data" or not field:
-        raise malformed("a part's Content-Disposition names no form field")
+        raise malformed("a part's Content-Disposition has no form field name")
     file_name = parameters.get("filename")
     extended = parameters.get("filename*")
-    if extended is not None:  # RFC 7578 forbids it; some clients send names beyond ASCII so
+    # RFC 7578 forbids filename*, but some clients use it for non-ASCII names
+    if extended is not None:
         charset, _, encoded = extended.partition("'")
         if charset.lower() == "utf-8":
             file_name = unquote(encoded.partition("'")[2])
@@ -224,11 +225,11 @@ def _parse_part_headers(block: bytes) -> tuple[str, str | None]:
 
 
 class FormFile:
-    """The file's content: a `message.Body` whose size shows only at its end.
+    """The content of a form's file, as a `message.Body` whose size is known only at its end.
 
-    `size_bytes` is what it can be at most. `bounds` are set by whoever knows the policy; reading
-    raises EntityTooLarge as soon as the file passes them, EntityTooSmall at its end, and refuses
-    whatever follows that is no form.
+    `size_bytes` is an upper bound. The caller sets `bounds` from the POST policy. Reading raises
+    EntityTooLarge as soon as the file exceeds them, EntityTooSmall at the end of a short file, and
+    MalformedPOSTRequest if the file is not followed by valid form data.
     """
 
     def __init__(self, body: SizedBody, boundary: bytes, held: bytes, unread_bytes: int) -> None:
@@ -244,7 +245,7 @@ class FormFile:
         self.bounds = (0, self.size_bytes)
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes only at the file's end, 0 after it."""
+        """Fill the buffer and return the byte count, which is short only at the end of the file."""
         if self._ended or not buffer:
             return 0
         count = min(len(self._held), len(buffer))
@@ -252,7 +253,7 @@ class FormFile:
         self._held = self._held[count:]
         if count < len(buffer):
             count += await self._read(buffer[count:])
-        # A delimiter may begin in the buffer's last bytes and end beyond.
+        # A delimiter may straddle the end of the buffer.
         lookahead_bytes = len(self._delimiter) - 1
         if len(self._held) < lookahead_bytes:
             self._held += await self._read_bytes(lookahead_bytes - len(self._held))
@@ -260,20 +261,20 @@ class FormFile:
         position = window.find(self._delimiter)
         if position < 0:
             if count < len(buffer):
-                raise malformed("the form has no end")
+                raise malformed("the form has no closing boundary")
             self._account(count)
             return count
         self._account(position)
         self._ended = True
         behind = position + len(self._delimiter)
-        # All of `held` follows the buffer's bytes; part of it belongs to the delimiter.
+        # `_held` directly follows the buffer, and may start with the rest of the delimiter.
         after = bytes(buffer[behind:count]) + self._held[max(0, behind - count) :]
         await self._read_tail(after)
         self._demand_least()
         return position
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The rest of the file; EntityTooLarge beyond the limit."""
+        """Read the rest of the file. Raises EntityTooLarge if it exceeds the limit."""
         data = bytearray(min(limit_bytes, self.size_bytes) + 1)
         count = await self.read_into(memoryview(data))
         if count > limit_bytes:
@@ -283,7 +284,7 @@ class FormFile:
     def _account(self, count: int) -> None:
         self.received_bytes += count
         if self.received_bytes > self.size_bytes:
-            raise malformed("the form has no end")
+            raise malformed("the form has no closing boundary")
         most = self.bounds[1]
         if self.received_bytes > most:
             raise S3Error(
@@ -306,13 +307,15 @@ class FormFile:
             )
 
     async def _read_tail(self, data: bytes) -> None:
-        """The form's end. Fields after the file are ignored, but they must be such."""
+        """Read to the end of the form. Fields after the file are ignored but must be well
+        formed.
+        """
         parser = FormParser(self._boundary, after_file=True)
         parser.feed(data)
         while not parser.stopped:
             data = await self._read_bytes(_PIECE_BYTES)
             if not data:
-                raise malformed("the form has no end")
+                raise malformed("the form has no closing boundary")
             parser.feed(data)
 
     async def _read(self, buffer: memoryview) -> int:
@@ -341,7 +344,7 @@ async def read_form(body: SizedBody, boundary: bytes) -> tuple[FormParser, FormF
         piece = memoryview(bytearray(min(_PIECE_BYTES, unread_bytes)))
         count = await body.read_into(piece) if piece else 0
         if count == 0:
-            raise malformed("the form has no end")
+            raise malformed("the form has no closing boundary")
         unread_bytes -= count
         parser.feed(bytes(piece[:count]))
     if not parser.at_file:

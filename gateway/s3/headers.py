@@ -9,8 +9,10 @@ from typing import Final, NamedTuple
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 
 MAX_METADATA_BYTES: Final = 2048
-"""Names and values of user metadata together. Source: S3 User Guide, "Working with object
-metadata"."""
+"""Maximum total size of the names and values of user metadata.
+
+Source: S3 User Guide, "Working with object metadata".
+"""
 METADATA_PREFIX: Final = "x-amz-meta-"
 DEFAULT_CONTENT_TYPE: Final = "binary/octet-stream"
 
@@ -24,7 +26,7 @@ _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 — all arithmetic here is 
 
 
 def format_http_date(seconds: int) -> str:
-    """IMF-fixdate (RFC 9110, 5.6.7) of seconds since the epoch."""
+    """Format seconds since the epoch as an IMF-fixdate (RFC 9110, section 5.6.7)."""
     moment = datetime.fromtimestamp(seconds, UTC)
     return (
         f"{_DAYS[moment.weekday()]}, {moment.day:02} {_MONTHS[moment.month - 1]} {moment.year:04}"
@@ -43,10 +45,10 @@ _ASCTIME: Final = re.compile(
 
 
 def parse_http_date(text: str) -> int | None:
-    """Seconds since the epoch of an HTTP date; None when it is none, or before the epoch.
+    """Parse an HTTP date into seconds since the epoch. Return None if invalid or before 1970.
 
-    RFC 9110's three forms, and RFC 5322's numeric zones, which old S3 clients send. The day of the
-    week is not checked.
+    The three RFC 9110 formats are accepted, as are RFC 5322's numeric time zones, which old S3
+    clients send. The day of the week is not checked.
     """
     text = text.strip()
     match = _FIXDATE.fullmatch(text)
@@ -62,7 +64,7 @@ def parse_http_date(text: str) -> int | None:
     if number is None:
         return None
     full_year = int(year)
-    if len(year) == 2:  # RFC 850; the pivot of POSIX
+    if len(year) == 2:  # RFC 850 two-digit year, with the POSIX pivot
         full_year += 1900 if full_year >= 69 else 2000
     try:
         moment = datetime(  # noqa: DTZ001 — the zone is applied below
@@ -78,20 +80,22 @@ def parse_http_date(text: str) -> int | None:
 
 
 def format_iso8601(milliseconds: int) -> str:
-    """The form of dates in S3's XML: `2006-02-03T16:45:09.000Z`."""
+    """Format milliseconds since the epoch as in S3's XML: `2006-02-03T16:45:09.000Z`."""
     moment = _EPOCH + timedelta(milliseconds=milliseconds)
     return moment.isoformat(timespec="milliseconds") + "Z"
 
 
 def format_modified(milliseconds: int) -> str:
-    """When something was made or last written, in S3's XML: in whole seconds, rounded down, as S3
-    has it. So an object's listing and its Last-Modified header tell the same time, which clients
-    (Hadoop's among them) compare."""
+    """Format a creation or modification time for XML, rounded down to whole seconds as in S3.
+
+    Rounding makes a listing agree with the Last-Modified header. Clients such as Hadoop compare the
+    two.
+    """
     return format_iso8601(milliseconds // 1000 * 1000)
 
 
 def parse_iso8601(text: str) -> int | None:
-    """Milliseconds since the epoch of an ISO 8601 date with zone; None when it is none."""
+    """Parse an ISO 8601 time with a zone into milliseconds since the epoch, or None if invalid."""
     try:
         moment = datetime.fromisoformat(text.strip())
         if moment.tzinfo is None:
@@ -104,18 +108,18 @@ def parse_iso8601(text: str) -> int | None:
 
 
 def parse_digits(text: str, digits_max: int) -> int | None:
-    """The number that at most so many decimal digits write; None for all else."""
+    """Parse a string of at most `digits_max` decimal digits. Return None for anything else."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= digits_max else None
 
 
 class ETags(NamedTuple):
-    """The value of If-Match or If-None-Match: `any` for "*", else tags without quotes."""
+    """A parsed If-Match or If-None-Match header: `any` for "*", otherwise the unquoted tags."""
 
     any: bool
     tags: tuple[str, ...] = ()
 
     def match(self, etag: str) -> bool:
-        """Whether an existing object with this tag (no quotes) is among them."""
+        """Return whether the header matches an existing object with this unquoted ETag."""
         return self.any or etag in self.tags
 
 
@@ -123,10 +127,10 @@ _ETAG: Final = re.compile(r'\s*(?:(W/)?"([^"]*)"|([^",\s][^",]*)"?)\s*(?:,|$)')
 
 
 def parse_etags(text: str, *, weak: bool = False) -> ETags:
-    """A list of entity tags. As S3 does, quotes may be missing, the first one also alone.
+    """Parse a list of entity tags. As in S3, both quotes or the opening quote may be missing.
 
-    Weak tags count only when `weak` (If-None-Match compares weakly, RFC 9110 13.1.2). A list that
-    cannot be parsed matches nothing beyond what was read.
+    Weak tags are included only if `weak` is set (If-None-Match uses weak comparison, RFC 9110
+    section 13.1.2). Parsing stops at the first malformed entry.
     """
     text = text.strip()
     if text == "*":
@@ -144,8 +148,10 @@ def parse_etags(text: str, *, weak: bool = False) -> ETags:
 
 
 def range_applies(if_range: str, *, etag: str, modified_ms: int) -> bool:
-    """Whether a Range still means the object that the client has a part of: If-Range names its entity
-    tag, or the very second of its Last-Modified. Weak tags never match (RFC 9110 section 13.1.5)."""
+    """Return whether If-Range matches the object's ETag or its Last-Modified time to the second.
+
+    Weak tags never match (RFC 9110 section 13.1.5).
+    """
     seconds = parse_http_date(if_range)
     if seconds is not None:
         return seconds == modified_ms // 1000
@@ -153,8 +159,12 @@ def range_applies(if_range: str, *, etag: str, modified_ms: int) -> bool:
 
 
 class ByteRange(NamedTuple):
-    """A single byte range: `first`-`last` inclusive, `first`- when last is None, and the last
-    `last` bytes when first is None. `text` is the header, `if_range` the condition beside it."""
+    """One byte range from a Range header.
+
+    `first` and `last` are inclusive. If `last` is None, the range is open-ended. If `first` is
+    None, the range is the final `last` bytes. `text` is the Range header and `if_range` the
+    If-Range header.
+    """
 
     first: int | None
     last: int | None
@@ -162,9 +172,9 @@ class ByteRange(NamedTuple):
     if_range: str = ""
 
     def resolve(self, size_bytes: int) -> tuple[int, int]:
-        """(offset, length) within an object; InvalidRange when it holds none of these bytes.
+        """Return (offset, length) within an object. Raises InvalidRange if it is unsatisfiable.
 
-        The last bytes of an empty object are none: RFC 9110 section 14.1.2 calls them satisfiable.
+        A suffix range of an empty object is satisfiable and empty (RFC 9110 section 14.1.2).
         """
         if self.first is None:
             assert self.last is not None
@@ -183,7 +193,7 @@ class ByteRange(NamedTuple):
 
 _RANGE: Final = re.compile(r"bytes=(\d+)?-(\d+)?", re.ASCII | re.IGNORECASE)
 _POSITION_MAX: Final = 10**18
-"""Beyond any object: stands for every longer number in a range."""
+"""An offset beyond any object, substituted for range positions of more than 18 digits."""
 _COPY_RANGE: Final = re.compile(r"bytes=(\d{1,19})-(\d{1,19})", re.ASCII)
 
 
@@ -195,8 +205,10 @@ def _position(digits: str | None) -> int | None:
 
 
 def parse_range(text: str, if_range: str = "") -> ByteRange | None:
-    """The Range header, and If-Range beside it. None, that is the whole object, for several ranges and
-    for anything that is not a byte range: S3 ignores both."""
+    """Parse the Range and If-Range headers.
+
+    Return None, meaning the whole object, for multiple or invalid ranges, which S3 ignores.
+    """
     match = _RANGE.fullmatch(text.strip())
     if match is None or (match[1] is None and match[2] is None):
         return None
@@ -207,7 +219,7 @@ def parse_range(text: str, if_range: str = "") -> ByteRange | None:
 
 
 def parse_copy_range(text: str) -> ByteRange:
-    """x-amz-copy-source-range, which must be `bytes=first-last`; else InvalidArgument."""
+    """Parse x-amz-copy-source-range. Raises InvalidArgument unless it is `bytes=first-last`."""
     match = _COPY_RANGE.fullmatch(text)
     if match is None or int(match[2]) < int(match[1]):
         raise invalid_argument(
@@ -220,9 +232,10 @@ def parse_copy_range(text: str) -> ByteRange:
 
 
 def user_metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """User metadata, names without prefix, in order. Raises MetadataTooLarge beyond 2 KiB.
+    """Return the user metadata in order, with the x-amz-meta- prefix removed from the names.
 
-    Values are kept exactly as sent. Header text is latin-1: a character for each byte.
+    Values are kept exactly as sent, one latin-1 character per byte. Raises MetadataTooLarge above 2
+    KiB.
     """
     found = tuple(
         (name[len(METADATA_PREFIX) :], value)
@@ -240,13 +253,13 @@ def user_metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
 
 
 _CHARACTERS_A_WORD: Final = 22
-"""With two bytes for each, an encoded word stays within the 75 characters of RFC 2047."""
+"""At two bytes per character, this keeps an encoded word within RFC 2047's 75 characters."""
 
 
 def encoded_words(value: str) -> str:
-    """User metadata outside US-ASCII as S3 answers it: encoded words of RFC 2047, in which each byte
-    that was sent is one character. Many clients cannot read other headers.
+    """Encode a non-ASCII user metadata value as RFC 2047 encoded words, as S3 does.
 
+    Each received byte is treated as one character. Many clients cannot read non-ASCII headers.
     Source: S3 User Guide, "Working with object metadata".
     """
     return " ".join(
@@ -278,9 +291,9 @@ _OVERRIDES: Final = {
 
 
 def content_headers(headers: Mapping[str, str]) -> tuple[str, tuple[tuple[str, str], ...]]:
-    """(content type, other content headers) to store; "" stands for the default content type.
+    """Return the content type ("" for the default) and the other content headers to store.
 
-    `aws-chunked` describes the transfer, not the object, and is taken out of Content-Encoding.
+    `aws-chunked` describes the transfer, not the object, so it is removed from Content-Encoding.
     """
     others: list[tuple[str, str]] = []
     for name in _CONTENT_HEADERS:
@@ -301,18 +314,20 @@ def content_headers(headers: Mapping[str, str]) -> tuple[str, tuple[tuple[str, s
 
 
 def is_header_name(name: str) -> bool:
-    """Whether a lower-case text could be a header's name."""
+    """Return whether the text is a valid lowercase header name."""
     return _HEADER_NAME.fullmatch(name) is not None
 
 
 def is_header_value(value: str) -> bool:
-    """Whether a text could be a header's value: it has no controls but tabs."""
+    """Return whether the text is a valid header value, with no control characters except tabs."""
     return _CONTROLS.search(value) is None
 
 
 def response_overrides(query: Mapping[str, str]) -> dict[str, str]:
-    """Response headers (lower case) that `response-*` arguments replace. Text outside latin-1 is
-    carried as UTF-8; line breaks and other controls raise InvalidArgument."""
+    """Return the response headers, by lowercase name, that `response-*` parameters override.
+
+    Text outside latin-1 is sent as UTF-8. Control characters raise InvalidArgument.
+    """
     overrides: dict[str, str] = {}
     for name, value in query.items():
         header = _OVERRIDES.get(name)
@@ -325,5 +340,4 @@ def response_overrides(query: Mapping[str, str]) -> dict[str, str]:
 
 
 def quote_etag(etag: str) -> str:
-    """An entity tag as it is sent."""
     return f'"{etag}"'

@@ -7,68 +7,69 @@ import msgspec
 
 Buffer = bytes | bytearray | memoryview
 BUCKET_REGION: Final = "x-amz-bucket-region"
-"""The response header that tells a client where a bucket is, refusals included."""
+"""The response header that gives a bucket's region. It is also sent with errors."""
 
 
 class Body(Protocol):
-    """A request body as the operation sees it: decoded from aws-chunked, bounded, verified.
+    """A request body as an operation sees it: decoded from aws-chunked, bounded and verified.
 
-    `size_bytes` is the decoded length; S3 always demands one (Content-Length or
-    x-amz-decoded-content-length), so it is known. Memory: nothing is buffered beyond the socket's
-    receive buffer. Reading raises `S3Error` (IncompleteBody, a bad chunk signature, …) or
-    `ClientDisconnected`.
+    `size_bytes` is the decoded length, which is always known because S3 requires Content-Length or
+    x-amz-decoded-content-length. Nothing is buffered beyond the socket's receive buffer. Reading
+    raises `S3Error` (such as IncompleteBody or a chunk signature mismatch) or `ClientDisconnected`.
     """
 
     size_bytes: int
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes than its length only at the body's end, 0 after it."""
+        """Fill the buffer and return the byte count, which is short only at the end of the body."""
         ...
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The whole (rest of the) body; S3Error ENTITY_TOO_LARGE beyond the limit. For small ones."""
+        """Read the rest of a small body. Raises EntityTooLarge if it exceeds the limit."""
         ...
 
     @property
     def trailers(self) -> dict[str, str]:
-        """Trailing headers (lower case), complete once the body has been read to its end."""
+        """The trailing headers by lowercase name, complete once the whole body has been read."""
         ...
 
 
 ENDLESS: Final = -1
-"""Size of a stream that has no end of its own: its connection ends with it."""
+"""The `size_bytes` of a stream that continues until its connection closes."""
 UNSIZED: Final = -2
-"""Size of a stream whose length nobody knows before its end. Its groups are never empty."""
+"""The `size_bytes` of a finite stream of unknown length. Such a stream yields no empty groups."""
 
 
 class DataUnreadable(Exception):
-    """Stored data cannot be read. That is damage, or drives that are away, and no bug."""
+    """Stored data cannot be read because of damage or offline drives. This is not a bug."""
 
 
 class Stream(Protocol):
-    """A response body that is produced while it is sent. `first` was already verified."""
+    """A response body that is produced while it is being sent."""
 
     size_bytes: int
 
     def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """Groups of buffers in order, all of them; each group is free for reuse after the next is
-        asked for. An exception after the first group cuts the connection.
+        """Yield the body as groups of buffers, in order.
+
+        A group's buffers may be reused once the next group is requested. An exception after the
+        first group closes the connection.
         """
         ...
 
 
 class Admission(Protocol):
-    """Decides, for one request, whether what it asks for is permitted. Raises S3Error AccessDenied.
+    """Checks whether one request is allowed, and raises S3Error AccessDenied if it is not.
 
-    The arguments are the entries that the metadata repository read.
+    The metadata repository calls it with the entries that it has read.
     """
 
     def to_bucket(self, entry: Any) -> None:
-        """To a bucket, or to a place in it of which nothing is known."""
+        """Check access to a bucket, or to a key in the bucket that has not been looked up."""
         ...
 
     def to_object(self, entry: Any, current: Any) -> None:
-        """To an object, or to a place in a bucket where there is none (None)."""
+        """Check access to an object. `current` is None if the key does not exist."""
         ...
 
 
@@ -76,9 +77,12 @@ NOT_PLAIN: Final = "-"
 
 
 class Session(msgspec.Struct, frozen=True):
-    """What a principal with temporary credentials is. `role_arn` is empty when it is what it was
-    before; `policy` (as read, or None) is what it was narrowed to; `expires_ms`, `issued_ms` and `ends_ms`
-    count since 1970. `ends_ms`, if not 0, is when all ends that is got by way of it."""
+    """The session of a principal that uses temporary credentials.
+
+    `role_arn` is empty if no role was assumed. `policy` is the parsed session policy, or None.
+    Times are in milliseconds since the epoch. A nonzero `ends_ms` is the latest expiry of any
+    credentials obtained through this session.
+    """
 
     arn: str
     expires_ms: int
@@ -89,11 +93,12 @@ class Session(msgspec.Struct, frozen=True):
 
 
 class Principal(msgspec.Struct, frozen=True):
-    """Who asks. `is_root` is said of the store's own first account, of its root only.
+    """The caller of a request.
 
-    `user` is empty for an account's root, and for who plays a role (`session.role_arn`). `plain_account` is the account when its root asks for
-    what is plainly its own, and NOT_PLAIN when `admission` must be asked, or an identity's policies
-    (`policies`, as `gateway.domain.policy` has read them) must. `tags` are those of the user or role.
+    `is_root` is true only for the root of the store's first account. `user` is empty for an account
+    root and for an assumed role (see `session.role_arn`). `plain_account` is the account ID if the
+    caller is an account root that may take the owner fast path. It is `NOT_PLAIN` if `admission` or
+    the parsed identity `policies` must be consulted. `tags` are the user's or role's tags.
     """
 
     account_id: str
@@ -111,10 +116,10 @@ class Principal(msgspec.Struct, frozen=True):
     session: Session | None = None
     tags: tuple[tuple[str, str], ...] = ()
     written_arn: str | None = None
-    """See `gateway.domain.policy.access_request.Caller`."""
+    """Passed on to `gateway.domain.policy.access_request.Caller`, which documents it."""
 
     def __post_init__(self) -> None:
-        """Who is neither a user, nor plays a role, nor brings an admission is plain."""
+        """Enable the owner fast path for an account root that carries no authorizer."""
         if not self.plain_account:
             plain = not self.user and self.admission is None and not self.role_arn
             msgspec.structs.force_setattr(
@@ -123,7 +128,7 @@ class Principal(msgspec.Struct, frozen=True):
 
     @property
     def arn(self) -> str:
-        """The principal's ARN; of the root for an account."""
+        """The ARN of the session, user or account root."""
         if self.session is not None:
             return self.session.arn
         if not self.user:
@@ -132,29 +137,29 @@ class Principal(msgspec.Struct, frozen=True):
 
     @property
     def identity_id(self) -> str:
-        """The unique id of the user, or of the role that is played; empty for an account's root."""
+        """The unique ID of the user or assumed role, or "" for an account root."""
         return self.user_id.partition(":")[0]
 
     @property
     def role_arn(self) -> str:
-        """The ARN of the role that is played; empty for everybody else."""
+        """The ARN of the assumed role, or "" if no role was assumed."""
         return "" if self.session is None else self.session.role_arn
 
     @property
     def session_policy(self) -> Any:
-        """What a session was narrowed to; None when there is no such bound."""
+        """The session policy that limits this principal, or None if there is none."""
         return None if self.session is None else self.session.policy
 
 
 class S3Request(msgspec.Struct):
-    """One request after addressing. Header names are lower case, repeated ones joined with ",".
+    """An S3 request whose bucket, key and query have been parsed.
 
-    Header values are the received bytes decoded as latin-1 (so nothing is lost: signatures cover
-    bytes, and metadata comes back as it was sent), without surrounding blanks.
+    Header names are lowercase, and repeated headers are joined with ",". Header values are trimmed
+    and decoded as latin-1, which preserves every byte for signatures and user metadata.
 
-    `query` maps each decoded name to its decoded value ("" when it has none); a name given twice
-    keeps its first value. `raw_path` and `raw_query` are the bytes as received (for signatures).
-    `document` is the whole body for operations that take one (XML), read before `decode`.
+    `query` maps each decoded name to its first decoded value, or to "" if it has none. `raw_path`
+    and `raw_query` are the received bytes, for signatures. `document` is the whole body of an
+    operation that takes an XML document, and is read before `decode` runs.
     """
 
     method: str
@@ -171,12 +176,12 @@ class S3Request(msgspec.Struct):
     principal: Principal | None = None
     document: bytes = b""
     virtual_host: bool = False
-    """The bucket came from the Host header."""
+    """True if the Host header named the bucket."""
     tls_version: str = ""
     host_id: str = ""
 
     def told(self, name: str) -> str | None:
-        """The value of a header. Presigned URLs may carry those of x-amz- among their arguments."""
+        """Return a header's value, also looking in a presigned URL's query for x-amz- headers."""
         value = self.headers.get(name)
         if value is None and self.query and name.startswith("x-amz-"):
             value = self.query.get(name)
@@ -184,8 +189,10 @@ class S3Request(msgspec.Struct):
 
 
 class ObjectAccess(NamedTuple):
-    """An object that a request worked on beside the one in its path, for the log of its bucket. `version`
-    is the version id that was named."""
+    """An access log record for an object that a request touched other than the one in its path.
+
+    `version` is the version ID that the request specified.
+    """
 
     key: str
     version: str
@@ -194,9 +201,11 @@ class ObjectAccess(NamedTuple):
 
 
 class S3Response(msgspec.Struct):
-    """Status, headers in order of sending, and bytes or a stream. The HTTP layer adds Date, Server,
-    x-amz-request-id, x-amz-id-2 and Content-Length (`content_length` when the body is not sent, as
-    for HEAD). `deletes` is what became of the keys of DeleteObjects.
+    """An S3 response: a status, ordered headers, and a body of bytes or a stream.
+
+    The HTTP layer adds Date, Server, x-amz-request-id, x-amz-id-2 and Content-Length.
+    `content_length` sets the length when no body is sent, as for HEAD. `deletes` holds the per-key
+    results of DeleteObjects for the access log.
     """
 
     status: int = 200

@@ -1,6 +1,7 @@
-"""The payload of a request: decoded, of known length, and verified against its announced checksums.
+"""Decodes a request body of known length and verifies it against the declared checksums.
 
-`Payload` never hashes; whoever consumes the bytes feeds `digests()` and then calls `verify`.
+`Payload` does not hash streamed data itself. The consumer updates the object returned by
+`digests()` and then calls `verify`.
 """
 
 from collections.abc import Mapping
@@ -25,36 +26,38 @@ from gateway.s3.signature import (
 )
 
 UNSIZED_BODY_LIMIT_BYTES: Final = 1024 * 1024
-"""Bodies that come chunked without a length are gathered to learn it, up to this size."""
+"""Maximum size of a chunked body without a declared length, which is buffered to measure it."""
 
 _READ_AHEAD_BYTES: Final = 256 * 1024
-"""Raw bytes of an aws-chunked body that are read at once and then copied out of their framing: many
-clients send chunks of 64 KiB, and reading each head and each chunk by itself takes several times
-as many turns of the loop. What a chunk holds beyond it goes straight to the consumer."""
+"""How many raw bytes of an aws-chunked body are read at once and then copied out of the framing.
+
+Many clients send 64 KiB chunks, and reading each chunk header and chunk separately takes several
+times as many event loop iterations. Larger chunks are read directly into the consumer's buffer.
+"""
 _MAX_SIZE_DIGITS: Final = 15
 _OF_BODIES: Final = frozenset({"content-md5", "x-amz-sdk-checksum-algorithm", "x-amz-trailer"})
 _WITH_TRAILERS: Final = (STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
 _CHECKSUMS: Final = "x-amz-checksum-"
 _CHECKSUM_MODE: Final = "x-amz-checksum-mode"
-"""Asks for the checksum of an object; the only header of its kind that tells of no body."""
+"""Requests an object's checksum. It is the only checksum header that does not describe a body."""
 
 
 class RawBody(Protocol):
-    """The body as HTTP framed it (see `gateway.http.message.RawBody`)."""
+    """A request body as delivered by the HTTP layer (see `gateway.http.message.RawBody`)."""
 
     size_bytes: int | None
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes only at the end."""
+        """Fill the buffer and return the byte count, which is short only at the end of the body."""
         ...
 
     def take_now(self) -> bytes | None:
-        """The whole rest if it is here already."""
+        """Return the rest of the body if all of it has been received, otherwise None."""
         ...
 
 
 class BytesBody:
-    """A raw body in memory."""
+    """A raw request body that is held in memory."""
 
     def __init__(self, data: bytes) -> None:
         self.size_bytes: int | None = len(data)
@@ -62,23 +65,21 @@ class BytesBody:
         self._read_bytes = 0
 
     async def read_into(self, buffer: memoryview) -> int:
-        """The next bytes."""
         piece = memoryview(self._data)[self._read_bytes : self._read_bytes + len(buffer)]
         buffer[: len(piece)] = piece
         self._read_bytes += len(piece)
         return len(piece)
 
     def take_now(self) -> bytes | None:
-        """All bytes not read yet."""
         data = self._data[self._read_bytes :]
         self._read_bytes = len(self._data)
         return data
 
 
 async def gather_unsized(raw: RawBody) -> RawBody:
-    """A body of known size: the same one, or its bytes when HTTP's chunked coding hid its length.
+    """Return a body of known size, buffering a chunked body in memory if necessary.
 
-    MissingContentLength when it is longer than 1 MiB: S3 demands a length for such.
+    Raises MissingContentLength if a body without a declared length exceeds 1 MiB.
     """
     if raw.size_bytes is not None:
         return raw
@@ -92,7 +93,7 @@ async def gather_unsized(raw: RawBody) -> RawBody:
 
 
 class Payload:
-    """Implements `message.Body` over a raw body. Made by `make_payload`."""
+    """A `message.Body` that decodes and verifies a raw body. Create one with `make_payload`."""
 
     def __init__(
         self,
@@ -117,7 +118,7 @@ class Payload:
 
     @property
     def algorithm(self) -> ChecksumAlgorithm | None:
-        """The additional checksum that the client sends, in a header or a trailer."""
+        """The algorithm of the additional checksum that the client sends in a header or trailer."""
         return None if self._checksum is None else self._checksum[0]
 
     @property
@@ -127,19 +128,19 @@ class Payload:
 
     @property
     def is_whole(self) -> bool:
-        """Whether nothing of it was read yet, or all was put back."""
+        """Whether the body is unread, or has been restored with `put_back`."""
         return self._left_bytes == self.size_bytes
 
     @property
     def trailers(self) -> dict[str, str]:
-        """Trailing headers (lower case), complete once the body has been read to its end."""
+        """The trailing headers by lowercase name, complete once the whole body has been read."""
         return self._trailers if self._decoder is None else self._decoder.trailers
 
     def digests(self, default: ChecksumAlgorithm | None = None, *, md5: bool = True) -> Digests:
-        """What the consumer of the bytes has to compute.
+        """Return the digests that the consumer must update with the body's bytes.
 
-        `default` is the checksum to compute when the client sends none; MD5 is always computed
-        when a Content-MD5 has to be compared.
+        `default` is the checksum to compute if the client sends none. MD5 is always computed if the
+        request has a Content-MD5.
         """
         return Digests(
             self.algorithm or default,
@@ -148,10 +149,10 @@ class Payload:
         )
 
     def verify(self, digests: Digests, *, document: bool = False) -> None:
-        """After the last byte: compare what was computed with what the client announced; `document`:
-        the body was no object.
+        """Compare the computed digests with the client's values after the last byte has been read.
 
-        Raises XAmzContentSHA256Mismatch, BadDigest, InvalidRequest (a trailer that is no checksum).
+        `document` is true if the body is not object data. Raises XAmzContentSHA256Mismatch,
+        BadDigest, or InvalidRequest for a malformed trailing checksum.
         """
         assert self._left_bytes == 0, "the body has not been read to its end"
         assert self._decoder is None or self._decoder.done
@@ -175,9 +176,10 @@ class Payload:
             compare_checksum(algorithm, expected, digests)
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes than its length only at the body's end, 0 after it.
+        """Fill the buffer and return the byte count, which is short only at the end of the body.
 
-        When the last byte is returned the trailers have been read and every signature checked.
+        By the time the last byte is returned, the trailers have been read and all signatures
+        checked.
         """
         wanted = min(len(buffer), self._left_bytes)
         if self._decoder is not None:
@@ -191,9 +193,9 @@ class Payload:
         return count
 
     def take_now(self) -> bytes | None:
-        """The whole body at once if it has been received already, else None (nothing is taken).
+        """Return the whole body if it has already been received, or None without consuming any.
 
-        Only for a body of which nothing was read yet.
+        The body must be unread.
         """
         assert self._left_bytes == self.size_bytes
         raw = self._raw.take_now()
@@ -210,7 +212,7 @@ class Payload:
         return data
 
     def put_back(self, data: bytes) -> None:
-        """The body, which was read to its end before, comes once more; its trailers stay."""
+        """Restore a fully read body so that it can be read again. The trailers are kept."""
         assert self._left_bytes in (0, self.size_bytes)
         assert len(data) == self.size_bytes
         self._raw, self._left_bytes = BytesBody(data), self.size_bytes
@@ -218,14 +220,14 @@ class Payload:
             self._trailers, self._decoder = self._decoder.trailers, None
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The whole (rest of the) body; EntityTooLarge beyond the limit. For small ones."""
+        """Read the rest of a small body. Raises EntityTooLarge if it exceeds the limit."""
         if self._left_bytes > limit_bytes:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
         if self._left_bytes == self.size_bytes and (data := self.take_now()) is not None:
             return data
         room = self._left_bytes
         if self._raw.size_bytes is not None:
-            # What is only announced takes no memory: a body that cannot hold it never fills this.
+            # Do not allocate more than the raw body can supply, whatever size was declared.
             room = min(room, self._raw.size_bytes + 1)
         target = bytearray(room)
         count = await self.read_into(memoryview(target))
@@ -233,7 +235,7 @@ class Payload:
         return bytes(target)
 
     async def read_document(self, limit_bytes: int) -> bytes:
-        """The whole body, its checksums verified; MaxMessageLengthExceeded beyond the limit."""
+        """Read and verify the whole body. Raises MaxMessageLengthExceeded above the limit."""
         if self.size_bytes > limit_bytes:
             raise S3Error(
                 ErrorCode.MAX_MESSAGE_LENGTH_EXCEEDED,
@@ -246,7 +248,7 @@ class Payload:
         return data
 
     async def _read_decoded(self, decoder: ChunkedDecoder, buffer: memoryview) -> int:
-        """Fill the buffer. Long chunks are received in place, short ones pass the scratch."""
+        """Fill the buffer, reading large chunks in place and small ones via the scratch buffer."""
         filled = 0
         while filled < len(buffer):
             if self._held:
@@ -268,13 +270,12 @@ class Payload:
         return filled
 
     async def _read_end(self, decoder: ChunkedDecoder) -> None:
-        """Consume the framing after the last byte; most of what follows it, perhaps without end, is
-        left."""
+        """Consume the framing after the last data byte, without draining any excess data."""
         nothing = memoryview(bytearray(0))
         while True:
             if self._held:
                 consumed, _ = decoder.decode_into(self._held, nothing)
-                # Data cannot follow: the decoder refuses chunks beyond the announced size.
+                # No data can follow, because the decoder rejects chunks beyond the declared size.
                 assert consumed == len(self._held)
                 self._held = self._held[consumed:]
                 if decoder.done:
@@ -284,7 +285,9 @@ class Payload:
                 return
 
     async def _read_ahead(self, *, at_end: bool = False) -> bool:
-        """Fill the scratch; False when the raw body has ended (an error unless `at_end`)."""
+        """Fill the scratch buffer. At the end of the raw body, return False if `at_end`, or
+        raise.
+        """
         if self._scratch is None:
             size_bytes = self._raw.size_bytes
             room = _READ_AHEAD_BYTES if size_bytes is None else min(size_bytes, _READ_AHEAD_BYTES)
@@ -304,12 +307,14 @@ def make_payload(
     length_required: bool = False,
     body_checksums: bool = True,
 ) -> Payload:
-    """The payload of an authenticated request; nothing is read.
+    """Create the payload of an authenticated request without reading any of it.
 
-    `length_required`: a missing Content-Length is an error rather than an empty body.
-    `body_checksums` is false where x-amz-checksum-* describe something else than this body
-    (CompleteMultipartUpload: the object). Raises MissingContentLength, InvalidDigest,
-    InvalidRequest, IncompleteBody, MalformedTrailerError.
+    With `length_required`, a missing Content-Length is an error rather than an empty body.
+    `body_checksums` is false if the x-amz-checksum-* headers do not describe this body, as in
+    CompleteMultipartUpload.
+
+    Raises MissingContentLength, InvalidDigest, InvalidRequest, IncompleteBody or
+    MalformedTrailerError.
     """
     form = verified.content_sha256
     decoder: ChunkedDecoder | None = None
@@ -342,17 +347,20 @@ def make_payload(
 
 
 def tells_of_body(headers: Mapping[str, str], verified: Verified) -> bool:
-    """Whether a request without a body says something about one, which `make_payload` must judge."""
+    """Return whether a request has headers about its body that `make_payload` must validate."""
     if verified.framed or not _OF_BODIES.isdisjoint(headers):
         return True
-    if _CHECKSUMS not in "\n".join(headers):  # nearly always: then no loop is needed
+    if _CHECKSUMS not in "\n".join(headers):  # the common case, which avoids the loop
         return False
     return any(name.startswith(_CHECKSUMS) and name != _CHECKSUM_MODE for name in headers)
 
 
 def compare_md5(expected: bytes, digests: Digests, *, document: bool = False) -> None:
-    """BadDigest unless the bytes have the MD5 that the client announced. As AWS does, it tells that of
-    an object in hexadecimal, of a document in base64."""
+    """Raise BadDigest unless the body's MD5 equals the one that the client declared.
+
+    As in AWS, the error shows the expected digest in hex for an object and in base64 for a
+    document.
+    """
     if digests.md5 != expected:
         raise S3Error(
             ErrorCode.BAD_DIGEST,
@@ -364,7 +372,7 @@ def compare_md5(expected: bytes, digests: Digests, *, document: bool = False) ->
 
 
 def compare_checksum(algorithm: ChecksumAlgorithm, expected: bytes, digests: Digests) -> None:
-    """BadDigest unless the bytes have the additional checksum that the client announced."""
+    """Raise BadDigest unless the body's additional checksum equals the declared one."""
     if digests.checksum != expected:
         raise S3Error(
             ErrorCode.BAD_DIGEST,
@@ -381,7 +389,9 @@ def _decoded_size(headers: Mapping[str, str]) -> int:
 
 
 def announced_md5(headers: Mapping[str, str]) -> bytes | None:
-    """The Content-MD5 that the headers tell; InvalidDigest when it is none."""
+    """Return the decoded Content-MD5 header, if present. Raises InvalidDigest if it is
+    malformed.
+    """
     text = headers.get("content-md5")
     if text is None:
         return None
@@ -394,7 +404,10 @@ def announced_md5(headers: Mapping[str, str]) -> bytes | None:
 def announced_checksum(
     headers: Mapping[str, str], trailer: ChecksumAlgorithm | None = None
 ) -> tuple[ChecksumAlgorithm, bytes | None] | None:
-    """(algorithm, value) that the client announces; the value is None while it is to trail."""
+    """Return the (algorithm, checksum) that the client declares, if any.
+
+    The checksum is None if it will arrive in a trailer.
+    """
     in_header = header_checksum(headers)
     if in_header is not None and trailer is not None:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Expecting a single x-amz-checksum- header")

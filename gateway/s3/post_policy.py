@@ -1,6 +1,6 @@
-"""POST policies: parsing, and checking a form against one.
+"""Parses POST policies and checks upload forms against them, without I/O or a clock.
 
-Source: S3 API Reference, "Browser-Based Uploads Using POST", "POST Policy". No I/O, no clock.
+Source: S3 API Reference, "Browser-Based Uploads Using POST", "POST Policy".
 """
 
 import json
@@ -17,24 +17,27 @@ _IGNORED_PREFIX: Final = "x-ignore-"
 _FREE_FIELDS: Final = frozenset(
     {"awsaccesskeyid", "file", "policy", "signature", "x-amz-signature", *ALGORITHM_BY_HEADER}
 )
-"""Fields that no condition has to name: the signature itself, what it cannot cover, and checksums of
-the file: the signer did not know it, and they can only make an upload fail."""
+"""Form fields that need no policy condition.
+
+These are the signature, the fields it cannot cover, and the file's checksums. The signer does not
+know the checksums, and they can only make an upload fail.
+"""
 _SIZE_DIGITS_MAX: Final = 15
 
 
 class Condition(NamedTuple):
-    """The field (lower case) must be equal to the value or start with it."""
+    """A POST policy condition: the lowercase `field` must equal `value` or start with it."""
 
     prefix: bool
     field: str
     value: str
     text: str
-    """As the document has it, for error messages."""
+    """The condition as written in the policy, for error messages."""
 
     def holds(self, given: str) -> bool:
-        """Whether a field's value satisfies it; a field that is not there counts as empty.
+        """Return whether a field's value satisfies the condition. A missing field counts as empty.
 
-        A prefix must fit every one of a comma-separated list of content types.
+        For a comma-separated list of content types, every entry must have the prefix.
         """
         if not self.prefix:
             return given == self.value
@@ -44,15 +47,18 @@ class Condition(NamedTuple):
 
 
 class Policy(NamedTuple):
-    """A document that parsed. `size_range` in bytes, inclusive; None: as S3 allows."""
+    """A parsed POST policy. `size_range` is inclusive and in bytes, or None for S3's own limits."""
 
     expires_ms: int
     conditions: tuple[Condition, ...]
     size_range: tuple[int, int] | None
 
     def demand(self, fields: Mapping[str, str], now_ms: int) -> None:
-        """AccessDenied unless the form is in time, satisfies all conditions, and has no field that
-        no condition names. `fields` by lower-case name, the bucket of the URL among them."""
+        """Raise AccessDenied if the policy has expired or the form does not satisfy it.
+
+        Every condition must hold, and every field must be covered by a condition. `fields` is keyed
+        by lowercase name and includes the bucket from the URL.
+        """
         if now_ms >= self.expires_ms:
             raise _denied("Policy expired.")
         for condition in self.conditions:
@@ -71,7 +77,7 @@ class Policy(NamedTuple):
 
 
 def parse_policy(encoded: str) -> Policy:
-    """The policy of a form's `policy` field (base64 of JSON). Raises InvalidPolicyDocument."""
+    """Parse a form's `policy` field, which is base64-encoded JSON. Raises InvalidPolicyDocument."""
     raw = decode_base64(encoded) if encoded.isascii() else None
     if not raw:
         raise _invalid("invalid Base64 encoding.")
@@ -82,7 +88,7 @@ def parse_policy(encoded: str) -> Policy:
     if not isinstance(document, dict):
         raise _invalid("Invalid JSON.")
     for name in document:
-        if name not in ("expiration", "conditions"):  # in this case only
+        if name not in ("expiration", "conditions"):  # the names are case-sensitive
             raise _invalid(f"Unexpected: '{name}'")
     return Policy(_expiration(document), *_conditions(document))
 
@@ -91,7 +97,7 @@ _JSON_ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
 def _plain_json(text: str) -> str:
-    r"""Without the two escapes that POST policies have and JSON has not: `\$` and `\v`."""
+    r"""Replace the escapes `\$` and `\v`, which POST policies allow and JSON does not."""
 
     def plain(match: re.Match[str]) -> str:
         return {"$": "$", "v": r"\u000b"}.get(match[1], match[0])
@@ -102,7 +108,7 @@ def _plain_json(text: str) -> str:
 def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise ValueError("a name twice")
+        raise ValueError("duplicate key")
     return found
 
 
@@ -110,7 +116,7 @@ def _expiration(document: Mapping[str, object]) -> int:
     text = document.get("expiration")
     if text is None:
         raise _invalid("Policy missing expiration.")
-    # Only the full form of ISO 8601: a lenient reading could extend what the signer meant.
+    # Accept only the full ISO 8601 form, since lenient parsing could extend the policy's lifetime.
     expires_ms = parse_iso8601(text) if isinstance(text, str) and _ISO8601.fullmatch(text) else None
     if expires_ms is None:
         raise _invalid(f"Invalid 'expiration' value: '{text}'")
@@ -141,7 +147,7 @@ def _conditions(
             raise _invalid("Invalid Condition: missing operation identifier.")
         elif item[0].lower() == "content-length-range":
             least, most = _range(item)
-            # Several ranges must all hold.
+            # If there are several ranges, all of them apply.
             size_range = (
                 (least, most)
                 if size_range is None
@@ -171,8 +177,8 @@ def _compound(item: list[object]) -> Condition:
         raise _invalid(f"Invalid {operator}: wrong number of arguments.")
     name, value = item[1], item[2]
     if not isinstance(name, str) or not isinstance(value, str):
-        raise _invalid(f"Invalid {operator}: field and value are strings.")
-    if name[:1] != "$":  # names no field: to S3 a condition that nothing satisfies
+        raise _invalid(f"Invalid {operator}: field and value must be strings.")
+    if name[:1] != "$":  # not a field reference, which S3 treats as a failed condition
         raise _failed(json.dumps(item))
     return Condition(operator == "starts-with", name[1:].lower(), value, json.dumps(item))
 
@@ -183,17 +189,17 @@ def _range(item: list[object]) -> tuple[int, int]:
     if any(
         isinstance(each, str) and parse_digits(each, _SIZE_DIGITS_MAX) is None for each in item[1:]
     ):
-        raise _failed(json.dumps(item))  # to S3 a condition that nothing satisfies
+        raise _failed(json.dumps(item))  # S3 treats this as a failed condition
     return _size(item[1]), _size(item[2])
 
 
 def _size(value: object) -> int:
-    """Documents hold them as numbers or as strings of digits."""
+    """Parse a size, which a policy may give as a number or as a string of digits."""
     if isinstance(value, int) and not isinstance(value, bool):
         value = str(value)
     size_bytes = parse_digits(value, _SIZE_DIGITS_MAX) if isinstance(value, str) else None
     if size_bytes is None:
-        raise _invalid(f"Invalid content-length-range: '{value}' is no size.")
+        raise _invalid(f"Invalid content-length-range: '{value}' is not a valid size.")
     return size_bytes
 
 

@@ -19,12 +19,15 @@ AUTHENTICATION_FIELDS: Final = frozenset(
         *("x-amz-date", "x-amz-security-token", "x-amz-signature"),
     }
 )
-"""Fields that say who asks, and nothing of the object."""
+"""Form fields that authenticate the caller and do not describe the object."""
 
 
 class PostClaim(NamedTuple):
-    """What a form says about its signature; nothing is proved before `verify`. `date` and `region`
-    are those of the SigV4 credential, "" with SigV2. `signed_at` is in seconds, None with SigV2."""
+    """The unverified signature of an upload form.
+
+    `date` and `region` come from the SigV4 credential and are "" for SigV2. `signed_at` is in
+    seconds since the epoch, or None for SigV2.
+    """
 
     access_key: str
     policy: str
@@ -34,8 +37,10 @@ class PostClaim(NamedTuple):
     signed_at: float | None
 
     def verify(self, secret: str, now: float) -> None:
-        """SignatureDoesNotMatch unless the secret's owner signed the policy; AccessDenied when that
-        was longer ago than a signing key of SigV4 is valid."""
+        """Raise SignatureDoesNotMatch unless the policy was signed with this secret.
+
+        Raises AccessDenied if the signature is older than the lifetime of a SigV4 signing key.
+        """
         text = self.policy.encode()
         if self.date:
             key = sigv4.signing_key(secret, self.date, self.region)
@@ -49,7 +54,7 @@ class PostClaim(NamedTuple):
 
 
 def session_token_in(fields: Mapping[str, str], access_key: str) -> str | None:
-    """The token of temporary credentials in a form. Raises InvalidToken."""
+    """Return the form's session token, if any. Raises InvalidToken if the key is not temporary."""
     token = fields.get("x-amz-security-token")
     if token is not None:
         demand_temporary(access_key)
@@ -57,10 +62,10 @@ def session_token_in(fields: Mapping[str, str], access_key: str) -> str | None:
 
 
 def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None:
-    """The form's claim, or None when it is anonymous. `fields` by lower-case name.
+    """Parse a form's signature fields, keyed by lowercase name. Return None if it is anonymous.
 
-    Raises InvalidArgument when the fields of a signature are not complete, and AccessDenied for a
-    policy that nobody signed.
+    Raises InvalidArgument if the signature fields are incomplete, and AccessDenied if the policy is
+    unsigned.
     """
     claimed = AUTHENTICATION_FIELDS.intersection(fields)
     if not claimed:
@@ -112,7 +117,7 @@ def _required(fields: Mapping[str, str], name: str) -> str:
 
 
 def missing_field(name: str) -> S3Error:
-    """InvalidArgument for a field that must be there, before the file."""
+    """Return the InvalidArgument error for a required field that does not precede the file."""
     return invalid_argument(
         name,
         "",

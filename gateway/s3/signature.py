@@ -1,4 +1,4 @@
-"""What all signature versions share: the verified result and the time window."""
+"""Code shared by all signature versions: the verification result, time checks and errors."""
 
 import hashlib
 import hmac
@@ -13,7 +13,7 @@ from gateway.s3.headers import format_iso8601, is_header_name, is_header_value
 from gateway.s3.message import S3Request
 
 MAX_SKEW_SECONDS: Final = 15 * 60
-"""How far a request's time may be from ours. Source: S3 API Reference, RequestTimeTooSkewed."""
+"""Maximum clock skew between client and server. Source: S3 API Reference, RequestTimeTooSkewed."""
 
 UNSIGNED_PAYLOAD: Final = "UNSIGNED-PAYLOAD"
 STREAMING_SIGNED: Final = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
@@ -22,17 +22,19 @@ STREAMING_UNSIGNED_TRAILER: Final = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 
 
 STORES_OWN: Final = ("x-ostraka-", "x-minio-source-")
-"""What headers begin with by which stores tell each other of versions. A URL that somebody was given must
-not bring them unsigned."""
+"""Prefixes of the headers that stores use to replicate versions to each other.
+
+The holder of a presigned URL must not be able to add these headers unsigned.
+"""
 
 
 class Verified(msgspec.Struct, frozen=True, gc=False):
-    """A signature that holds, and what the body's own signatures continue from.
+    """A verified signature, with the state needed to verify the body's chunk signatures.
 
-    `content_sha256` is the payload form that was signed (64 hex digits, UNSIGNED-PAYLOAD or a
-    STREAMING- form). `framed`: it says that the body comes in chunks. In presigned URLs and with
-    version 2 it never does: there S3 compares whatever it says, other than UNSIGNED-PAYLOAD, with the
-    SHA-256 of the body. The other fields are empty where there is nothing to continue.
+    `content_sha256` is the signed payload mode: 64 hex digits, UNSIGNED-PAYLOAD or a STREAMING-
+    value. `framed` is true if the body is aws-chunked. It is never true for presigned URLs or
+    SigV2, where S3 compares any value except UNSIGNED-PAYLOAD with the body's SHA-256. The other
+    fields are empty if there can be no chunk signatures.
     """
 
     content_sha256: str
@@ -49,8 +51,7 @@ class Verified(msgspec.Struct, frozen=True, gc=False):
 
 
 class Signer:
-    """A signing key with the half of its HMAC done that is the same for every text (RFC 2104): the
-    digests of the key's two pads, from which each signature goes on."""
+    """Computes HMAC-SHA256 with one key, reusing the hashes of its two pads (RFC 2104)."""
 
     __slots__ = ("_inner", "_outer", "key")
 
@@ -61,7 +62,7 @@ class Signer:
         self._outer = hashlib.sha256(bytes([byte ^ 0x5C for byte in block]))
 
     def sign(self, text: bytes) -> str:
-        """The signature in hex."""
+        """Return the signature of `text` in hexadecimal."""
         inner, outer = self._inner.copy(), self._outer.copy()
         inner.update(text)
         outer.update(inner.digest())
@@ -70,31 +71,31 @@ class Signer:
 
 @lru_cache(maxsize=1024)
 def signer_with(key: bytes) -> Signer:
-    """The signer of a key; remembered, since a client's requests of a day have the same."""
+    """Return the signer for a key. It is cached, because a client uses the same key all day."""
     return Signer(key)
 
 
 def collapsed(value: str) -> str:
-    """A header's value as version 4 signs it: runs of blanks are one space.
+    """Trim a header value and collapse runs of spaces and tabs, as SigV4 requires.
 
-    Only ASCII's blanks: values are bytes read as latin-1, where two bytes of UTF-8 (85, A0) would
-    pass for white space.
+    Only ASCII whitespace counts. Values are decoded as latin-1, in which the UTF-8 bytes 0x85 and
+    0xA0 would otherwise look like whitespace.
     """
     return " ".join([word for word in value.replace("\t", " ").split(" ") if word])
 
 
 def same(expected: str, given: str) -> bool:
-    """Constant-time comparison of two signatures."""
+    """Compare two signatures in constant time."""
     return hmac.compare_digest(expected.encode("ascii"), given.encode("utf-8", "replace"))
 
 
 def headers_not_signed(names: Sequence[str]) -> S3Error:
-    """AccessDenied for headers that the signature should cover."""
+    """Return the AccessDenied error for headers that must be signed but are not."""
     return S3Error(ErrorCode.HEADERS_NOT_SIGNED, details={"HeadersNotSigned": ", ".join(names)})
 
 
 def check_skew(signed_at: float, now: float, request_time: str) -> None:
-    """RequestTimeTooSkewed unless the request was signed within 15 minutes of now."""
+    """Raise RequestTimeTooSkewed unless the request was signed within 15 minutes of `now`."""
     if abs(now - signed_at) > MAX_SKEW_SECONDS:
         raise S3Error(
             ErrorCode.REQUEST_TIME_TOO_SKEWED,
@@ -109,7 +110,7 @@ def check_skew(signed_at: float, now: float, request_time: str) -> None:
 def mismatch(
     access_key: str, string_to_sign: str, given: str, canonical_request: str | None = None
 ) -> S3Error:
-    """SignatureDoesNotMatch with what we signed, so that a client's author can compare."""
+    """Return a SignatureDoesNotMatch error that includes the signed text, to help debug clients."""
     details = {
         "AWSAccessKeyId": access_key,
         "StringToSign": string_to_sign,
@@ -123,8 +124,10 @@ def mismatch(
 
 
 def headers_in_query(request: S3Request) -> dict[str, str]:
-    """A presigned URL's arguments by lower-case name, as text of the headers that they stand for
-    where SDKs have moved some there. Header text is latin-1 (see S3Request)."""
+    """Return the query parameters in the form of headers: lowercase names and latin-1 values.
+
+    SDKs move some headers into the query of a presigned URL.
+    """
     return {
         argument.lower(): value.encode().decode("latin-1")
         for argument, value in request.query.items()
@@ -132,18 +135,18 @@ def headers_in_query(request: S3Request) -> dict[str, str]:
 
 
 def adopt(request: S3Request, moved: Mapping[str, str]) -> None:
-    """Let headers that were found in the query join the request's; one that is present as such wins.
+    """Add headers found in the query to the request's headers, without replacing any.
 
-    Raises InvalidArgument for what could be no header: answers to GET will carry it.
+    Raises InvalidArgument for an invalid name or value, since GET responses may include it.
     """
     for name, value in moved.items():
         if not is_header_name(name) or not is_header_value(value):
-            raise invalid_argument(name, value, "The argument cannot be a header.")
+            raise invalid_argument(name, value, "The query parameter is not a valid header.")
         request.headers.setdefault(name, value)
 
 
 def expired(expires_at: int, now: float, window: str | None = None) -> S3Error:
-    """AccessDenied for a presigned URL past its time."""
+    """Return the AccessDenied error for an expired presigned URL."""
     details = {} if window is None else {"X-Amz-Expires": window}
     details["Expires"] = format_iso8601(expires_at * 1000)
     details["ServerTime"] = format_iso8601(int(now) * 1000)

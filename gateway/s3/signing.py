@@ -1,7 +1,7 @@
-"""Signs requests and URLs to other stores with SigV4.
+"""Signs outgoing requests and presigned URLs with SigV4. `sigv4` verifies incoming requests.
 
-Source: S3 API Reference, "Signature Calculations for the Authorization Header", "Authenticating Requests:
-Using Query Parameters". `sigv4` verifies those of others.
+Source: S3 API Reference, "Signature Calculations for the Authorization Header", "Authenticating
+Requests: Using Query Parameters".
 """
 
 from collections.abc import Mapping
@@ -21,7 +21,7 @@ from gateway.s3.sigv4 import (
 
 
 class Signatory(NamedTuple):
-    """Who asks, in which region, and of which service. Temporary credentials have a token, too."""
+    """The keys, region and service with which outgoing requests are signed."""
 
     access_key: str
     secret_key: str
@@ -30,14 +30,17 @@ class Signatory(NamedTuple):
     service: str = SERVICE
 
     def __repr__(self) -> str:
-        return f"Signatory({self.access_key!r}, region={self.region!r})"
+        return f"SigningCredentials({self.access_key!r}, region={self.region!r})"
 
 
 def authorization(
     signatory: Signatory, method: str, target: str, headers: Mapping[str, str]
 ) -> str:
-    """The header's value. All `headers` are signed, by lower-case name; among them must be `host`,
-    `x-amz-date` and `x-amz-content-sha256`. Their text is latin-1, as in S3Request."""
+    """Return the Authorization header value that signs the request and all of `headers`.
+
+    `headers` has lowercase names and latin-1 values, and must include `host`, `x-amz-date` and
+    `x-amz-content-sha256`.
+    """
     timestamp, names = headers["x-amz-date"], sorted(headers)
     signature = _signature(
         signatory, method, target, headers, timestamp, headers["x-amz-content-sha256"]
@@ -51,7 +54,7 @@ def authorization(
 def signed_target(
     signatory: Signatory, method: str, target: str, host: str, timestamp: str, seconds: int
 ) -> str:
-    """The target with a signature in its query, good for so long from then on."""
+    """Return the request target with a query signature that is valid for `seconds` seconds."""
     told = {
         "X-Amz-Algorithm": ALGORITHM,
         "X-Amz-Credential": f"{signatory.access_key}/{_scope(signatory, timestamp)}",

@@ -1,7 +1,7 @@
 """Verifies AWS Signature Version 2, in the Authorization header or in the query.
 
-Kept because boto3 and the aws CLI presign with it when they are given an endpoint. Source: S3 User
-Guide, "Signing and authenticating REST requests (Signature Version 2)".
+SigV2 is supported because boto3 and the AWS CLI use it to presign URLs for a custom endpoint.
+Source: S3 User Guide, "Signing and authenticating REST requests (Signature Version 2)".
 """
 
 import hmac
@@ -42,13 +42,13 @@ _SIGNED_ARGUMENTS: Final = frozenset(
         *("uploads", "versionId", "versioning", "versions", "website"),
     }
 )
-"""Query arguments that belong to the canonical resource."""
+"""Query parameters that are part of the canonicalized resource."""
 
 
 class Claim(NamedTuple):
-    """What a request says about its signature; nothing is proved before `verify`.
+    """The unverified SigV2 signature of a request.
 
-    `date` is the line that was signed; `expires_at` is set for a presigned URL only.
+    `date` is the date line of the string to sign. `expires_at` is set only for a presigned URL.
     """
 
     access_key: str
@@ -59,10 +59,10 @@ class Claim(NamedTuple):
     request: S3Request
 
     def verify(self, secret: str, now: float) -> Verified:
-        """Check time and signature; `now` in seconds since the epoch.
+        """Check the request time and the signature. `now` is in seconds since the epoch.
 
-        Headers that a presigned URL carries in its query join the request's headers. Raises
-        SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied (expired), InvalidArgument.
+        Headers in a presigned URL's query are added to the request's headers. Raises
+        SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied (expired) or InvalidArgument.
         """
         if self.expires_at is None:
             check_skew(self.signed_at, now, self.date or self.request.headers["x-amz-date"])
@@ -83,10 +83,10 @@ class Claim(NamedTuple):
         return same(b64encode(digest).decode("ascii"), self.signature)
 
     def _variants(self) -> Iterator[str]:
-        """Other texts that clients sign for the same request."""
+        """Yield the alternative strings that some clients sign for the same request."""
         slashes = [""]
         if self._names_bucket_only():
-            # The SDKs sign a bucket's path with a final slash, but need not send it.
+            # SDKs sign a bucket's path with a trailing slash that they do not always send.
             slashes.append("/")
             yield self._string_to_sign(slash="/")
         if "=&" in f"{self.request.raw_query.decode('latin-1')}&":
@@ -112,7 +112,7 @@ class Claim(NamedTuple):
             headers.get("content-type", ""),
             self.date,
         ]
-        # Unlike version 4, it leaves runs of blanks inside a value as they are.
+        # Unlike SigV4, SigV2 does not collapse whitespace inside a value.
         lines.extend(
             f"{name}:{headers[name].strip(_BLANKS)}"
             for name in sorted(headers)
@@ -122,8 +122,10 @@ class Claim(NamedTuple):
         return "\n".join(lines)
 
     def _moved(self) -> dict[str, str]:
-        """The headers that a presigned URL carries in its query, and signs as what they stand for:
-        x-amz-, Content-Type and Content-MD5. A header that is present as such wins."""
+        """Return the x-amz-*, Content-Type and Content-MD5 headers in a presigned URL's query.
+
+        They are signed as headers. A real header of the same name takes precedence.
+        """
         if self.expires_at is None:
             return {}
         return {
@@ -133,7 +135,7 @@ class Claim(NamedTuple):
         }
 
     def _canonical_resource(self, slash: str, bare: bool) -> str:
-        """`bare` leaves out the sign of equality of arguments without a value."""
+        """Return the canonicalized resource. `bare` omits the "=" of parameters without a value."""
         request = self.request
         path = request.raw_path.decode("latin-1") + slash
         if request.virtual_host:
@@ -142,7 +144,7 @@ class Claim(NamedTuple):
         for pair in request.raw_query.decode("latin-1").split("&"):
             name, equals, value = pair.partition("=")
             if name in _SIGNED_ARGUMENTS:
-                # Values are signed decoded; bytes stay bytes, as latin-1.
+                # Values are signed decoded. Using latin-1 preserves their bytes.
                 mark = "" if bare and not value else equals
                 arguments.append((name, mark + unquote(value, "latin-1")))
         if not arguments:
@@ -152,9 +154,9 @@ class Claim(NamedTuple):
 
 
 def parse_header(request: S3Request) -> Claim:
-    """The claim of an `Authorization: AWS key:signature` header.
+    """Parse an `Authorization: AWS key:signature` header.
 
-    Raises InvalidArgument when it does not parse, AccessDenied without a valid date.
+    Raises InvalidArgument if it is malformed, and AccessDenied if the request has no valid date.
     """
     text = request.headers["authorization"]
     access_key, colon, signature = text[len(SCHEME) :].strip().rpartition(":")
@@ -181,7 +183,7 @@ def parse_header(request: S3Request) -> Claim:
 
 
 def parse_query(request: S3Request) -> Claim:
-    """The claim of a presigned URL (AWSAccessKeyId, Signature, Expires); AccessDenied if broken."""
+    """Parse the SigV2 parameters of a presigned URL. Raises AccessDenied if they are invalid."""
     query = request.query
     access_key = query.get("AWSAccessKeyId")
     signature = query.get("Signature")

@@ -1,7 +1,8 @@
 """Verifies AWS Signature Version 4, in the Authorization header or in the query.
 
-Source: S3 API Reference, "Authenticating Requests (AWS Signature Version 4)". `parse_header` and
-`parse_query` read what the client claims; the caller looks the secret up; `Claim.verify` decides.
+`parse_header` and `parse_query` return an unverified `Claim`. The caller looks up the secret key
+and calls `Claim.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature Version
+4)".
 """
 
 import hashlib
@@ -42,10 +43,10 @@ from gateway.s3.signature import (
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
 SERVICE: Final = "s3"
 MAX_EXPIRES_SECONDS: Final = 7 * 24 * 3600
-"""Longest life of a presigned URL."""
+"""Maximum lifetime of a presigned URL."""
 MAX_SIGNED_HEADERS: Final = 100
 _TELLING: Final = ("x-amz-", *STORES_OWN)
-"""What headers begin with that tell the store what to do."""
+"""Prefixes of the headers that control an operation and must therefore be signed."""
 
 _STREAMING: Final = frozenset(
     {UNSIGNED_PAYLOAD, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER}
@@ -56,24 +57,28 @@ _COMPONENTS: Final = (
     "and Signature."
 )
 _START_CHARACTERS_MAX: Final = 512
-"""Of an Authorization header before the signature: longer ones are not remembered."""
+"""Maximum length of an Authorization header, up to the signature, whose parse result is cached."""
 _HEX_64: Final = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
 _TIMESTAMP: Final = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ESCAPE: Final = "%(?:[0189A-F][0-9A-F]|2[0-9A-C]|3[A-F]|40|5[B-E]|60|7[B-DF])"
-"""An escape of what must be escaped everywhere: neither unreserved (RFC 3986) nor a slash."""
+"""Matches the escape of a byte that always needs one: not unreserved (RFC 3986) and not a slash."""
 _CANONICAL_PATH: Final = re.compile(rf"[A-Za-z0-9\-._~/]*(?:{_ESCAPE}[A-Za-z0-9\-._~/]*)*".encode())
 _CANONICAL_WORD: Final = re.compile(
     rf"[A-Za-z0-9\-._~]*(?:(?:{_ESCAPE}|%2F)[A-Za-z0-9\-._~]*)*", re.ASCII
 )
 _ESCAPED: Final = re.compile(r"(?:[A-Za-z0-9\-._~]|%[0-9A-F]{2})*", re.ASCII)
-"""What version 0.1.0 took for signed as it was sent. A `+` is none of it: who signs that means no space."""
+"""Matches text that may be signed exactly as sent, for compatibility with earlier releases.
+
+`+` is excluded, because a client that signs a literal `+` does not mean a space.
+"""
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """What a request says about its signature; nothing is proved before `verify`.
+    """The unverified SigV4 signature of a request.
 
-    `content_sha256` is what the body will be held to, `signed_payload` what the signature says of it:
-    another word only in presigned URLs, to which clients add headers that are not signed.
+    `content_sha256` is the value that the body is checked against, and `signed_payload` is the
+    value in the canonical request. They differ only for presigned URLs, to which clients add
+    unsigned headers.
     """
 
     access_key: str
@@ -90,10 +95,10 @@ class Claim(msgspec.Struct, frozen=True):
     service: str = SERVICE
 
     def verify(self, secret: str, now: float) -> Verified:
-        """Check time and signature; `now` in seconds since the epoch.
+        """Check the request time and the signature. `now` is in seconds since the epoch.
 
-        Headers that a presigned URL carries in its query join the request's headers. Raises
-        SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied (expired), InvalidArgument.
+        Headers in a presigned URL's query are added to the request's headers. Raises
+        SignatureDoesNotMatch, RequestTimeTooSkewed, AccessDenied (expired) or InvalidArgument.
         """
         self._check_time(now)
         canonical = self._canonical_request()
@@ -123,13 +128,14 @@ class Claim(msgspec.Struct, frozen=True):
         )
 
     def _other_forms(self, canonical: str) -> Iterator[bytes]:
-        """What clients sign that differ from AWS in what they take for canonical."""
+        """Yield the nonstandard canonical requests that some clients sign."""
         if not canonical.isascii():
             # botocore signs header values as UTF-8, and then sends them as latin-1.
             yield canonical.encode("utf-8", "replace")
-        # MinIO's clients leave the values of a repeated argument in the order in which they are sent.
+        # MinIO's clients do not sort the values of a repeated parameter.
         unsorted = self._canonical_request(sorts_values=False)
-        # Some sign escapes as they send them, `a%2Fb` say. S3 refuses that; version 0.1.0 did not.
+        # Some clients sign escapes as sent (`a%2Fb`). S3 rejects this; it is kept for
+        # compatibility.
         as_sent = self._canonical_request(escapes_anew=False)
         for form in {unsorted, as_sent} - {canonical}:
             yield form.encode("latin-1", "replace")
@@ -153,7 +159,8 @@ class Claim(msgspec.Struct, frozen=True):
         request = self.request
         headers, names = request.headers, self.signed_headers
         if self.expires_seconds is not None and not headers.keys() >= set(names):
-            # The JavaScript SDK (version 2) names as signed what it carries only in the query.
+            # Version 2 of the JavaScript SDK lists headers as signed that it sends only in the
+            # query.
             headers = {**headers_in_query(request), **headers}
         lines = "".join([f"{name}:{headers.get(name, '')}\n" for name in names])
         if "  " in lines or "\t" in lines:
@@ -176,12 +183,12 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> Claim:
-    """The claim of an `Authorization: AWS4-HMAC-SHA256 …` header; `region` is the gateway's.
+    """Parse an `Authorization: AWS4-HMAC-SHA256 …` header. `region` is the gateway's region.
 
-    Of another `service` than S3, clients sign in whichever region they think that it is in, and the
-    body's digest need not be told: whoever reads the body puts it into the claim.
+    For a service other than S3, any region is accepted and x-amz-content-sha256 is optional. The
+    caller must then hash the body and put the digest into the claim.
 
-    Raises AuthorizationHeaderMalformed, AccessDenied (no date, unsigned headers), InvalidRequest.
+    Raises AuthorizationHeaderMalformed, AccessDenied (no date, unsigned headers) or InvalidRequest.
     """
     headers = request.headers
     start, signature = _cut_signature(headers["authorization"])
@@ -223,10 +230,10 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
 
 
 def parse_query(request: S3Request, region: str) -> Claim:
-    """The claim of a presigned URL (X-Amz-Algorithm and its companions).
+    """Parse the SigV4 parameters of a presigned URL.
 
-    S3 does not ask that x-amz-content-sha256 be signed here, which HTTP clients add on their own.
-    Raises AuthorizationQueryParametersError, AccessDenied (unsigned headers), NotImplemented.
+    As in S3, x-amz-content-sha256 need not be signed, because HTTP clients add it themselves.
+    Raises AuthorizationQueryParametersError, AccessDenied (unsigned headers) or NotImplemented.
     """
     query = request.query
     if query["X-Amz-Algorithm"] != ALGORITHM:
@@ -280,17 +287,16 @@ def parse_query(request: S3Request, region: str) -> Claim:
 def canonical_request(
     method: str, path: str, query: str, lines: str, names: Sequence[str], payload: str
 ) -> str:
-    """What is signed of a request; `lines` are its signed headers, each with its end."""
+    """Build the SigV4 canonical request. `lines` holds the newline-terminated signed headers."""
     return f"{method}\n{path}\n{query}\n{lines}\n{';'.join(names)}\n{payload}"
 
 
 def string_to_sign(timestamp: str, scope: str, canonical: bytes) -> str:
-    """What the signer is given."""
     return f"{ALGORITHM}\n{timestamp}\n{scope}\n{hashlib.sha256(canonical).hexdigest()}"
 
 
 def signing_key(secret: str, date: str, region: str, service: str = SERVICE) -> bytes:
-    """The day's key: four HMACs."""
+    """Derive the SigV4 signing key for a date, region and service."""
     key = hmac.digest(f"AWS4{secret}".encode(), date.encode(), "sha256")
     for word in (region, service, "aws4_request"):
         key = hmac.digest(key, word.encode(), "sha256")
@@ -299,16 +305,16 @@ def signing_key(secret: str, date: str, region: str, service: str = SERVICE) -> 
 
 @lru_cache(maxsize=1024)
 def signer_of(secret: str, date: str, region: str, service: str) -> Signer:
-    """The day's signer; remembered, since every request of a client that day uses it.
+    """Return the signer for a date, region and service, cached because clients reuse it all day.
 
-    Keyed by the secret itself, so a changed secret never meets an old key.
+    The secret is part of the cache key, so a changed secret never yields a stale signer.
     """
     return signer_with(signing_key(secret, date, region, service))
 
 
 @lru_cache(maxsize=256)
 def timestamp_seconds(timestamp: str) -> int | None:
-    """Seconds since the epoch of `yyyymmddThhmmssZ`, or None."""
+    """Parse `yyyymmddThhmmssZ` into seconds since the epoch, or return None if it is invalid."""
     if _TIMESTAMP.fullmatch(timestamp) is None:
         return None
     year, month, day = int(timestamp[:4]), int(timestamp[4:6]), int(timestamp[6:8])
@@ -319,10 +325,10 @@ def timestamp_seconds(timestamp: str) -> int | None:
 
 
 def canonical_path(raw_path: bytes) -> str:
-    """The path as S3 signs it: decoded (`+` is a space) and encoded anew, slashes kept, nothing
-    normalised. So `%2F` is signed as a slash: the SDKs for Java send the second one of `//` so.
+    """Return the canonical URI: decoded (`+` is a space), encoded again and not normalized.
 
-    A path that is already in that form stays as received; most SDKs send it so.
+    Slashes are not encoded, so `%2F` is signed as a slash. The Java SDKs send the second slash of
+    `//` that way. Most SDKs send a path that is already canonical, and it is returned as is.
     """
     if _CANONICAL_PATH.fullmatch(raw_path) is not None:
         return raw_path.decode("ascii")
@@ -332,8 +338,11 @@ def canonical_path(raw_path: bytes) -> str:
 def canonical_query(
     raw_query: bytes, *, skip_signature: bool, sorts_values: bool = True, escapes_anew: bool = True
 ) -> str:
-    """The query sorted and encoded as it is signed; a presigned URL does not sign its signature. Without
-    `sorts_values` the values of one name stay in their order, without `escapes_anew` what is escaped as it is."""
+    """Return the canonical query string: sorted and encoded.
+
+    `skip_signature` omits X-Amz-Signature, for presigned URLs. Without `sorts_values`, the values
+    of a repeated name keep their order. Without `escapes_anew`, escaped text is left as sent.
+    """
     pairs = []
     encoded = _canonical_word if escapes_anew else _escaped_word
     for pair in raw_query.decode("latin-1").split("&"):
@@ -378,11 +387,11 @@ _CHECKSUM_VALUE: Final = re.compile(
 
 
 def adopt_query_headers(request: S3Request, signed: tuple[str, ...] = ()) -> None:
-    """SDKs move x-amz- headers and conditions into a presigned URL's query, where they are signed;
-    S3 treats them as the headers they stand for. A header that is present as such wins.
+    """Copy x-amz- and conditional headers from a presigned URL's query into the request headers.
 
-    Checksum values are left out, as S3 leaves them out, unless they are among the headers that were
-    `signed`: the JavaScript SDK presigns the checksum of an empty body there.
+    SDKs move these headers into the query, and S3 treats them as headers. A real header takes
+    precedence. As in S3, checksum values are ignored unless listed in `signed`, because the
+    JavaScript SDK presigns the checksum of an empty body.
     """
     moved = {
         name: value
@@ -399,7 +408,7 @@ def adopt_query_headers(request: S3Request, signed: tuple[str, ...] = ()) -> Non
 
 
 def _cut_signature(authorization: str) -> tuple[str, str]:
-    """What comes before the signature, and the signature, which clients put last."""
+    """Split an Authorization header into (everything before the signature, the signature)."""
     start, mark, signature = authorization.rpartition("Signature=")
     if mark and "," not in signature:
         return start, signature
@@ -415,9 +424,11 @@ def _cut_signature(authorization: str) -> tuple[str, str]:
 def _read_start(
     start: str, region: str, service: str, asks_for_location: bool
 ) -> tuple[str, str, str, tuple[str, ...]]:
-    """(access key, scope, region, signed headers) of an Authorization header up to its signature;
-    remembered, since a client's requests of a day have the same. Raises AuthorizationHeaderMalformed
-    and InvalidRequest."""
+    """Parse the part of an Authorization header that precedes the signature.
+
+    Return (access key, scope, region, signed headers). The result is cached, because a client sends
+    the same text all day. Raises AuthorizationHeaderMalformed or InvalidRequest.
+    """
     fields = _fields(f"{start}Signature=-")
     credential, signed_headers = fields.get("Credential"), fields.get("SignedHeaders")
     if not credential or not signed_headers or fields.get("Signature") != "-":
@@ -433,7 +444,7 @@ def _read_start(
 
 
 def _lacking(fields: Mapping[str, str]) -> S3Error:
-    """For a header that has not the three fields it needs."""
+    """Return the error for an Authorization header that lacks one of its three fields."""
     if len(fields) == 3:
         for name in ("Credential", "SignedHeaders", "Signature"):
             if name not in fields:
@@ -442,7 +453,7 @@ def _lacking(fields: Mapping[str, str]) -> S3Error:
 
 
 def _signed_names(signed_headers: str) -> tuple[str, ...]:
-    """The names that SignedHeaders lists."""
+    """Split the SignedHeaders field into header names."""
     names = tuple(signed_headers.split(";", MAX_SIGNED_HEADERS))
     if len(names) > MAX_SIGNED_HEADERS:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Too many signed headers.")
@@ -450,7 +461,7 @@ def _signed_names(signed_headers: str) -> tuple[str, ...]:
 
 
 def _fields(authorization: str) -> dict[str, str]:
-    """The comma-separated `name=value` fields after the algorithm."""
+    """Parse the comma-separated `name=value` fields that follow the algorithm."""
     fields: dict[str, str] = {}
     for field in authorization[len(ALGORITHM) :].split(",", 8):
         name, equals, value = field.strip().partition("=")
@@ -469,7 +480,10 @@ def parse_credential(
     code: ErrorCode,
     expected_service: str = SERVICE,
 ) -> tuple[str, str, str]:
-    """(access key, scope, region) of `key/date/region/s3/aws4_request`. Keys may hold slashes."""
+    """Parse `key/date/region/s3/aws4_request` into (access key, scope, region).
+
+    The access key may contain slashes.
+    """
     what = (
         _MALFORMED
         if code is ErrorCode.AUTHORIZATION_HEADER_MALFORMED
@@ -489,7 +503,7 @@ def parse_credential(
             f'{what}incorrect date format "{date}". This date in the credential must be in the '
             'format "yyyyMMdd".',
         )
-    # Clients that do not know a bucket's region ask for its location in us-east-1.
+    # Clients that do not know a bucket's region sign GetBucketLocation for us-east-1.
     if (
         scope_region != region
         and expected_service == SERVICE
@@ -515,7 +529,7 @@ def parse_credential(
 
 
 def _header_time(headers: dict[str, str]) -> tuple[str, int]:
-    """(timestamp as signed, seconds) of x-amz-date, else Date."""
+    """Return (SigV4 timestamp, seconds since the epoch) from x-amz-date, or else from Date."""
     text = headers.get("x-amz-date")
     if text is None:
         text = headers.get("date", "")
@@ -565,7 +579,7 @@ def _check_content_sha256(value: str) -> None:
 
 
 def _check_signed_headers(request: S3Request, signed: tuple[str, ...]) -> None:
-    """`host` must be signed, and every header that is present and tells the store what to do."""
+    """Raise AccessDenied unless `host` and all x-amz- and replication headers are signed."""
     unsigned = [
         name for name in request.headers if name.startswith(_TELLING) and name not in signed
     ]

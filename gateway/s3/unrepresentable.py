@@ -1,7 +1,7 @@
-"""Characters that S3 permits in keys and XML 1.0 does not hold, not even as references.
+"""Handles characters that S3 allows in keys but XML 1.0 forbids, even as character references.
 
-Clients write them into documents all the same: as they are, or as references. A parser that is told to
-overlook them overlooks more, so each is replaced by a stand-in before a document is parsed.
+Clients put them in documents anyway, literally or as references. A lenient parser would also accept
+other errors, so each such character is replaced with a placeholder before parsing.
 """
 
 import re
@@ -13,7 +13,7 @@ _FORBIDDEN: Final = (
     0xFFFF,
 )
 _FIRST_STAND_IN: Final = 0x10FE00
-"""For private use, and with room for a low byte behind it."""
+"""The start of a block of 256 private-use code points that serve as placeholders."""
 _TO_STAND_IN: Final = {code: chr(_FIRST_STAND_IN + (code & 0xFF)) for code in _FORBIDDEN}
 _FROM_STAND_IN: Final = {ord(stand_in): chr(code) for code, stand_in in _TO_STAND_IN.items()}
 _TO_REPLACEMENT: Final = dict.fromkeys(_FORBIDDEN, "\ufffd")
@@ -24,13 +24,15 @@ _CHARACTER: Final = re.compile(
 
 
 def with_stand_ins(text: bytes) -> bytes | None:
-    """The document with stand-ins, to be parsed in its place; None where there is nothing to replace,
-    or where it cannot be told apart from other text."""
+    """Return the document with placeholders substituted for the characters that XML forbids.
+
+    Return None if there is nothing to replace or the substitution could not be reversed.
+    """
     try:
         plain = text.decode()
     except UnicodeDecodeError:
         return None
-    if "<![CDATA[" in plain:  # there a reference is text
+    if "<![CDATA[" in plain:  # references are literal text inside CDATA
         return None
     is_clear, is_changed = True, False
 
@@ -53,10 +55,10 @@ def with_stand_ins(text: bytes) -> bytes | None:
 
 
 def without_stand_ins(text: str) -> str:
-    """What a text of such a document was."""
+    """Restore the original characters in text that contains placeholders."""
     return text.translate(_FROM_STAND_IN)
 
 
 def representable(text: str) -> str:
-    """The text as XML can hold it: with U+FFFD in place of such characters."""
+    """Replace the characters that XML forbids with U+FFFD."""
     return text.translate(_TO_REPLACEMENT)

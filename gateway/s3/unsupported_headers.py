@@ -1,4 +1,4 @@
-"""Rejects headers that ask for features that are not supported."""
+"""Rejects headers that request unsupported features."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -34,7 +34,7 @@ _ACCEPTED_VALUES: Final[dict[str, frozenset[str]]] = {
         frozenset[str](),
     ),
 }
-"""Header names and the values of them that are accepted."""
+"""Maps each restricted header to the values that every operation accepts."""
 
 _LOCK: Final = frozenset(
     {
@@ -53,22 +53,21 @@ _OFFERED: Final = {
     "PutBucketLifecycleConfiguration": frozenset({"x-amz-transition-default-minimum-object-size"}),
     "RenameObject": frozenset({"x-amz-rename-source"}),
 }
-"""Headers of the table that some operation takes all the same."""
+"""Maps an operation to the restricted headers that it supports."""
 
 
 def refuse_unoffered(
     operation_name: str, headers: Mapping[str, str], query: Mapping[str, str]
 ) -> None:
-    """NotImplemented for the first header that asks for a feature that is not offered.
+    """Raise NotImplemented for the first header that requests an unsupported feature.
 
-    The same names in the query count as well, but for those that a signature has made headers: presigned
-    URLs carry them there.
-    `x-amz-request-payer` is accepted: nobody is billed here.
+    Query parameters with the same names are checked too, unless signature verification has turned
+    them into headers. `x-amz-request-payer` is accepted, because nobody is billed.
     """
     if not _ACCEPTED_VALUES.keys().isdisjoint(headers):
         _refuse(operation_name, headers)
     if query and not _ACCEPTED_VALUES.keys().isdisjoint(query):
-        # What operations take they look for among the headers.
+        # Operations read these only from the headers, so no operation supports them in the query.
         _refuse("", {name: text for name, text in query.items() if name not in headers})
 
 

@@ -1,4 +1,4 @@
-"""Writes XML responses. Parsing is in `documents`."""
+"""Renders XML responses. Parsing is in `elements` and `documents`."""
 
 import re
 from collections.abc import Iterable
@@ -10,8 +10,8 @@ DECLARATION: Final = '<?xml version="1.0" encoding="UTF-8"?>\n'
 NAMESPACE: Final = "http://s3.amazonaws.com/doc/2006-03-01/"
 XML_HEADERS: Final = (("Content-Type", "application/xml"),)
 
-# What XML 1.0 forbids (escaped as references all the same, which is what AWS sends and what SDKs
-# expect), what it would normalise (carriage return), and the five markup characters.
+# Escaped: markup characters, carriage returns (which XML would normalize) and characters that XML
+# 1.0 forbids. AWS sends the latter as references too, and SDKs expect that.
 _ESCAPED: Final = {
     "&": "&amp;",
     "<": "&lt;",
@@ -25,8 +25,9 @@ _NEEDS_ESCAPE: Final = re.compile('[&<>"\x00-\x08\x0b-\x1f\x7f\ufffe\uffff]')
 
 
 def escape(text: str) -> str:
-    """Text as element content. Control characters become character references, as AWS lists them
-    when the client does not ask for `encoding-type=url`.
+    """Escape text for use as element content.
+
+    Control characters become character references, as in AWS listings without `encoding-type=url`.
     """
     if _NEEDS_ESCAPE.search(text) is None:
         return text
@@ -34,26 +35,25 @@ def escape(text: str) -> str:
 
 
 def element(name: str, text: str) -> str:
-    """`<name>text</name>` with the text escaped."""
+    """Render `<name>text</name>` with the text escaped."""
     return f"<{name}>{escape(text)}</{name}>"
 
 
 def optional_element(name: str, text: str | None) -> str:
-    """`element`, or nothing at all when there is no text."""
+    """Render `<name>text</name>` with the text escaped, or "" if `text` is None."""
     return "" if text is None else f"<{name}>{escape(text)}</{name}>"
 
 
 def boolean_element(name: str, value: bool) -> str:
-    """`<name>true</name>`, or false."""
     return f"<{name}>{'true' if value else 'false'}</{name}>"
 
 
 def document(root: str, children: Iterable[str]) -> bytes:
-    """A complete response document in S3's namespace; the children are already rendered."""
+    """Render a complete response document in S3's namespace from rendered child elements."""
     body = "".join(children)
     return f'{DECLARATION}<{root} xmlns="{NAMESPACE}">{body}</{root}>'.encode()
 
 
 def xml_response(root: str, children: Iterable[str]) -> S3Response:
-    """200 with such a document."""
+    """Return a 200 response whose body is an XML document with these rendered child elements."""
     return S3Response(200, list(XML_HEADERS), document(root, children))

@@ -1,5 +1,7 @@
-"""XML bodies of ACLs, ownership controls and public access blocks. Invalid ones raise MalformedXML
-or MalformedACLError."""
+"""Parses the XML bodies of ACLs, ownership controls and public access blocks.
+
+Invalid bodies raise MalformedXML or MalformedACLError.
+"""
 
 from typing import Final, NamedTuple
 
@@ -10,7 +12,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import boolean_element
 
 ACCESS_DOCUMENT_LIMIT_BYTES: Final = 128 * 1024
-"""Bound of an AccessControlPolicy: 100 grants with long names."""
+"""Maximum size of an AccessControlPolicy, enough for 100 grants with long names."""
 XSI: Final = "http://www.w3.org/2001/XMLSchema-instance"
 CANONICAL_USER: Final = "CanonicalUser"
 BY_EMAIL: Final = "AmazonCustomerByEmail"
@@ -25,7 +27,9 @@ _BLOCK_SETTINGS: Final = (
 
 
 class WantedGrant(NamedTuple):
-    """A grant as a request names it: `kind` CanonicalUser, AmazonCustomerByEmail or Group."""
+    """An unresolved grant from a request. `kind` is CanonicalUser, AmazonCustomerByEmail or
+    Group.
+    """
 
     kind: str
     value: str
@@ -40,7 +44,7 @@ class AclDocument(NamedTuple):
 
 
 def parse_acl(text: bytes) -> AclDocument:
-    """An AccessControlPolicy. Raises MalformedXML, MalformedACLError."""
+    """Parse an AccessControlPolicy. Raises MalformedXML or MalformedACLError."""
     owned = False
     owner: str | None = None
     grants: list[WantedGrant] | None = None
@@ -73,18 +77,18 @@ def _grant(node: "etree._Element") -> WantedGrant:
 
 
 def parse_ownership(text: bytes) -> str:
-    """The one rule of an OwnershipControls document. Raises MalformedXML."""
+    """Return the ObjectOwnership setting of an OwnershipControls document. Raises MalformedXML."""
     rules = list(parse(text, "OwnershipControls"))
     if len(rules) != 1 or name_of(rules[0]) != "Rule" or len(rules[0]) != 1:
-        raise malformed("OwnershipControls hold one Rule with one setting")
+        raise malformed("OwnershipControls must contain one Rule with one setting")
     (setting,) = rules[0]
     if name_of(setting) != "ObjectOwnership":
-        raise malformed("a Rule holds ObjectOwnership")
+        raise malformed("a Rule must contain ObjectOwnership")
     return text_of(setting).strip()
 
 
 def parse_public_access_block(text: bytes) -> tuple[bool, bool, bool, bool]:
-    """The four settings; what is not named is off. Raises MalformedXML."""
+    """Parse the four Block Public Access settings, which default to false. Raises MalformedXML."""
     texts = texts_of(parse(text, "PublicAccessBlockConfiguration"), _BLOCK_SETTINGS)
     found = {name: boolean(value) for name, value in texts.items()}
     first, second, third, fourth = (found.get(name, False) for name in _BLOCK_SETTINGS)
@@ -92,5 +96,5 @@ def parse_public_access_block(text: bytes) -> tuple[bool, bool, bool, bool]:
 
 
 def public_access_block_elements(block: tuple[bool, bool, bool, bool]) -> list[str]:
-    """The children of a PublicAccessBlockConfiguration."""
+    """Render the child elements of a PublicAccessBlockConfiguration."""
     return [boolean_element(name, on) for name, on in zip(_BLOCK_SETTINGS, block, strict=True)]

@@ -1,4 +1,4 @@
-"""The XML body of PutBucketCors: parsing, validation with AWS's errors, and rendering."""
+"""Parses, validates and renders the XML body of PutBucketCors."""
 
 import re
 from typing import Final, NamedTuple
@@ -22,7 +22,7 @@ _SECONDS_MAX: Final = 2**31 - 1
 
 
 class WantedRule(NamedTuple):
-    """A rule as the document says it."""
+    """One CORSRule element of a CORS configuration."""
 
     origins: tuple[str, ...]
     methods: tuple[str, ...]
@@ -37,10 +37,10 @@ def _refused(message: str) -> S3Error:
 
 
 def parse_cors(text: bytes) -> tuple[WantedRule, ...]:
-    """The rules of a CORSConfiguration. Raises MalformedXML, InvalidRequest."""
+    """Parse the rules of a CORSConfiguration. Raises MalformedXML or InvalidRequest."""
     nodes = list(parse(text, "CORSConfiguration"))
     if not nodes or any(name_of(node) != "CORSRule" for node in nodes):
-        raise malformed("a CORSConfiguration holds one CORSRule or more")
+        raise malformed("a CORSConfiguration must contain at least one CORSRule")
     if len(nodes) > RULES_MAX:
         raise _refused(
             f"The number of CORS rules should not exceed allowed limit of {RULES_MAX} rules."
@@ -61,7 +61,7 @@ def _rule(node: "etree._Element") -> WantedRule:
         else:
             raise malformed(f"{name} is not expected here")
     if not lists["AllowedOrigin"] or not lists["AllowedMethod"]:
-        raise malformed("a CORSRule needs AllowedOrigin and AllowedMethod")
+        raise malformed("a CORSRule must contain AllowedOrigin and AllowedMethod")
     _check(lists)
     if len(singles.get("ID", "")) > ID_LENGTH_MAX:
         raise _refused(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
@@ -94,7 +94,7 @@ def _check(lists: dict[str, list[str]]) -> None:
                 f'ExposeHeader "{value}" contains wildcard. '
                 "We currently do not support wildcard for ExposeHeader."
             )
-        if HEADER_NAME.fullmatch(value) is None:  # it will stand in a header of answers
+        if HEADER_NAME.fullmatch(value) is None:  # the value is sent in a response header
             raise _refused(f'ExposeHeader "{value}" contains invalid character.')
 
 
@@ -102,12 +102,12 @@ def _seconds(text: str | None) -> int | None:
     if text is None:
         return None
     if _SECONDS.fullmatch(text) is None or abs(int(text)) > _SECONDS_MAX:
-        raise malformed("MaxAgeSeconds is a number of seconds")
+        raise malformed("MaxAgeSeconds must be an integer")
     return int(text)
 
 
 def rule_element(rule: WantedRule) -> str:
-    """A rule as a child of CORSConfiguration."""
+    """Render a rule as a CORSRule element."""
     parts = [element("ID", rule.id)] if rule.id else []
     parts += [element("AllowedHeader", value) for value in rule.headers]
     parts += [element("AllowedMethod", value) for value in rule.methods]

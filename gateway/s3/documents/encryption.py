@@ -1,4 +1,4 @@
-"""XML bodies of PutBucketEncryption and UpdateObjectEncryption."""
+"""Parses the XML bodies of PutBucketEncryption and UpdateObjectEncryption."""
 
 from typing import Final, NamedTuple
 
@@ -15,7 +15,7 @@ _KMS: Final = "SSE-KMS"
 
 
 class EncryptionRule(NamedTuple):
-    """The one rule as the client wrote it; "" and () for what it leaves out."""
+    """The rule in a PutBucketEncryption body. Omitted fields are empty."""
 
     algorithm: str = ""
     key_id: str = ""
@@ -24,7 +24,7 @@ class EncryptionRule(NamedTuple):
 
 
 class EncryptionUpdate(NamedTuple):
-    """The new form of an object, as the client wrote it; "" for what it leaves out."""
+    """The encryption settings in an UpdateObjectEncryption body. Omitted fields are empty."""
 
     type: str
     key_arn: str = ""
@@ -32,11 +32,10 @@ class EncryptionUpdate(NamedTuple):
 
 
 def parse_encryption_update(text: bytes) -> EncryptionUpdate:
-    """The one form that an ObjectEncryption names; what it holds is read of SSE-KMS only. Raises
-    MalformedXML."""
+    """Parse an ObjectEncryption document. Only SSE-KMS settings are read. Raises MalformedXML."""
     forms = list(parse(text, "ObjectEncryption"))
     if len(forms) != 1:
-        raise malformed("an ObjectEncryption names one type")
+        raise malformed("an ObjectEncryption must specify exactly one type")
     if name_of(forms[0]) != _KMS:
         return EncryptionUpdate(name_of(forms[0]))
     found = texts_of(forms[0], ("KMSKeyArn", "BucketKeyEnabled"))
@@ -45,10 +44,10 @@ def parse_encryption_update(text: bytes) -> EncryptionUpdate:
 
 
 def parse_encryption(text: bytes) -> EncryptionRule:
-    """Exactly one rule that says something. Raises MalformedXML."""
+    """Parse a ServerSideEncryptionConfiguration, which must have exactly one nonempty rule."""
     rules = list(parse(text, "ServerSideEncryptionConfiguration"))
     if len(rules) != 1 or name_of(rules[0]) != "Rule" or not len(rules[0]):
-        raise malformed("a ServerSideEncryptionConfiguration holds one Rule that says something")
+        raise malformed("a ServerSideEncryptionConfiguration must contain one nonempty Rule")
     parts = children_of(rules[0], _PARTS)
     rule = EncryptionRule()
     if _BY_DEFAULT in parts:
@@ -65,14 +64,14 @@ def _by_default(parent: "etree._Element") -> tuple[str, str]:
     found = texts_of(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
     algorithm = found.get("SSEAlgorithm", "").strip()
     if not algorithm:
-        raise malformed(f"{_BY_DEFAULT} needs an SSEAlgorithm")
+        raise malformed(f"{_BY_DEFAULT} must contain an SSEAlgorithm")
     return algorithm, found.get("KMSMasterKeyID", "").strip()
 
 
 def _blocked(parent: "etree._Element") -> tuple[str, ...]:
     if any(name_of(child) != "EncryptionType" for child in parent):
-        raise malformed(f"{_BLOCKED_TYPES} holds EncryptionType elements")
+        raise malformed(f"{_BLOCKED_TYPES} may contain only EncryptionType elements")
     types = {text_of(child).strip() for child in parent}
     if len(types) != 1 or not types <= _BLOCKED:
-        raise malformed(f"EncryptionType is none of {', '.join(sorted(_BLOCKED))}")
+        raise malformed(f"EncryptionType must be one of {', '.join(sorted(_BLOCKED))}")
     return tuple(types - {"NONE"})

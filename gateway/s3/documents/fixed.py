@@ -1,6 +1,7 @@
-"""XML bodies of settings with one possible value. Invalid ones raise MalformedXML.
+"""Parses the XML bodies of bucket settings for which Ostraka supports only the default value.
 
-Sources: S3 API Reference, PutBucketRequestPayment, PutBucketAccelerateConfiguration, PutBucketAbac.
+Invalid bodies raise MalformedXML. Sources: S3 API Reference, PutBucketRequestPayment,
+PutBucketAccelerateConfiguration, PutBucketAbac.
 """
 
 from typing import Final
@@ -13,23 +14,23 @@ DISABLED: Final = "Disabled"
 
 
 def asks_for_requester_pays(text: bytes) -> bool:
-    """Whether a RequestPaymentConfiguration lets requesters pay."""
+    """Return whether a RequestPaymentConfiguration enables Requester Pays."""
     return _is_other(text, "RequestPaymentConfiguration", "Payer", BUCKET_OWNER, "Requester")
 
 
 def asks_for_acceleration(text: bytes) -> bool:
-    """Whether an AccelerateConfiguration enables transfer acceleration."""
+    """Return whether an AccelerateConfiguration enables Transfer Acceleration."""
     return _is_other(text, "AccelerateConfiguration", "Status", SUSPENDED, "Enabled")
 
 
 def asks_for_access_by_tags(text: bytes) -> bool:
-    """Whether an AbacStatus lets a bucket's tags decide on access."""
+    """Return whether an AbacStatus enables attribute-based access control."""
     return _is_other(text, "AbacStatus", "Status", DISABLED, "Enabled")
 
 
 def _is_other(text: bytes, root: str, name: str, holds: str, other: str) -> bool:
-    """Whether the one element says `other`; it may only say that, or what holds anyway."""
+    """Return whether the element `name` has the value `other` rather than the default, `holds`."""
     found = texts_of(parse(text, root), (name,)).get(name, "").strip()
     if found not in (holds, other):
-        raise malformed(f"{name} is {holds} or {other}")
+        raise malformed(f"{name} must be {holds} or {other}")
     return found == other

@@ -1,4 +1,4 @@
-"""The XML body of PutBucketInventoryConfiguration: parsing, validation and rendering."""
+"""Parses, validates and renders the XML body of PutBucketInventoryConfiguration."""
 
 import re
 from typing import Any, Final
@@ -14,23 +14,25 @@ _MORE: Final = frozenset({"Filter", "OptionalFields"})
 _ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _BUCKET_ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])")
 _PREFIX_SIZE_BYTES_MAX: Final = 512
-"""What follows it in a key is at most 200 long."""
+"""Leaves room in a report's key for the generated suffix of up to 200 bytes."""
 _FILTER_SIZE_BYTES_MAX: Final = 1024
-"""As long as a key. With the next bound, it keeps what a bucket can have to 4 MiB."""
+"""The maximum key size. With the limit on key IDs, it caps a bucket's configurations at 4 MiB."""
 _KEY_ID_SIZE_BYTES_MAX: Final = 2048
 _FORMATS: Final = ("CSV", "ORC", "Parquet")
 _KMS: Final = "aws:kms"
 
 Fields = dict[str, Any]
-"""Arguments of a `gateway.domain.bucket_inventory.InventoryRule`."""
+"""Keyword arguments for `gateway.domain.bucket_inventory.InventoryRule`."""
 
 
 def parse_inventory(text: bytes, identity: str, known_fields: frozenset[str]) -> Fields:
-    """An InventoryConfiguration that is put under that id. Raises MalformedXML, IdMismatch,
-    InvalidArgument, InvalidS3DestinationBucket, NotImplemented."""
+    """Parse an InventoryConfiguration whose Id must equal `identity`.
+
+    Raises MalformedXML, IdMismatch, InvalidArgument, InvalidS3DestinationBucket or NotImplemented.
+    """
     parts = children_of(parse(text, "InventoryConfiguration"), _PARTS | _MORE)
     if not parts.keys() >= _PARTS:
-        raise malformed(f"an InventoryConfiguration has {', '.join(sorted(_PARTS))}")
+        raise malformed(f"an InventoryConfiguration must contain {', '.join(sorted(_PARTS))}")
     versions = _one_of(text_of(parts["IncludedObjectVersions"]), ("All", "Current"))
     schedule = texts_of(parts["Schedule"], ("Frequency",)).get("Frequency", "")
     frequency = _one_of(schedule, ("Daily", "Weekly"))
@@ -40,7 +42,7 @@ def parse_inventory(text: bytes, identity: str, known_fields: frozenset[str]) ->
     if text_of(parts["Id"]) != identity:
         raise S3Error(ErrorCode.ID_MISMATCH)
     if not _ID.fullmatch(identity):
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, "The id of a configuration is invalid.")
+        raise S3Error(ErrorCode.INVALID_ARGUMENT, "The configuration ID is invalid.")
     return {
         "id": identity,
         "is_enabled": boolean(text_of(parts["IsEnabled"])),
@@ -54,7 +56,7 @@ def parse_inventory(text: bytes, identity: str, known_fields: frozenset[str]) ->
 
 def _one_of(text: str, known: tuple[str, ...]) -> str:
     if text.strip() not in known:
-        raise malformed(f"one of {', '.join(known)} is expected")
+        raise malformed(f"expected one of {', '.join(known)}")
     return text.strip()
 
 
@@ -68,7 +70,7 @@ def _fields(node: "etree._Element", known: frozenset[str]) -> tuple[str, ...]:
     found = []
     for child in node:
         if name_of(child) != "Field" or text_of(child).strip() not in known:
-            raise malformed("OptionalFields holds names of fields")
+            raise malformed("OptionalFields may contain only Field elements with known names")
         found.append(text_of(child).strip())
     return tuple(dict.fromkeys(found))
 
@@ -76,14 +78,16 @@ def _fields(node: "etree._Element", known: frozenset[str]) -> tuple[str, ...]:
 def _destination(node: "etree._Element") -> Fields:
     inside = children_of(node, ("S3BucketDestination",))
     if not inside:
-        raise malformed("a Destination is an S3BucketDestination")
+        raise malformed("a Destination must contain an S3BucketDestination")
     parts = children_of(
         inside["S3BucketDestination"], ("AccountId", "Bucket", "Encryption", "Format", "Prefix")
     )
     if not parts.keys() >= {"Bucket", "Format"}:
-        raise malformed("an S3BucketDestination has a Bucket and a Format")
+        raise malformed("an S3BucketDestination must contain a Bucket and a Format")
     if _one_of(text_of(parts["Format"]), _FORMATS) != "CSV":
-        raise S3Error(ErrorCode.NOT_IMPLEMENTED, "Inventory reports are written as CSV.")
+        raise S3Error(
+            ErrorCode.NOT_IMPLEMENTED, "Only the CSV format is supported for inventory reports."
+        )
     bucket = _BUCKET_ARN.fullmatch(text_of(parts["Bucket"]).strip())
     if bucket is None:
         raise S3Error(ErrorCode.INVALID_INVENTORY_DESTINATION)
@@ -96,18 +100,18 @@ def _destination(node: "etree._Element") -> Fields:
 def _encryption(node: "etree._Element") -> Fields:
     forms = children_of(node, ("SSE-S3", "SSE-KMS"))
     if len(forms) != 1:
-        raise malformed("Encryption is SSE-S3 or SSE-KMS")
+        raise malformed("Encryption must be SSE-S3 or SSE-KMS")
     if "SSE-S3" in forms:
         children_of(forms["SSE-S3"], ())
         return {"encryption": "AES256"}
     key_id = texts_of(forms["SSE-KMS"], ("KeyId",)).get("KeyId", "").strip()
     if not key_id:
-        raise malformed("SSE-KMS has a KeyId")
+        raise malformed("SSE-KMS must contain a KeyId")
     return {"encryption": _KMS, "key_id": _bounded(key_id, _KEY_ID_SIZE_BYTES_MAX)}
 
 
 def inventory_elements(fields: Fields) -> list[str]:
-    """What is in the InventoryConfiguration that S3 shows."""
+    """Render the child elements of an InventoryConfiguration."""
     encryption = ""
     if fields["encryption"]:
         form = "<SSE-S3/>"

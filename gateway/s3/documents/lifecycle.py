@@ -1,5 +1,7 @@
-"""The XML body of PutBucketLifecycleConfiguration: parsing, validation and rendering. It knows no
-storage classes."""
+"""Parses, validates and renders the XML body of PutBucketLifecycleConfiguration.
+
+The caller checks that the storage classes exist.
+"""
 
 import re
 from datetime import UTC, datetime
@@ -13,7 +15,7 @@ from gateway.s3.headers import format_iso8601
 from gateway.s3.xml import element
 
 LIFECYCLE_DOCUMENT_LIMIT_BYTES: Final = 2 << 20
-"""Bound of a document of 1,000 rules."""
+"""Maximum size of a lifecycle configuration, enough for 1,000 rules."""
 RULES_MAX: Final = 1000
 ID_LENGTH_MAX: Final = 255
 KEPT_MAX: Final = 100
@@ -27,14 +29,16 @@ _TRANSITIONS: Final = {
     "Transition": "transitions",
     "NoncurrentVersionTransition": "noncurrent_transitions",
 }
-"""The actions that may come several times, and their fields."""
+"""Maps the actions that may be repeated in a rule to their field names."""
 TRANSITIONS_MAX: Final = 64
-"""Of a rule: a class may come only once, and no store has more."""
+"""Maximum transitions per rule. Each needs its own storage class, and no store has more classes."""
 _FILTERS: Final = frozenset({"Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan"})
 
 Fields = dict[str, Any]
-"""Arguments of a `gateway.domain.lifecycle.LifecycleRule`; the id is "" where none was given.
-Transitions are tuples of such arguments again."""
+"""Keyword arguments for `gateway.domain.lifecycle.LifecycleRule`.
+
+A missing ID is "". Transitions are tuples of nested keyword arguments.
+"""
 
 
 def _argument(message: str) -> S3Error:
@@ -44,7 +48,7 @@ def _argument(message: str) -> S3Error:
 def _number(node: "etree._Element") -> int:
     text = text_of(node).strip()
     if _WHOLE.fullmatch(text) is None:
-        raise malformed(f"{name_of(node)} is a number")
+        raise malformed(f"{name_of(node)} must be an integer")
     return int(text)
 
 
@@ -57,11 +61,13 @@ def _days(node: "etree._Element", action: str, *, least: int = 1) -> int:
 
 
 def parse_lifecycle(text: bytes) -> list[Fields]:
-    """The rules of a LifecycleConfiguration. Raises MalformedXML, InvalidArgument,
-    InvalidRequest."""
+    """Parse the rules of a LifecycleConfiguration.
+
+    Raises MalformedXML, InvalidArgument or InvalidRequest.
+    """
     nodes = list(parse(text, "LifecycleConfiguration"))
     if not 1 <= len(nodes) <= RULES_MAX or any(name_of(node) != "Rule" for node in nodes):
-        raise malformed(f"a LifecycleConfiguration holds 1 to {RULES_MAX} rules")
+        raise malformed(f"a LifecycleConfiguration must contain 1 to {RULES_MAX} rules")
     rules = [_rule(node) for node in nodes]
     ids = [rule["id"] for rule in rules if rule["id"]]
     if len(set(ids)) != len(ids):
@@ -72,9 +78,9 @@ def parse_lifecycle(text: bytes) -> list[Fields]:
 def _rule(node: "etree._Element") -> Fields:
     parts, moves = _parts(node)
     if "Status" not in parts or text_of(parts["Status"]) not in ("Enabled", "Disabled"):
-        raise malformed("Status is Enabled or Disabled")
+        raise malformed("Status must be Enabled or Disabled")
     if ("Filter" in parts) == ("Prefix" in parts):
-        raise malformed("a rule has either a Filter or a Prefix")
+        raise malformed("a Rule must contain either a Filter or a Prefix")
     rule: Fields = {"id": text_of(parts["ID"]) if "ID" in parts else ""}
     if len(rule["id"]) > ID_LENGTH_MAX:
         raise _argument(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
@@ -100,7 +106,7 @@ def _rule(node: "etree._Element") -> Fields:
 
 
 def _parts(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Fields]:
-    """What a rule holds once, by name, and its transitions, by field."""
+    """Return a rule's non-repeating elements by name, and its parsed transitions by field name."""
     once: dict[str, etree._Element] = {}
     found: dict[str, list[Fields]] = {}
     for child in node:
@@ -113,7 +119,7 @@ def _parts(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Fields]
         moves = found.setdefault(_TRANSITIONS[name], [])
         moves.append(_transition(child) if name == "Transition" else _noncurrent_move(child))
         if len(moves) > TRANSITIONS_MAX:
-            raise malformed(f"a rule holds at most {TRANSITIONS_MAX} of {name}")
+            raise malformed(f"a Rule may contain at most {TRANSITIONS_MAX} {name} elements")
         if len({move["storage_class"] for move in moves}) != len(moves):
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
@@ -125,7 +131,7 @@ def _parts(node: "etree._Element") -> tuple[dict[str, "etree._Element"], Fields]
 def _transition(node: "etree._Element") -> Fields:
     parts = children_of(node, frozenset({"Days", "Date", "StorageClass"}))
     if "StorageClass" not in parts or len(parts) != 2:
-        raise malformed("a Transition has a StorageClass and either Days or a Date")
+        raise malformed("a Transition must contain a StorageClass and either Days or a Date")
     move: Fields = {"storage_class": _class(parts["StorageClass"])}
     if "Date" in parts:
         return {**move, "at_ms": _midnight_ms(text_of(parts["Date"]).strip())}
@@ -138,7 +144,7 @@ def _noncurrent_move(node: "etree._Element") -> Fields:
         node, frozenset({"NoncurrentDays", "NewerNoncurrentVersions", "StorageClass"})
     )
     if not {"StorageClass", "NoncurrentDays"} <= parts.keys():
-        raise malformed(f"a {action} has a StorageClass and NoncurrentDays")
+        raise malformed(f"a {action} must contain a StorageClass and NoncurrentDays")
     move: Fields = {
         "storage_class": _class(parts["StorageClass"]),
         "days": _days(parts["NoncurrentDays"], action, least=0),
@@ -151,7 +157,7 @@ def _noncurrent_move(node: "etree._Element") -> Fields:
 def _class(node: "etree._Element") -> str:
     name = text_of(node).strip()
     if not name or name == "STANDARD":
-        raise malformed("StorageClass is one that objects can be moved to")
+        raise malformed("StorageClass must name a storage class other than STANDARD")
     return name
 
 
@@ -189,12 +195,12 @@ def _conditions(nodes: list["etree._Element"]) -> Fields:
         if name == "Tag":
             parts = children_of(node, frozenset({"Key", "Value"}))
             if len(parts) != 2 or not text_of(parts["Key"]):
-                raise malformed("a Tag has a Key and a Value")
+                raise malformed("a Tag must contain a Key and a Value")
             tags.append((text_of(parts["Key"]), text_of(parts["Value"])))
             continue
         field, value = _condition(name, node)
         if field in found:
-            raise malformed(f"{name} is said twice")
+            raise malformed(f"{name} is specified twice")
         found[field] = value
     if len({key for key, _ in tags}) != len(tags):
         raise S3Error(ErrorCode.INVALID_REQUEST, "Duplicate Tag Keys are not allowed.")
@@ -221,7 +227,7 @@ def _condition(name: str, node: "etree._Element") -> tuple[str, str | int]:
 def _expiration(node: "etree._Element") -> Fields:
     parts = children_of(node, frozenset({"Days", "Date", "ExpiredObjectDeleteMarker"}))
     if len(parts) > 1:
-        raise malformed("an Expiration says one thing")
+        raise malformed("an Expiration may contain only one element")
     if not parts:
         return {"idle_expiration": False}
     if "Days" in parts:
@@ -230,7 +236,7 @@ def _expiration(node: "etree._Element") -> Fields:
         return {"expire_at_ms": _midnight_ms(text_of(parts["Date"]).strip())}
     said = text_of(parts["ExpiredObjectDeleteMarker"]).strip()
     if said not in ("true", "false"):
-        raise malformed("ExpiredObjectDeleteMarker is true or false")
+        raise malformed("ExpiredObjectDeleteMarker must be true or false")
     if said == "false":
         return {"expire_lone_markers": False, "idle_expiration": True}
     return {"expire_lone_markers": True}
@@ -238,13 +244,13 @@ def _expiration(node: "etree._Element") -> Fields:
 
 def _midnight_ms(text: str) -> int:
     if "-" not in text:
-        raise malformed("Date is in ISO 8601")
+        raise malformed("Date must be in ISO 8601 format")
     try:
         date = datetime.fromisoformat(text.replace("Z", "+00:00"))
         at = date if date.tzinfo else date.replace(tzinfo=UTC)
         seconds = at.timestamp()
     except (ValueError, OverflowError) as error:
-        raise malformed("Date is in ISO 8601") from error
+        raise malformed("Date must be in ISO 8601 format") from error
     if seconds % 86_400:
         raise _argument("'Date' must be at midnight GMT")
     return int(seconds) * 1000
@@ -253,7 +259,7 @@ def _midnight_ms(text: str) -> int:
 def _noncurrent(node: "etree._Element") -> Fields:
     parts = children_of(node, frozenset({"NoncurrentDays", "NewerNoncurrentVersions"}))
     if "NoncurrentDays" not in parts:
-        raise malformed("a NoncurrentVersionExpiration has NoncurrentDays")
+        raise malformed("a NoncurrentVersionExpiration must contain NoncurrentDays")
     found = {"noncurrent_days": _days(parts["NoncurrentDays"], "NoncurrentVersionExpiration")}
     if "NewerNoncurrentVersions" in parts:
         found["noncurrent_kept"] = _kept(parts["NewerNoncurrentVersions"])
@@ -272,7 +278,7 @@ def _kept(node: "etree._Element") -> int:
 def _abort(node: "etree._Element") -> Fields:
     parts = children_of(node, frozenset({"DaysAfterInitiation"}))
     if not parts:
-        raise malformed("AbortIncompleteMultipartUpload has DaysAfterInitiation")
+        raise malformed("AbortIncompleteMultipartUpload must contain DaysAfterInitiation")
     days = _days(parts["DaysAfterInitiation"], "AbortIncompleteMultipartUpload")
     return {"abort_days": days}
 
@@ -290,7 +296,7 @@ def _class_element(move: Fields) -> str:
 
 
 def rule_element(rule: Fields) -> str:
-    """A rule as a child of LifecycleConfiguration, from all its fields."""
+    """Render a lifecycle Rule element. `rule` must have all fields."""
     parts = [element("ID", rule["id"])]
     if rule["bare_prefix"]:
         parts.append(element("Prefix", rule["prefix"]))

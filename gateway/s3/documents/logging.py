@@ -1,4 +1,4 @@
-"""The XML body of PutBucketLogging: parsing, validation and rendering."""
+"""Parses, validates and renders the XML body of PutBucketLogging."""
 
 from typing import Any, Final
 
@@ -7,17 +7,20 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element
 
 _PREFIX_LENGTH_MAX: Final = 800
-"""Of the 1,024 bytes that a key may have; what follows is at most 160 long."""
+"""Leaves room in a 1,024-byte key for the generated suffix of up to 160 bytes."""
 _PARTITIONED: Final = "PartitionedPrefix"
 _SOURCE: Final = "PartitionDateSource"
 _TIMES: Final = ("EventTime", "DeliveryTime")
 
 Fields = dict[str, Any]
-"""Arguments of a `gateway.domain.bucket_logging.LoggingTarget`."""
+"""Keyword arguments for `gateway.domain.bucket_logging.LoggingTarget`."""
 
 
 def parse_logging(text: bytes) -> Fields | None:
-    """None: logging is to be off. Raises MalformedXML, NotImplemented."""
+    """Parse a BucketLoggingStatus. Return None if it disables logging.
+
+    Raises MalformedXML, InvalidArgument or NotImplemented.
+    """
     enabled = children_of(parse(text, "BucketLoggingStatus"), ("LoggingEnabled",))
     if not enabled:
         return None
@@ -26,11 +29,12 @@ def parse_logging(text: bytes) -> Fields | None:
         ("TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"),
     )
     if "TargetBucket" not in parts or "TargetPrefix" not in parts:
-        raise malformed("LoggingEnabled has a TargetBucket and a TargetPrefix")
+        raise malformed("LoggingEnabled must contain a TargetBucket and a TargetPrefix")
     if "TargetGrants" in parts and len(parts["TargetGrants"]):
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED,
-            "Log objects belong to the owner of the target bucket, without TargetGrants: use its policy.",
+            "TargetGrants is not supported. Use the target bucket's policy to grant access to log "
+            "objects.",
         )
     prefix = text_of(parts["TargetPrefix"])
     if len(prefix.encode()) > _PREFIX_LENGTH_MAX:
@@ -40,17 +44,17 @@ def parse_logging(text: bytes) -> Fields | None:
         return found
     formats = children_of(parts["TargetObjectKeyFormat"], ("SimplePrefix", _PARTITIONED))
     if len(formats) != 1:
-        raise malformed(f"TargetObjectKeyFormat is SimplePrefix or {_PARTITIONED}")
+        raise malformed(f"TargetObjectKeyFormat must be SimplePrefix or {_PARTITIONED}")
     if _PARTITIONED in formats:
         partition = texts_of(formats[_PARTITIONED], (_SOURCE,)).get(_SOURCE, _TIMES[1]).strip()
         if partition not in _TIMES:
-            raise malformed(f"{_SOURCE} is one of {', '.join(_TIMES)}")
+            raise malformed(f"{_SOURCE} must be one of {', '.join(_TIMES)}")
         found["partition"] = partition
     return found
 
 
 def logging_elements(fields: Fields) -> list[str]:
-    """What is in the BucketLoggingStatus that S3 shows."""
+    """Render the child elements of a BucketLoggingStatus."""
     partition = fields["partition"]
     keys = ""
     if partition:

@@ -1,5 +1,7 @@
-"""The XML body of PutBucketNotificationConfiguration: parsing, validation and rendering. It knows
-no events or destinations."""
+"""Parses, validates and renders the XML body of PutBucketNotificationConfiguration.
+
+The caller validates event names and destinations.
+"""
 
 from typing import Any, Final
 
@@ -18,25 +20,29 @@ _KINDS: Final = ("Topic", "Queue", "CloudFunction")
 _BRIDGE: Final = "EventBridgeConfiguration"
 
 Fields = dict[str, Any]
-"""Arguments of a `gateway.domain.notifications.NotificationRule`; the id is "" where none was given."""
+"""Keyword arguments for `gateway.domain.notifications.NotificationRule`. A missing ID is ""."""
 
 
 def parse_notifications(text: bytes) -> list[Fields]:
-    """The rules of a NotificationConfiguration, which may have none. Raises MalformedXML,
-    InvalidArgument, NotImplemented."""
+    """Parse the rules of a NotificationConfiguration, which may be empty.
+
+    Raises MalformedXML, InvalidArgument or NotImplemented.
+    """
     rules: list[Fields] = []
     for node in parse(text, "NotificationConfiguration"):
         name = name_of(node)
         if name == _BRIDGE:
             raise S3Error(
-                ErrorCode.NOT_IMPLEMENTED, "There is no EventBridge to send notifications to."
+                ErrorCode.NOT_IMPLEMENTED, "Notifications to EventBridge are not supported."
             )
         kind = name.removesuffix("Configuration")
         if kind not in _KINDS or kind == name:
-            raise malformed("a NotificationConfiguration names destinations only")
+            raise malformed(
+                "a NotificationConfiguration may contain only destination configurations"
+            )
         rules.append(_rule(node, kind))
     if len(rules) > RULES_MAX:
-        raise malformed(f"a NotificationConfiguration holds at most {RULES_MAX} rules")
+        raise malformed(f"a NotificationConfiguration may contain at most {RULES_MAX} rules")
     ids = [rule["id"] for rule in rules if rule["id"]]
     if len(set(ids)) != len(ids):
         raise _argument("Same ID used for multiple configurations. IDs must be unique")
@@ -47,9 +53,11 @@ def _rule(node: "etree._Element", kind: str) -> Fields:
     events = [text_of(child).strip() for child in node if name_of(child) == "Event"]
     parts = {name_of(child): child for child in node if name_of(child) != "Event"}
     if len(parts) + len(events) != len(node) or not parts.keys() <= {"Id", "Filter", kind}:
-        raise malformed(f"a {kind}Configuration has an Id, a {kind}, events and a Filter")
+        raise malformed(
+            f"a {kind}Configuration may contain only an Id, a {kind}, events and a Filter"
+        )
     if kind not in parts or not events:
-        raise malformed(f"a {kind}Configuration has a {kind} and events")
+        raise malformed(f"a {kind}Configuration must contain a {kind} and at least one Event")
     identity = text_of(parts["Id"]) if "Id" in parts else ""
     if len(identity) > _ID_LENGTH_MAX:
         raise _argument(f"ID length should not exceed allowed limit of {_ID_LENGTH_MAX}")
@@ -62,7 +70,7 @@ def _filters(node: "etree._Element") -> dict[str, str]:
     found: dict[str, str] = {}
     for rule in children_of(node, {"S3Key"}).get("S3Key", ()):
         if name_of(rule) != "FilterRule":
-            raise malformed("an S3Key holds FilterRule elements")
+            raise malformed("an S3Key may contain only FilterRule elements")
         said = texts_of(rule, {"Name", "Value"})
         name = said.get("Name", "").strip().lower()
         if name not in ("prefix", "suffix"):
@@ -80,7 +88,7 @@ def _argument(message: str) -> S3Error:
 
 
 def rule_element(fields: Fields) -> str:
-    """A rule as S3 shows it."""
+    """Render a notification rule as a Topic, Queue or CloudFunction configuration element."""
     kind = fields["kind"]
     filters = "".join(
         f"<FilterRule>{element('Name', name.title())}{element('Value', fields[name])}</FilterRule>"

@@ -1,5 +1,7 @@
-"""The XML body of PutBucketReplication: parsing, validation and rendering. It does not interpret
-destination ARNs."""
+"""Parses, validates and renders the XML body of PutBucketReplication.
+
+The caller interprets destination ARNs.
+"""
 
 import re
 from collections.abc import Iterable
@@ -21,14 +23,14 @@ from gateway.s3.xml import element
 
 REPLICATION_DOCUMENT_LIMIT_BYTES: Final = 2 * 1024 * 1024
 RULES_MAX: Final = 1000
-"""Source of both: S3 API Reference, "ReplicationConfiguration"."""
+"""Source of this limit and the size limit: S3 API Reference, "ReplicationConfiguration"."""
 _ID_LENGTH_MAX: Final = 255
 _PREFIX_LENGTH_MAX: Final = 1024
 _ROLE_LENGTH_MAX: Final = 2048
 _PRIORITY_MAX: Final = 2**31 - 1
 _PRIORITY: Final = re.compile(r"[0-9]{1,10}")
 _WORD: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-"""An account or a storage class: those of another store may have names that S3 does not know."""
+"""Matches an account or storage class. The destination store may use names that S3 does not."""
 _REQUIRED: Final = frozenset({"Status", "Destination"})
 _FILTERS: Final = ("Prefix", "Tag")
 _EXISTING: Final = "ExistingObjectReplication"
@@ -39,21 +41,25 @@ _RULE: Final = _REQUIRED | {
 }
 _UNOFFERED: Final = ("AccessControlTranslation", "EncryptionConfiguration")
 _TIMED: Final = {"ReplicationTime": "Time", "Metrics": "EventThreshold"}
-"""What is told in minutes of it. Only 15 are possible."""
+"""Maps a setting to its child element that holds Minutes. The only valid value is 15."""
 _DESTINATION: Final = frozenset({"Bucket", "Account", "StorageClass", *_UNOFFERED, *_TIMED})
 
 Fields = dict[str, Any]
-"""Arguments of a `gateway.domain.replication.ReplicationRule`; the id is "" where none was given."""
+"""Keyword arguments for `gateway.domain.replication.ReplicationRule`. A missing ID is ""."""
 
 
 def parse_replication(text: bytes) -> tuple[str, list[Fields]]:
-    """The role and the rules of a ReplicationConfiguration. Raises MalformedXML, InvalidArgument,
-    InvalidRequest, NotImplemented."""
+    """Parse a ReplicationConfiguration into its role and its rules.
+
+    Raises MalformedXML, InvalidArgument, InvalidRequest or NotImplemented.
+    """
     nodes = list(parse(text, "ReplicationConfiguration"))
     roles = [text_of(node).strip() for node in nodes if name_of(node) == "Role"]
     others = [node for node in nodes if name_of(node) != "Role"]
     if len(roles) != 1 or not 1 <= len(others) <= RULES_MAX:
-        raise malformed(f"a ReplicationConfiguration has a Role and 1 to {RULES_MAX} rules")
+        raise malformed(
+            f"a ReplicationConfiguration must contain a Role and 1 to {RULES_MAX} rules"
+        )
     rules = [_rule(node) for node in others]
     if not 1 <= len(roles[0]) <= _ROLE_LENGTH_MAX:
         raise invalid_argument(
@@ -79,10 +85,12 @@ def _request(message: str) -> S3Error:
 
 def _rule(node: "etree._Element") -> Fields:
     if name_of(node) != "Rule":
-        raise malformed("a ReplicationConfiguration has a Role and rules only")
+        raise malformed("a ReplicationConfiguration may contain only a Role and rules")
     parts = children_of(node, _RULE)
     if not parts.keys() >= _REQUIRED or ("Filter" in parts) == ("Prefix" in parts):
-        raise malformed("a Rule has a Status, a Destination, and either a Filter or a Prefix")
+        raise malformed(
+            "a Rule must contain a Status, a Destination, and either a Filter or a Prefix"
+        )
     identity = text_of(parts["ID"]) if "ID" in parts else ""
     if len(identity) > _ID_LENGTH_MAX:
         raise invalid_argument("ID", identity, f"Rule Id cannot be greater than {_ID_LENGTH_MAX}")
@@ -103,12 +111,12 @@ def _rule(node: "etree._Element") -> Fields:
 def _is_enabled(node: "etree._Element") -> bool:
     text = text_of(node).strip()
     if text not in ("Enabled", "Disabled"):
-        raise malformed("Status is Enabled or Disabled")
+        raise malformed("Status must be Enabled or Disabled")
     return text == "Enabled"
 
 
 def _newer(parts: dict[str, "etree._Element"], *, tagged: bool) -> Fields:
-    """What a rule with a Filter must say, and an older one, which has a Prefix instead, must not."""
+    """Parse the elements that a V2 rule (with a Filter) requires and a V1 rule forbids."""
     is_newer = "Filter" in parts
     for name in ("Priority", "DeleteMarkerReplication"):
         if (name in parts) != is_newer:
@@ -121,10 +129,10 @@ def _newer(parts: dict[str, "etree._Element"], *, tagged: bool) -> Fields:
         return {"priority": None, "replicates_markers": None}
     priority = text_of(parts["Priority"]).strip()
     if _PRIORITY.fullmatch(priority) is None or int(priority) > _PRIORITY_MAX:
-        raise malformed(f"a Priority is a number from 0 to {_PRIORITY_MAX}")
+        raise malformed(f"Priority must be an integer from 0 to {_PRIORITY_MAX}")
     markers = children_of(parts["DeleteMarkerReplication"], ("Status",))
     if not markers:
-        raise malformed("DeleteMarkerReplication has a Status")
+        raise malformed("DeleteMarkerReplication must contain a Status")
     replicates_markers = _is_enabled(markers["Status"])
     if replicates_markers and tagged:
         raise _request(
@@ -138,15 +146,17 @@ def _conditions(nodes: list["etree._Element"]) -> Fields:
     prefixes = [text_of(node) for node in nodes if name_of(node) == "Prefix"]
     tags = [texts_of(node, ("Key", "Value")) for node in nodes if name_of(node) == "Tag"]
     if len(prefixes) > 1 or len(prefixes) + len(tags) != len(nodes):
-        raise malformed("the conditions of a Filter are a Prefix and tags")
+        raise malformed("a Filter may contain only one Prefix and tags")
     if any(len(tag) != 2 for tag in tags):
-        raise malformed("a Tag has a Key and a Value")
+        raise malformed("a Tag must contain a Key and a Value")
     if len({tag["Key"] for tag in tags}) != len(tags):
         raise _request("Duplicate Tag Keys are not allowed.")
     prefix = prefixes[0] if prefixes else None
     if prefix is not None and len(prefix) > _PREFIX_LENGTH_MAX:
         raise invalid_argument(
-            "Prefix", prefix[:_PREFIX_LENGTH_MAX], f"A prefix is at most {_PREFIX_LENGTH_MAX} long."
+            "Prefix",
+            prefix[:_PREFIX_LENGTH_MAX],
+            f"The prefix must not exceed {_PREFIX_LENGTH_MAX} characters.",
         )
     return {"prefix": prefix, "tags": tuple((tag["Key"], tag["Value"]) for tag in tags)}
 
@@ -154,7 +164,7 @@ def _conditions(nodes: list["etree._Element"]) -> Fields:
 def _destination(node: "etree._Element") -> Fields:
     parts = children_of(node, _DESTINATION)
     if "Bucket" not in parts:
-        raise malformed("a Destination has a Bucket")
+        raise malformed("a Destination must contain a Bucket")
     for name in _UNOFFERED:
         if name in parts:
             raise _unoffered(name)
@@ -168,7 +178,7 @@ def _destination(node: "etree._Element") -> Fields:
 def _word(node: "etree._Element") -> str:
     text = text_of(node).strip()
     if _WORD.fullmatch(text) is None:
-        raise malformed(f"{name_of(node)} is one word")
+        raise malformed(f"{name_of(node)} must be 1 to 64 letters, digits, hyphens or underscores")
     return text
 
 
@@ -181,13 +191,15 @@ def _existing(parts: dict[str, "etree._Element"]) -> bool | None:
         return None
     said = children_of(parts[_EXISTING], ("Status",))
     if not said:
-        raise malformed(f"{_EXISTING} has a Status")
+        raise malformed(f"{_EXISTING} must contain a Status")
     return _is_enabled(said["Status"])
 
 
 def _disabled(parts: dict[str, "etree._Element"]) -> tuple[str, ...]:
-    """Names of what a rule asks for that is not offered. Raises NotImplemented unless all of it is
-    disabled."""
+    """Return the names of the unsupported settings that a rule mentions but disables.
+
+    Raises NotImplemented if one of the settings is enabled.
+    """
     asked: list[etree._Element] = []
     if "SourceSelectionCriteria" in parts:
         criteria = children_of(parts["SourceSelectionCriteria"], _CRITERIA)
@@ -201,19 +213,19 @@ def _disabled(parts: dict[str, "etree._Element"]) -> tuple[str, ...]:
         timed = _TIMED.get(name, "")
         said = children_of(node, ("Status", timed))
         if "Status" not in said:
-            raise malformed(f"{name} has a Status")
+            raise malformed(f"{name} must contain a Status")
         if _is_enabled(said["Status"]):
             raise _unoffered(name)
         found.append(name)
         if timed in said:
             if texts_of(said[timed], ("Minutes",)) != {"Minutes": "15"}:
-                raise malformed(f"the {timed} of {name} is 15 minutes")
+                raise malformed(f"the {timed} of {name} must be 15 minutes")
             found.append(timed)
     return tuple(found)
 
 
 def rule_element(fields: Fields) -> str:
-    """A rule as S3 shows it, from all its fields."""
+    """Render a replication Rule element. `fields` must have all fields."""
     shown = [element("ID", fields["id"])]
     if fields["priority"] is None:
         shown.append(element("Prefix", fields["prefix"]))

@@ -1,5 +1,6 @@
-"""XML bodies of Delete, CompleteMultipartUpload, CreateBucketConfiguration, VersioningConfiguration
-and Tagging. Invalid ones raise MalformedXML."""
+"""Parses Delete, CompleteMultipartUpload, CreateBucketConfiguration, VersioningConfiguration and
+Tagging documents. Invalid documents raise MalformedXML.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,19 +15,19 @@ from gateway.s3.headers import parse_digits
 from gateway.s3.unrepresentable import with_stand_ins, without_stand_ins
 
 DELETE_DOCUMENT_LIMIT_BYTES: Final = 2 * 1024 * 1024
-"""Bound of a DeleteObjects document: 1,000 keys of 1,024 bytes, escaped, with their tags."""
+"""Maximum size of a DeleteObjects body, enough for 1,000 escaped keys of 1,024 bytes."""
 COMPLETE_DOCUMENT_LIMIT_BYTES: Final = 4 * 1024 * 1024
-"""Bound of a CompleteMultipartUpload document: 10,000 parts with a checksum each."""
+"""Maximum size of a CompleteMultipartUpload body, enough for 10,000 parts with checksums."""
 SETTINGS_DOCUMENT_LIMIT_BYTES: Final = 64 * 1024
-"""Bound of documents that carry settings (CreateBucketConfiguration)."""
+"""Maximum size of a small settings document such as CreateBucketConfiguration."""
 
 TAGGING_DOCUMENT_LIMIT_BYTES: Final = 256 * 1024
-"""Bound of a Tagging document: 50 tags of 384 characters, each of them perhaps a reference."""
+"""Maximum size of a Tagging body, enough for 50 fully escaped tags of 384 characters."""
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectIdentifier:
-    """One entry of a DeleteObjects document. The conditions are as the client wrote them."""
+    """One entry of a DeleteObjects body. The condition fields have not been validated."""
 
     key: str
     version_id: str | None = None
@@ -57,8 +58,10 @@ class CompletedPart:
 
 @dataclass(frozen=True, slots=True)
 class BucketConfiguration:
-    """The body of CreateBucket; `unoffered` names elements that ask for other features. `tags` are
-    as they came, unchecked."""
+    """The body of CreateBucket.
+
+    `unoffered` lists the elements that request unsupported features. `tags` are not validated.
+    """
 
     location_constraint: str | None = None
     tags: tuple[tuple[str, str], ...] = ()
@@ -70,8 +73,10 @@ _MAX_PARTS: Final = 10_000
 
 
 def parse_delete(text: bytes) -> DeleteDocument:
-    """DeleteObjects' body. Raises MalformedXML: no keys, more than 1,000, unknown elements. Keys may
-    hold characters that XML cannot."""
+    """Parse a DeleteObjects body, whose keys may contain characters that XML forbids.
+
+    Raises MalformedXML for no keys, more than 1,000 keys or unknown elements.
+    """
     objects: list[ObjectIdentifier] = []
     quiet = False
     key_of: Callable[[str], str] = str
@@ -89,7 +94,7 @@ def parse_delete(text: bytes) -> DeleteDocument:
         if name == "Object":
             fields = texts_of(child, _OBJECT_FIELDS)
             if "Key" not in fields or not fields["Key"]:
-                raise malformed("an Object without a Key")
+                raise malformed("an Object must contain a Key")
             if len(objects) == _MAX_DELETED_KEYS:
                 raise malformed("more than 1,000 keys")
             objects.append(
@@ -111,7 +116,9 @@ def parse_delete(text: bytes) -> DeleteDocument:
 
 
 def _is_quiet(text: str) -> bool:
-    """Some clients write the numbers that XML Schema has for a boolean."""
+    """Parse the Quiet element, also accepting the XML Schema forms 1 and 0 that some clients
+    send.
+    """
     return text == "1" or (text != "0" and boolean(text))
 
 
@@ -125,9 +132,9 @@ _PART_FIELDS: Final = ALGORITHM_BY_ELEMENT.keys() | {"PartNumber", "ETag"}
 
 
 def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
-    """CompleteMultipartUpload's body, in the client's order. Raises MalformedXML.
+    """Parse the parts of a CompleteMultipartUpload body, in order. Raises MalformedXML.
 
-    Older SDKs call the root MultipartUpload.
+    Older SDKs name the root element MultipartUpload.
     """
     parts: list[CompletedPart] = []
     for child in parse(text, "CompleteMultipartUpload", "MultipartUpload"):
@@ -137,7 +144,7 @@ def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
         number = parse_digits(fields.get("PartNumber", "").strip(), 9)
         etag = fields.get("ETag")
         if etag is None or number is None:
-            raise malformed("a Part needs a PartNumber and an ETag")
+            raise malformed("a Part must contain a PartNumber and an ETag")
         if len(parts) == _MAX_PARTS:
             raise malformed("more than 10,000 parts")
         parts.append(
@@ -157,7 +164,7 @@ def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
 
 
 def parse_create_bucket(text: bytes) -> BucketConfiguration:
-    """CreateBucket's body, which may be empty. Raises MalformedXML."""
+    """Parse a CreateBucket body, which may be empty. Raises MalformedXML."""
     if not text.strip():
         return BucketConfiguration()
     location: str | None = None
@@ -183,22 +190,24 @@ def parse_create_bucket(text: bytes) -> BucketConfiguration:
 
 
 def parse_versioning(text: bytes) -> dict[str, str]:
-    """The settings of a VersioningConfiguration: Status, MfaDelete. Raises MalformedXML."""
+    """Parse the Status and MfaDelete of a VersioningConfiguration. Raises MalformedXML."""
     fields = texts_of(parse(text, "VersioningConfiguration"), frozenset(_VERSIONING_VALUES))
     for name, value in fields.items():
         if value not in _VERSIONING_VALUES[name]:
-            raise malformed(f"{name} is none of {', '.join(_VERSIONING_VALUES[name])}")
+            raise malformed(f"{name} must be one of {', '.join(_VERSIONING_VALUES[name])}")
     return fields
 
 
 def parse_tagging(text: bytes) -> tuple[tuple[str, str], ...]:
-    """The key and value of each tag of a Tagging document; one without a TagSet has none, as S3 has
-    it. Raises MalformedXML."""
+    """Parse a Tagging document into (key, value) pairs. Raises MalformedXML.
+
+    As in S3, a document without a TagSet has no tags.
+    """
     sets = list(parse(text, "Tagging"))
     if not sets:
         return ()
     if len(sets) != 1 or name_of(sets[0]) != "TagSet":
-        raise malformed("a Tagging holds one TagSet")
+        raise malformed("a Tagging document must contain one TagSet")
     return _tags(sets[0])
 
 
@@ -209,6 +218,6 @@ def _tags(parent: "etree._Element") -> tuple[tuple[str, str], ...]:
             raise malformed("only Tag elements are allowed")
         fields = texts_of(child, _TAG_FIELDS)
         if len(fields) != len(_TAG_FIELDS):
-            raise malformed("a Tag needs a Key and a Value")
+            raise malformed("a Tag must contain a Key and a Value")
         tags.append((fields["Key"], fields["Value"]))
     return tuple(tags)

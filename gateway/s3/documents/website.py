@@ -1,4 +1,4 @@
-"""The XML body of PutBucketWebsite: parsing, validation and rendering."""
+"""Parses, validates and renders the XML body of PutBucketWebsite."""
 
 import re
 from typing import Any, Final, NamedTuple
@@ -17,11 +17,11 @@ _CODE: Final = re.compile(r"[0-9]{3}")
 _CONTROLS: Final = re.compile(r"[\x00-\x20\x7f]")
 
 Fields = dict[str, Any]
-"""Arguments of a `gateway.domain.website.Website`, its rules and redirects as fields likewise."""
+"""Keyword arguments for `gateway.domain.website.Website`, with nested rules and redirects."""
 
 
 def parse_website(text: bytes) -> Fields:
-    """Raises MalformedXML, InvalidArgument, InvalidRequest."""
+    """Parse a WebsiteConfiguration. Raises MalformedXML, InvalidArgument or InvalidRequest."""
     parts = children_of(
         parse(text, "WebsiteConfiguration"),
         {"RedirectAllRequestsTo", "IndexDocument", "ErrorDocument", "RoutingRules"},
@@ -31,7 +31,7 @@ def parse_website(text: bytes) -> Fields:
             raise _argument("RedirectAllRequestsTo cannot be provided in conjunction with others.")
         said = _texts(parts["RedirectAllRequestsTo"], {"HostName", "Protocol"})
         if not said.get("HostName"):
-            raise malformed("RedirectAllRequestsTo has a HostName")
+            raise malformed("RedirectAllRequestsTo must contain a HostName")
         return {"redirect_all": _target(said)}
     if "IndexDocument" not in parts:
         raise _argument(
@@ -48,7 +48,7 @@ def parse_website(text: bytes) -> Fields:
     if "RoutingRules" in parts:
         rules = list(parts["RoutingRules"])
         if any(name_of(rule) != "RoutingRule" for rule in rules):
-            raise malformed("RoutingRules hold RoutingRule elements")
+            raise malformed("RoutingRules may contain only RoutingRule elements")
         if len(rules) > RULES_MAX:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
@@ -62,12 +62,12 @@ def parse_website(text: bytes) -> Fields:
 def _rule(node: "etree._Element") -> Fields:
     parts = children_of(node, {"Condition", "Redirect"})
     if "Redirect" not in parts:
-        raise malformed("a RoutingRule has a Redirect")
+        raise malformed("a RoutingRule must contain a Redirect")
     rule: Fields = {}
     if "Condition" in parts:
         condition = _texts(parts["Condition"], {"KeyPrefixEquals", "HttpErrorCodeReturnedEquals"})
         if not condition:
-            raise malformed("a Condition says something")
+            raise malformed("a Condition must not be empty")
         rule["prefix"] = condition.get("KeyPrefixEquals")
         code = condition.get("HttpErrorCodeReturnedEquals")
         rule["status"] = None if code is None else _status(code, _ERROR_CODES)
@@ -76,7 +76,7 @@ def _rule(node: "etree._Element") -> Fields:
         {"HostName", "Protocol", "HttpRedirectCode", "ReplaceKeyPrefixWith", "ReplaceKeyWith"},
     )
     if not said:
-        raise malformed("a Redirect says something")
+        raise malformed("a Redirect must not be empty")
     if "ReplaceKeyPrefixWith" in said and "ReplaceKeyWith" in said:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -101,12 +101,12 @@ def _target(said: dict[str, str]) -> Fields:
             "automatically.",
         )
     if _CONTROLS.search(host) or not host.isascii():
-        raise malformed("HostName is a host's name")
+        raise malformed("HostName is not a valid host name")
     return {"host": host, "protocol": protocol}
 
 
 class _Codes(NamedTuple):
-    """HTTP statuses that a rule may name, and S3's words for them."""
+    """The HTTP status codes that a routing rule may specify, and S3's description of them."""
 
     kind: str
     valid: frozenset[int]
@@ -137,12 +137,12 @@ def _texts(node: "etree._Element", known: set[str]) -> dict[str, str]:
     found = texts_of(node, known)
     for name, text in found.items():
         if len(text) > _TEXT_LENGTH_MAX:
-            raise malformed(f"{name} holds a short text")
+            raise malformed(f"{name} must not exceed {_TEXT_LENGTH_MAX} characters")
     return found
 
 
 def website_elements(website: Fields) -> list[str]:
-    """The children of WebsiteConfiguration, from all fields of a website."""
+    """Render the child elements of a WebsiteConfiguration. `website` must have all fields."""
     if website["redirect_all"] is not None:
         return [
             f"<RedirectAllRequestsTo>{_target_text(website['redirect_all'])}"
