@@ -10,40 +10,40 @@ from typing import Final
 
 from gateway.authorization import (
     ANONYMOUS,
-    OF_INITIATORS,
+    INITIATOR_ACTIONS,
     PUT_OBJECT,
-    admit,
-    demand_admission,
-    demand_service,
-    is_plain,
-    recall_upload,
-    refuse_of_anonymous,
+    attach_authorizer,
+    authorize_before_body,
+    authorize_service_request,
+    can_use_owner_fast_path,
+    check_anonymous_request,
+    load_upload_for_authorization,
 )
-from gateway.caller_identity import identify, session_token_of
+from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
-from gateway.failures import refusal_of
+from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
 from gateway.iam.service import QueryService, is_query_request
 from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
 from gateway.minio_admin.service import MINIO, MinioAdmin, is_admin_request
-from gateway.minio_replication import SENT_BY_MINIO, is_health_probe, translate_request
-from gateway.operation import AnyOperation, Resource
+from gateway.minio_replication import MINIO_REPLICATION_HEADER, is_health_probe, translate_request
+from gateway.operation import AnyOperation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, answer_preflight, headers_of_answer
 from gateway.operations.keepalive_responses import LateDocument
 from gateway.router import Router
-from gateway.s3.addressing import locate, parse_query, split_target
-from gateway.s3.authentication import Claim, parse_claim
+from gateway.s3.addressing import parse_address, parse_query, split_target
+from gateway.s3.authentication import SignatureClaim, parse_claim
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, render_error
-from gateway.s3.message import Body, S3Request, S3Response
-from gateway.s3.payload import Payload, RawBody, gather_unsized, make_payload, tells_of_body
-from gateway.s3.signature import STREAMING_UNSIGNED_TRAILER, UNSIGNED_PAYLOAD, Verified
-from gateway.s3.unsupported_headers import refuse_unoffered
+from gateway.s3.message import RequestBody, S3Request, S3Response
+from gateway.s3.payload import Payload, RawBody, buffer_unsized_body, has_body_headers, make_payload
+from gateway.s3.signature import STREAMING_UNSIGNED_TRAILER, UNSIGNED_PAYLOAD, VerifiedSignature
+from gateway.s3.unsupported_headers import reject_unsupported_headers
 
 _NANOSECONDS = 1_000_000_000
 _CREATE_BUCKET: Final = "CreateBucket"
-_OF_UPLOADS: Final = OF_INITIATORS | {PUT_OBJECT}
+_UPLOAD_ACTIONS: Final = INITIATOR_ACTIONS | {PUT_OBJECT}
 """Permissions needed by requests that continue a multipart upload."""
 HEALTH = "Health"
 """The operation label for health probes in logs and metrics."""
@@ -72,38 +72,40 @@ class Gateway:
     def __call__(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
         """Handle one request, synchronously if no I/O is needed. Errors become error responses."""
         if "origin" in http.headers:
-            return self._answer_across_origins(http)
+            return self._respond_with_cors(http)
         return self._respond(http)
 
-    async def _answer_across_origins(self, http: HttpRequest) -> S3Response:
+    async def _respond_with_cors(self, http: HttpRequest) -> S3Response:
         """Handle a request and add the bucket's CORS headers to the response, even to an error."""
-        answer = self._respond(http)
-        response = answer if isinstance(answer, S3Response) else await answer
+        result = self._respond(http)
+        response = result if isinstance(result, S3Response) else await result
         if http.bucket and http.operation != PREFLIGHT:
-            added = await headers_of_answer(self._context, http.bucket, http.method, http.headers)
-            response.headers = [*response.headers, *added]
+            cors_headers = await headers_of_answer(
+                self._context, http.bucket, http.method, http.headers
+            )
+            response.headers = [*response.headers, *cors_headers]
         return response
 
     def _respond(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
         try:
-            answer = self._answer(http)
+            result = self._dispatch(http)
         except Exception as error:
-            return self._refuse(http, error)
-        return answer if isinstance(answer, S3Response) else self._settle(http, answer)
+            return self._error_response(http, error)
+        return result if isinstance(result, S3Response) else self._await_response(http, result)
 
-    async def _settle(self, http: HttpRequest, answer: Awaitable[S3Response]) -> S3Response:
+    async def _await_response(self, http: HttpRequest, result: Awaitable[S3Response]) -> S3Response:
         self._counts.inflight += 1
         try:
-            return await answer
+            return await result
         except ClientDisconnected:
             raise
         except Exception as error:
-            return self._refuse(http, error)
+            return self._error_response(http, error)
         finally:
             self._counts.inflight -= 1
 
-    def _answer(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
-        request = self._address(http)
+    def _dispatch(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
+        request = self._parse_request(http)
         if request.method == "OPTIONS" and request.bucket is not None:
             http.operation = PREFLIGHT
             return answer_preflight(self._context, request)
@@ -115,11 +117,13 @@ class Gateway:
         if verified is None and is_health_probe(request):
             http.operation = HEALTH
             return S3Response(200)
-        if verified is None or isinstance(verified, Verified):
+        if verified is None or isinstance(verified, VerifiedSignature):
             return self._route(request, http, verified)
-        return self._answer_to_stranger(request, http, verified)
+        return self._look_up_caller_and_route(request, http, verified)
 
-    def _authenticate(self, request: S3Request, http: HttpRequest) -> Verified | Claim | None:
+    def _authenticate(
+        self, request: S3Request, http: HttpRequest
+    ) -> VerifiedSignature | SignatureClaim | None:
         """Verify the request's signature if the caller's identity is cached.
 
         Return the unverified claim if the identity must be looked up first, and None if the request
@@ -132,47 +136,53 @@ class Gateway:
         identity = self._context.metadata.identity_now(claim.access_key)
         return claim if identity is None else self._verify(request, claim, identity)
 
-    async def _answer_to_stranger(
-        self, request: S3Request, http: HttpRequest, claim: Claim
+    async def _look_up_caller_and_route(
+        self, request: S3Request, http: HttpRequest, claim: SignatureClaim
     ) -> S3Response:
         """Look up an identity that is not cached, verify the signature and route the request."""
-        token = session_token_of(request)
-        identity = await identify(self._context.metadata, claim.access_key, token)
-        answer = self._route(request, http, self._verify(request, claim, identity))
-        return answer if isinstance(answer, S3Response) else await answer
+        token = get_session_token(request)
+        identity = await look_up_identity(self._context.metadata, claim.access_key, token)
+        result = self._route(request, http, self._verify(request, claim, identity))
+        return result if isinstance(result, S3Response) else await result
 
-    def _verify(self, request: S3Request, claim: Claim, identity: Identity) -> Verified:
+    def _verify(
+        self, request: S3Request, claim: SignatureClaim, identity: Identity
+    ) -> VerifiedSignature:
         request.principal, secret = identity
         return claim.verify(secret, self._context.clock.now_ns() / _NANOSECONDS)
 
     def _route(
-        self, request: S3Request, http: HttpRequest, verified: Verified | None
+        self, request: S3Request, http: HttpRequest, verified: VerifiedSignature | None
     ) -> S3Response | Awaitable[S3Response]:
-        if SENT_BY_MINIO in request.headers:
+        if MINIO_REPLICATION_HEADER in request.headers:
             translate_request(request)
         operation = self._router.resolve(
             request.method, request.bucket, request.key, request.query, request.headers
         )
         http.operation = operation.name
         if operation.authenticates_itself:
-            return self._carry_out_form(operation, request, http, verified)
-        refuse_unoffered(operation.name, request.headers, request.query)
+            return self._execute_form(operation, request, http, verified)
+        reject_unsupported_headers(operation.name, request.headers, request.query)
         principal = request.principal
-        if principal is None or not is_plain(self._context, request, principal):
-            return self._admit_and_carry_out(operation, request, http, verified)
+        if principal is None or not can_use_owner_fast_path(self._context, request, principal):
+            return self._authorize_and_execute(operation, request, http, verified)
         assert verified is not None
         if operation.handle_now is not None:
-            response = self._carry_out_now(operation, request, http, verified)
+            response = self._try_execute_now(operation, request, http, verified)
             if response is not None:
                 return response
-        return self._carry_out_plain(operation, request, http, verified)
+        return self._execute_as_owner(operation, request, http, verified)
 
-    def _carry_out_now(
-        self, operation: AnyOperation, request: S3Request, http: HttpRequest, verified: Verified
+    def _try_execute_now(
+        self,
+        operation: AnyOperation,
+        request: S3Request,
+        http: HttpRequest,
+        verified: VerifiedSignature,
     ) -> S3Response | None:
         """Execute a request that has no body synchronously. Return None if it needs I/O."""
         assert operation.handle_now is not None
-        if http.body.size_bytes != 0 or tells_of_body(request.headers, verified):
+        if http.body.size_bytes != 0 or has_body_headers(request.headers, verified):
             return None
         try:
             result = operation.handle_now(self._context, operation.decode(request))
@@ -180,60 +190,66 @@ class Gateway:
             return None
         return None if result is None else operation.encode(result)
 
-    async def _carry_out_plain(
-        self, operation: AnyOperation, request: S3Request, http: HttpRequest, verified: Verified
-    ) -> S3Response:
-        """Execute a request on the owner fast path, falling back to full authorization."""
-        try:
-            return await self._carry_out(operation, request, http, verified)
-        except NotBucketOwner:
-            # The cached bucket owner was wrong or has changed.
-            return await self._admit_and_carry_out(operation, request, http, verified)
-
-    async def _admit_and_carry_out(
+    async def _execute_as_owner(
         self,
         operation: AnyOperation,
         request: S3Request,
         http: HttpRequest,
-        verified: Verified | None,
+        verified: VerifiedSignature,
+    ) -> S3Response:
+        """Execute a request on the owner fast path, falling back to full authorization."""
+        try:
+            return await self._execute(operation, request, http, verified)
+        except NotBucketOwner:
+            # The cached bucket owner was wrong or has changed.
+            return await self._authorize_and_execute(operation, request, http, verified)
+
+    async def _authorize_and_execute(
+        self,
+        operation: AnyOperation,
+        request: S3Request,
+        http: HttpRequest,
+        verified: VerifiedSignature | None,
     ) -> S3Response:
         """Execute a request that must be checked against policies and ACLs."""
         principal = request.principal
         if principal is None:
-            refuse_of_anonymous(request, operation.name)
-            principal, verified = ANONYMOUS, _unproved(request)
-        request.principal = principal = admit(
+            check_anonymous_request(request, operation.name)
+            principal, verified = ANONYMOUS, _anonymous_payload_mode(request)
+        request.principal = principal = attach_authorizer(
             self._context, request, principal, operation.permission, name=operation.name
         )
         try:
-            if "uploadId" in request.query and operation.permission in _OF_UPLOADS:
-                await recall_upload(request, principal)
-            if operation.document_is_judged and principal.access_key:
+            if "uploadId" in request.query and operation.permission in _UPLOAD_ACTIONS:
+                await load_upload_for_authorization(request, principal)
+            if operation.authorize_after_body and principal.access_key:
                 pass  # authorized after the XML body has been read
-            elif operation.match.resource is Resource.SERVICE or operation.name == _CREATE_BUCKET:
-                demand_service(principal)
+            elif (
+                operation.match.resource is ResourceKind.SERVICE or operation.name == _CREATE_BUCKET
+            ):
+                authorize_service_request(principal)
             elif operation.document_limit_bytes or http.body.size_bytes is None:
                 # Authorize before reading the body.
-                await demand_admission(self._context, request, principal)
-            return await self._carry_out(operation, request, http, verified)
+                await authorize_before_body(self._context, request, principal)
+            return await self._execute(operation, request, http, verified)
         finally:
             request.principal = None  # break the reference cycle through the authorizer
 
-    async def _carry_out(
+    async def _execute(
         self,
         operation: AnyOperation,
         request: S3Request,
         http: HttpRequest,
-        verified: Verified | None,
+        verified: VerifiedSignature | None,
     ) -> S3Response:
         assert verified is not None
         payload = request.body
         # On a second attempt, the existing Payload may hold the only copy of the body.
-        if not isinstance(payload, Payload) or not payload.is_whole:
+        if not isinstance(payload, Payload) or not payload.is_unread:
             raw: RawBody = http.body
             # aws-chunked bodies declare their decoded length. Other chunked bodies are buffered.
             if raw.size_bytes is None and not verified.framed:
-                raw = await gather_unsized(raw)
+                raw = await buffer_unsized_body(raw)
             request.body = payload = make_payload(
                 request.headers,
                 raw,
@@ -246,24 +262,24 @@ class Gateway:
         decoded = operation.decode(request)
         response = operation.encode(await operation.handle(self._context, decoded))
         if isinstance(response.body, LateDocument):
-            response.body.refuse = partial(self._refuse, http)
+            response.body.refuse = partial(self._error_response, http)
         if response.deletes:
             http.deletes = response.deletes
         return response
 
-    async def _carry_out_form(
+    async def _execute_form(
         self,
         operation: AnyOperation,
         request: S3Request,
         http: HttpRequest,
-        verified: Verified | None,
+        verified: VerifiedSignature | None,
     ) -> S3Response:
         """Execute an operation that carries its credentials in a form body (PostObject)."""
         if verified is not None:
             raise S3Error(ErrorCode.INVALID_ARGUMENT, "Only one auth mechanism allowed")
-        refuse_unoffered(operation.name, request.headers, request.query)
-        raw = await gather_unsized(http.body)
-        request.body = make_payload(request.headers, raw, _UNPROVED, body_checksums=False)
+        reject_unsupported_headers(operation.name, request.headers, request.query)
+        raw = await buffer_unsized_body(http.body)
+        request.body = make_payload(request.headers, raw, _UNSIGNED_FORM, body_checksums=False)
         decoded = operation.decode(request)
         try:
             return operation.encode(await operation.handle(self._context, decoded))
@@ -273,10 +289,10 @@ class Gateway:
                 http.key = request.key or ""
                 request.principal = None  # break the reference cycle through the authorizer
 
-    def _address(self, http: HttpRequest) -> S3Request:
+    def _parse_request(self, http: HttpRequest) -> S3Request:
         raw_path, raw_query = split_target(http.target)
         headers = http.headers
-        address = locate(raw_path, headers.get("host", ""), self._domains)
+        address = parse_address(raw_path, headers.get("host", ""), self._domains)
         http.bucket, http.key = address.bucket or "", address.key or ""
         return S3Request(
             method=http.method,
@@ -295,17 +311,17 @@ class Gateway:
             host_id=http.host_id,
         )
 
-    def _refuse(self, http: HttpRequest, error: Exception) -> S3Response:
-        refusal = refusal_of(http, error)
-        http.error_code = refusal.code.code
+    def _error_response(self, http: HttpRequest, error: Exception) -> S3Response:
+        s3_error = classify_failure(http, error)
+        http.error_code = s3_error.code.code
         resource = http.target.partition(b"?")[0].decode("latin-1")
-        document = render_error(refusal, resource, http.request_id, http.host_id)
-        headers = [("Content-Type", "application/xml"), *refusal.headers.items()]
+        document = render_error(s3_error, resource, http.request_id, http.host_id)
+        headers = [("Content-Type", "application/xml"), *s3_error.headers.items()]
         if http.method == "HEAD":
-            return S3Response(refusal.code.status, headers, b"", content_length=len(document))
-        return S3Response(refusal.code.status, headers, document)
+            return S3Response(s3_error.code.status, headers, b"", content_length=len(document))
+        return S3Response(s3_error.code.status, headers, document)
 
-    def finished(self, http: HttpRequest) -> None:
+    def record_metrics(self, http: HttpRequest) -> None:
         """Record a request's metrics after the last byte of its response has been sent."""
         if http.met_bug:
             self._counts.internal_errors += 1
@@ -334,17 +350,17 @@ class _NoBody:
         raise AssertionError("the body must not be read before authentication")
 
 
-NO_BODY: Final[Body] = _NoBody()
+NO_BODY: Final[RequestBody] = _NoBody()
 """The placeholder for a request body that is absent or must not be read yet."""
 
-_UNPROVED: Final = Verified(UNSIGNED_PAYLOAD)
+_UNSIGNED_FORM: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
 """The signature state of a form upload, whose body is not covered by a header signature."""
 
 
-def _unproved(request: S3Request) -> Verified:
+def _anonymous_payload_mode(request: S3Request) -> VerifiedSignature:
     """Return the payload mode of an anonymous request.
 
     An anonymous client can still send an aws-chunked body or declare the body's SHA-256.
     """
     form = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
-    return Verified(form, framed=form == STREAMING_UNSIGNED_TRAILER)
+    return VerifiedSignature(form, framed=form == STREAMING_UNSIGNED_TRAILER)

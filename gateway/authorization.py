@@ -44,7 +44,7 @@ ANONYMOUS: Final = Principal(
     email="",
     access_key="",
 )
-_OF_VERSIONS: Final = {
+_VERSION_ACTIONS: Final = {
     "s3:GetObject": "s3:GetObjectVersion",
     "s3:GetObjectAcl": "s3:GetObjectVersionAcl",
     "s3:PutObjectAcl": "s3:PutObjectVersionAcl",
@@ -55,7 +55,7 @@ _OF_VERSIONS: Final = {
     "s3:DeleteObject": "s3:DeleteObjectVersion",
 }
 """Maps a policy action to the action that is required when the request specifies a version."""
-_BESIDE_PUT: Final = {
+_PUT_HEADER_ACTIONS: Final = {
     "x-amz-tagging": "s3:PutObjectTagging",
     "x-amz-acl": "s3:PutObjectAcl",
     "x-amz-grant-full-control": "s3:PutObjectAcl",
@@ -67,22 +67,22 @@ _BESIDE_PUT: Final = {
     REPLICA_HEADER: "s3:ReplicateObject",
 }
 """Maps a PutObject header to the additional permission that it requires."""
-_OF_WRITERS: Final = frozenset({"s3:PutObjectTagging", "s3:PutObjectAcl"})
+_OBJECT_WRITER_ACTIONS: Final = frozenset({"s3:PutObjectTagging", "s3:PutObjectAcl"})
 PUT_OBJECT: Final = "s3:PutObject"
-OF_INITIATORS: Final = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
+INITIATOR_ACTIONS: Final = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
 """Actions that the initiator of a multipart upload may perform unless explicitly denied.
 
 Source: S3 User Guide, "Multipart upload API and permissions".
 """
 _DELETE_OBJECT: Final = "s3:DeleteObject"
-_DELETE_MANY: Final = "DeleteObjects"
-_AUTHENTICATE: Final = "Anonymous users cannot {}.  Please authenticate."
-_NOT_ANONYMOUS: Final = {
-    "CreateMultipartUpload": _AUTHENTICATE.format("initiate multipart uploads"),
-    "CopyObject": _AUTHENTICATE.format("copy objects"),
-    "UploadPartCopy": _AUTHENTICATE.format("copy objects"),
-    "PutBucketAcl": _AUTHENTICATE.format("invoke this API"),
-    "PutObjectAcl": _AUTHENTICATE.format("invoke this API"),
+_DELETE_OBJECTS: Final = "DeleteObjects"
+_ANONYMOUS_MESSAGE: Final = "Anonymous users cannot {}.  Please authenticate."
+_ANONYMOUS_REJECTIONS: Final = {
+    "CreateMultipartUpload": _ANONYMOUS_MESSAGE.format("initiate multipart uploads"),
+    "CopyObject": _ANONYMOUS_MESSAGE.format("copy objects"),
+    "UploadPartCopy": _ANONYMOUS_MESSAGE.format("copy objects"),
+    "PutBucketAcl": _ANONYMOUS_MESSAGE.format("invoke this API"),
+    "PutObjectAcl": _ANONYMOUS_MESSAGE.format("invoke this API"),
     **{
         f"{verb}BucketOwnershipControls": (
             f"s3:{action}BucketOwnershipControls does not support Anonymous requests!"
@@ -93,14 +93,13 @@ _NOT_ANONYMOUS: Final = {
 """Operations that reject anonymous callers regardless of policies and ACLs, with S3's messages."""
 
 
-class RequestAdmission:
+class RequestAuthorizer:
     """Checks one request against policies and ACLs. Implements `gateway.s3.message.Authorizer`.
 
     `action` is checked on the request's object, or on its bucket if the request has no key.
     """
 
     __slots__ = (
-        "_begun",
         "_bucket",
         "_context",
         "_expected_owner",
@@ -108,6 +107,7 @@ class RequestAdmission:
         "_is_initiator",
         "_per_key",
         "_request",
+        "_upload_headers",
         "_version_id",
         "action",
         "principal",
@@ -127,51 +127,51 @@ class RequestAdmission:
         self._bucket = request.bucket or ""
         self._fixed_key: str | None = None
         self._version_id = request.query.get("versionId")
-        self._expected_owner = request.told(EXPECTED_OWNER)
+        self._expected_owner = request.get_header(EXPECTED_OWNER)
         self._per_key = per_key
-        self._begun: Mapping[str, str] | None = None
+        self._upload_headers: Mapping[str, str] | None = None
         self._is_initiator = False
-        self.action = action if self._version_id is None else _OF_VERSIONS.get(action, action)
+        self.action = action if self._version_id is None else _VERSION_ACTIONS.get(action, action)
         self.principal = principal
 
     def for_source(self, bucket: str, key: str, version_id: str | None = None) -> "Principal":
         """Return the principal with an authorizer for reading the source object of a copy."""
-        source = RequestAdmission(self._context, self._request, self.principal, "s3:GetObject")
+        source = RequestAuthorizer(self._context, self._request, self.principal, "s3:GetObject")
         source._bucket, source._fixed_key, source._version_id = bucket, key, version_id
-        source._expected_owner = self._request.told(EXPECTED_SOURCE_OWNER)
+        source._expected_owner = self._request.get_header(EXPECTED_SOURCE_OWNER)
         if version_id is not None:
             source.action = "s3:GetObjectVersion"
-        return with_admission(self.principal, source)
+        return with_authorizer(self.principal, source)
 
     def for_key(self, key: str, action: str, version_id: str | None = None) -> "Principal":
         """Return the principal with an authorizer for one of the keys listed in the request
         body.
         """
-        one = RequestAdmission(self._context, self._request, self.principal, action)
-        one._fixed_key, one._version_id = key, version_id
+        authorizer = RequestAuthorizer(self._context, self._request, self.principal, action)
+        authorizer._fixed_key, authorizer._version_id = key, version_id
         if version_id is not None:
-            one.action = _OF_VERSIONS.get(action, action)
-        return with_admission(self.principal, one)
+            authorizer.action = _VERSION_ACTIONS.get(action, action)
+        return with_authorizer(self.principal, authorizer)
 
-    async def recall_upload(self, upload_id: str) -> None:
+    async def load_upload(self, upload_id: str) -> None:
         """Load the multipart upload that this request continues, for use in authorization.
 
         Policy conditions can refer to headers that were sent only with CreateMultipartUpload, and
         the upload's initiator has additional permissions. Raises NoSuchBucket.
         """
-        known, metadata = uploads.parse_upload_id(upload_id), self._context.metadata
-        if known is None:
+        parsed_id, metadata = uploads.parse_upload_id(upload_id), self._context.metadata
+        if parsed_id is None:
             return
         entry = await metadata.buckets.read_unasked(self._bucket)
-        upload, _ = await uploads.find(metadata, entry, self._key or "", known)
+        upload, _ = await uploads.find(metadata, entry, self._key or "", parsed_id)
         if self.action == PUT_OBJECT:
-            self._begun = {} if upload is None else dict(upload.record.begun_with)
+            self._upload_headers = {} if upload is None else dict(upload.record.begun_with)
         elif upload is not None and self.principal.account_id == upload.record.initiator:
             self._is_initiator = self.principal.identity_id in ("", upload.record.initiator_id)
 
     # Checks called by the metadata repository
 
-    def to_service(self, action: str = "") -> None:
+    def check_service(self, action: str = "") -> None:
         """Raise AccessDenied unless an action that needs no existing bucket is allowed.
 
         This covers ListBuckets and CreateBucket. `action` overrides the request's own action.
@@ -180,100 +180,105 @@ class RequestAdmission:
         if self.principal is ANONYMOUS:
             if self.action == "s3:ListAllMyBuckets":
                 return  # anonymous callers get an empty list, which reveals nothing
-            raise denied()
+            raise access_denied()
         resource = f"arn:aws:s3:::{self._bucket or '*'}"
         if not self._permits(BucketRules(account_id), action or self.action, resource, None):
-            raise denied()
+            raise access_denied()
 
-    def to_bucket(self, entry: BucketEntry) -> None:
+    def check_bucket(self, entry: BucketEntry) -> None:
         """Raise AccessDenied unless the request is allowed on this bucket."""
-        self._demand_owner(entry)
+        self._check_expected_owner(entry)
         if self._per_key:
             return
-        self._demand(entry, None)
+        self._check_action(entry, None)
 
-    def to_object(self, entry: BucketEntry, current: ObjectEntry | None) -> None:
+    def check_object(self, entry: BucketEntry, current: ObjectEntry | None) -> None:
         """Raise AccessDenied unless the request is allowed on this object.
 
         Only callers with s3:ListBucket may learn that the object does not exist.
         """
-        self._demand_owner(entry)
+        self._check_expected_owner(entry)
         if current is None and self.action in OF_OBJECTS:
             key = self._key or ""
             arn = f"arn:aws:s3:::{entry.name}"
-            if not self._permits(rules_of(entry), "s3:ListBucket", arn, None, prefix=key):
-                raise denied()
+            if not self._permits(bucket_rules(entry), "s3:ListBucket", arn, None, prefix=key):
+                raise access_denied()
             return
-        self._demand(entry, current)
+        self._check_action(entry, current)
 
-    def may(self, entry: BucketEntry, action: str, key: str) -> bool:
+    def is_allowed(self, entry: BucketEntry, action: str, key: str) -> bool:
         """Return whether the caller may also perform `action` on a key in the bucket."""
-        return self._permits(rules_of(entry), action, f"arn:aws:s3:::{entry.name}/{key}", None)
+        return self._permits(bucket_rules(entry), action, f"arn:aws:s3:::{entry.name}/{key}", None)
 
     def may_copy_tags(
-        self, source: BucketEntry, found: ObjectEntry, target: BucketEntry, *, by_version: bool
+        self,
+        source: BucketEntry,
+        source_object: ObjectEntry,
+        target: BucketEntry,
+        *,
+        by_version: bool,
     ) -> bool:
         """Return whether the caller may read the source object's tags and set them on the copy.
 
         `by_version` is true if the request specified a version of the source.
         """
-        action, name = "s3:GetObjectTagging", f"arn:aws:s3:::{source.name}/{found.key}"
-        action = _OF_VERSIONS[action] if by_version else action
-        if not self._permits(rules_of(source), action, name, found):
+        action, name = "s3:GetObjectTagging", f"arn:aws:s3:::{source.name}/{source_object.key}"
+        action = _VERSION_ACTIONS[action] if by_version else action
+        if not self._permits(bucket_rules(source), action, name, source_object):
             return False
         copy = f"arn:aws:s3:::{target.name}/{self._key}"
-        return self._may_beside_put(rules_of(target), "s3:PutObjectTagging", copy)
+        return self._is_allowed_with_put(bucket_rules(target), "s3:PutObjectTagging", copy)
 
     @property
     def _key(self) -> str | None:
         return self._request.key if self._fixed_key is None else self._fixed_key
 
-    def _demand_owner(self, entry: BucketEntry) -> None:
+    def _check_expected_owner(self, entry: BucketEntry) -> None:
         expected = self._expected_owner
         if expected is not None and expected != entry.record.owner:
-            raise denied()
+            raise access_denied()
 
-    def _demand(self, entry: BucketEntry, current: ObjectEntry | None) -> None:
+    def _check_action(self, entry: BucketEntry, current: ObjectEntry | None) -> None:
         key = self._key
         arn = f"arn:aws:s3:::{entry.name}" + ("" if key is None else f"/{key}")
-        rules = rules_of(entry)
+        rules = bucket_rules(entry)
         if self._is_initiator:
             if self._is_denied(rules, self.action, arn):
-                raise denied()
+                raise access_denied()
             return
         if not self._permits(rules, self.action, arn, current):
-            raise denied()
+            raise access_denied()
         if self.action == PUT_OBJECT:
-            self._demand_beside_put(rules, arn)
+            self._check_put_headers(rules, arn)
         elif (
             self.action == _DELETE_OBJECT
             and REPLICA_HEADER in self._request.headers
             and not self._permits(rules, "s3:ReplicateDelete", arn, current)
         ):
-            raise denied()
+            raise access_denied()
 
-    def _demand_beside_put(self, rules: BucketRules, arn: str) -> None:
+    def _check_put_headers(self, rules: BucketRules, arn: str) -> None:
         """Check the additional permissions that the headers of a PutObject request require.
 
         A caller who may write to another account's bucket is the object writer, and may set the
         object's tags and ACL unless explicitly denied.
         """
         headers, query = self._request.headers, self._request.query
-        for header, action in _BESIDE_PUT.items():
-            is_said = header in headers or header in query
-            if is_said and not self._may_beside_put(rules, action, arn):
-                raise denied()
+        for header, action in _PUT_HEADER_ACTIONS.items():
+            is_present = header in headers or header in query
+            if is_present and not self._is_allowed_with_put(rules, action, arn):
+                raise access_denied()
 
-    def _may_beside_put(self, rules: BucketRules, action: str, arn: str) -> bool:
+    def _is_allowed_with_put(self, rules: BucketRules, action: str, arn: str) -> bool:
         principal = self.principal
-        if principal.account_id == rules.owner or action not in _OF_WRITERS:
+        if principal.account_id == rules.owner or action not in _OBJECT_WRITER_ACTIONS:
             return self._permits(rules, action, arn, None)
         return not self._is_denied(rules, action, arn)
 
     def _is_denied(self, rules: BucketRules, action: str, arn: str) -> bool:
         principal = self.principal
-        question = self._question(rules, action, arn, ())
-        return is_denied(question, rules, principal.policies, principal.session_policy)
+        access_request = self._build_access_request(rules, action, arn, ())
+        return is_denied(access_request, rules, principal.policies, principal.session_policy)
 
     def _permits(
         self,
@@ -287,17 +292,17 @@ class RequestAdmission:
         existing: ObjectRules | None = None
         tags: Tags = ()
         if current is not None:
-            owner = owner_of(current.record.owner, rules.owner)
+            owner = object_owner(current.record.owner, rules.owner)
             existing = ObjectRules(owner, current.record.acl)
             tags = current.record.tags
-        question = self._question(rules, action, arn, tags, prefix)
+        access_request = self._build_access_request(rules, action, arn, tags, prefix)
         principal = self.principal
-        return judge(question, rules, existing, principal.policies, principal.session_policy)
+        return judge(access_request, rules, existing, principal.policies, principal.session_policy)
 
-    def _question(
+    def _build_access_request(
         self, rules: BucketRules, action: str, arn: str, tags: Tags, prefix: str | None = None
     ) -> AccessRequest:
-        facts = RequestConditionKeys(
+        condition_keys = RequestConditionKeys(
             self._request,
             self.principal,
             rules.owner,
@@ -307,12 +312,12 @@ class RequestAdmission:
             prefix,
             self._version_id,
             action,
-            self._begun,
+            self._upload_headers,
         )
-        return AccessRequest(caller_of(self.principal), action, arn, facts)
+        return AccessRequest(to_policy_caller(self.principal), action, arn, condition_keys)
 
 
-def caller_of(principal: Principal) -> Caller:
+def to_policy_caller(principal: Principal) -> Caller:
     """Convert a principal to the `Caller` that policy evaluation uses."""
     if principal is ANONYMOUS or not principal.access_key:
         return ANYBODY
@@ -326,7 +331,7 @@ def caller_of(principal: Principal) -> Caller:
     )
 
 
-def rules_of(entry: BucketEntry) -> BucketRules:
+def bucket_rules(entry: BucketEntry) -> BucketRules:
     """Return the owner, policy, ACL and public access settings from a bucket entry."""
     record = entry.record
     block = record.public_access_block
@@ -339,7 +344,7 @@ def rules_of(entry: BucketEntry) -> BucketRules:
     )
 
 
-def owner_of(writer: str, bucket_owner: str) -> str:
+def object_owner(writer: str, bucket_owner: str) -> str:
     """Return the account that owns an object under the ObjectWriter ownership setting.
 
     An anonymous upload belongs to the bucket owner, because nobody could access it otherwise.
@@ -347,16 +352,16 @@ def owner_of(writer: str, bucket_owner: str) -> str:
     return bucket_owner if writer == ANONYMOUS_ACCOUNT_ID else writer
 
 
-def denied() -> S3Error:
+def access_denied() -> S3Error:
     return S3Error(ErrorCode.ACCESS_DENIED)
 
 
-def with_admission(principal: Principal, admission: RequestAdmission) -> Principal:
+def with_authorizer(principal: Principal, authorizer: RequestAuthorizer) -> Principal:
     """Return a copy of the principal that carries this authorizer and is off the fast path."""
-    return msgspec.structs.replace(principal, admission=admission, plain_account="")
+    return msgspec.structs.replace(principal, admission=authorizer, fast_path_account="")
 
 
-def admit(
+def attach_authorizer(
     context: Context, request: S3Request, principal: Principal, action: str, *, name: str = ""
 ) -> Principal:
     """Return the principal with an authorizer that checks `action` for this request.
@@ -364,7 +369,7 @@ def admit(
     Raises InvalidBucketOwnerAWSAccountID if an expected-owner header is malformed.
     """
     for header in (EXPECTED_OWNER, EXPECTED_SOURCE_OWNER):
-        expected = request.told(header)
+        expected = request.get_header(header)
         if expected is not None and _ACCOUNT_ID.fullmatch(expected) is None:
             raise S3Error(
                 ErrorCode.INVALID_BUCKET_OWNER,
@@ -374,45 +379,47 @@ def admit(
     if request.query:
         # Operations also read these headers from the query, so policies must see them too.
         adopt_query_headers(request)
-    admission = RequestAdmission(context, request, principal, action, per_key=name == _DELETE_MANY)
-    return with_admission(principal, admission)
+    authorizer = RequestAuthorizer(
+        context, request, principal, action, per_key=name == _DELETE_OBJECTS
+    )
+    return with_authorizer(principal, authorizer)
 
 
-def may(principal: Principal, entry: BucketEntry, action: str, key: str) -> bool:
+def is_action_allowed(principal: Principal, entry: BucketEntry, action: str, key: str) -> bool:
     """Return whether the caller may perform an additional action on a key in the bucket."""
-    admission = admission_of(principal)
-    return admission is None or admission.may(entry, action, key)
+    authorizer = get_authorizer(principal)
+    return authorizer is None or authorizer.is_allowed(entry, action, key)
 
 
-def admission_of(principal: Principal) -> RequestAdmission | None:
+def get_authorizer(principal: Principal) -> RequestAuthorizer | None:
     """Return the principal's authorizer, or None if the request is on the owner fast path."""
-    admission = principal.admission
-    assert admission is None or isinstance(admission, RequestAdmission)
-    return admission
+    authorizer = principal.authorizer
+    assert authorizer is None or isinstance(authorizer, RequestAuthorizer)
+    return authorizer
 
 
-def as_now(principal: Principal, known: Principal) -> Principal:
-    """Return `known`, a freshly loaded identity, with the authorizer of the earlier `principal`."""
-    admission = admission_of(principal)
-    if admission is None:
-        return known
-    admission.principal = known
-    return with_admission(known, admission)
+def refresh_principal(principal: Principal, current: Principal) -> Principal:
+    """Return `current`, a freshly loaded identity, with the authorizer of the earlier `principal`."""
+    authorizer = get_authorizer(principal)
+    if authorizer is None:
+        return current
+    authorizer.principal = current
+    return with_authorizer(current, authorizer)
 
 
-def is_plain(context: Context, request: S3Request, principal: Principal) -> bool:
+def can_use_owner_fast_path(context: Context, request: S3Request, principal: Principal) -> bool:
     """Return whether the request can take the owner fast path and skip policy evaluation.
 
     The caller must be the root of the bucket's account, with no expected-owner header. The result
     relies on the bucket cache, so the metadata repository checks the owner again.
     """
     if request.bucket is None:
-        return principal.plain_account == principal.account_id
+        return principal.fast_path_account == principal.account_id
     entry = context.metadata.buckets.cached.get(request.bucket)
     headers = request.headers
     return (
         entry is not None
-        and entry.plain_owner == principal.plain_account
+        and entry.plain_owner == principal.fast_path_account
         and EXPECTED_OWNER not in headers
         and EXPECTED_SOURCE_OWNER not in headers
         and (
@@ -422,15 +429,15 @@ def is_plain(context: Context, request: S3Request, principal: Principal) -> bool
     )
 
 
-async def demand_admission(context: Context, request: S3Request, principal: Principal) -> None:
+async def authorize_before_body(context: Context, request: S3Request, principal: Principal) -> None:
     """Authorize the request before its body is read. The operation authorizes it again later.
 
     Raises AccessDenied, or the error from looking up the bucket or object.
     """
     assert request.bucket is not None
     metadata, key, version_id = context.metadata, request.key, request.query.get("versionId")
-    asked = version_asked(version_id)
-    if key is None or "uploadId" in request.query or asked is VersionAsked.MALFORMED:
+    version_kind = version_asked(version_id)
+    if key is None or "uploadId" in request.query or version_kind is VersionAsked.MALFORMED:
         await metadata.bucket(request.bucket, principal)
     elif version_id is None:
         await metadata.lookup(request.bucket, key, principal)
@@ -439,19 +446,19 @@ async def demand_admission(context: Context, request: S3Request, principal: Prin
         await metadata.versions.lookup(request.bucket, key, principal, version)
 
 
-async def recall_upload(request: S3Request, principal: Principal) -> None:
+async def load_upload_for_authorization(request: S3Request, principal: Principal) -> None:
     """Load the multipart upload that the request continues into the principal's authorizer."""
-    admission = admission_of(principal)
-    assert admission is not None
-    await admission.recall_upload(request.query["uploadId"])
+    authorizer = get_authorizer(principal)
+    assert authorizer is not None
+    await authorizer.load_upload(request.query["uploadId"])
 
 
-def refuse_of_anonymous(request: S3Request, name: str) -> None:
+def check_anonymous_request(request: S3Request, name: str) -> None:
     """Reject an anonymous request that S3 forbids regardless of policies and ACLs.
 
     `name` is the name of the operation. Raises AccessDenied or InvalidRequest.
     """
-    message = _NOT_ANONYMOUS.get(name)
+    message = _ANONYMOUS_REJECTIONS.get(name)
     if message is not None:
         raise S3Error(ErrorCode.ACCESS_DENIED, message)
     for name in request.query:
@@ -462,15 +469,15 @@ def refuse_of_anonymous(request: S3Request, name: str) -> None:
             )
 
 
-def demand_service(principal: Principal) -> None:
+def authorize_service_request(principal: Principal) -> None:
     """Raise AccessDenied unless the caller may run this ListBuckets or CreateBucket request."""
-    admission = admission_of(principal)
-    assert admission is not None
-    admission.to_service()
+    authorizer = get_authorizer(principal)
+    assert authorizer is not None
+    authorizer.check_service()
 
 
-def demand_service_too(principal: Principal, action: str) -> None:
+def require_service_action(principal: Principal, action: str) -> None:
     """Raise AccessDenied unless the caller may perform an additional action of CreateBucket."""
-    admission = admission_of(principal)
-    if admission is not None:
-        admission.to_service(action)
+    authorizer = get_authorizer(principal)
+    if authorizer is not None:
+        authorizer.check_service(action)

@@ -6,7 +6,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
 
 
-def session_token_of(request: S3Request) -> str | None:
+def get_session_token(request: S3Request) -> str | None:
     """Return the session token from the request's headers or query string, if there is one."""
     token = request.headers.get("x-amz-security-token")
     if token is None and request.query:
@@ -15,7 +15,7 @@ def session_token_of(request: S3Request) -> str | None:
     return token
 
 
-async def identify(metadata: Metadata, access_key: str, token: str | None) -> Identity:
+async def look_up_identity(metadata: Metadata, access_key: str, token: str | None) -> Identity:
     """Return the principal and secret key for an access key and optional session token.
 
     Raises S3Error (InvalidAccessKeyId, InvalidToken), SessionExpired, or a metadata store error.

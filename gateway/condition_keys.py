@@ -24,23 +24,23 @@ from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.message import Principal, S3Request
 from gateway.s3.sigv4 import timestamp_seconds
 
-_QUERY: Final = {
+_QUERY_KEYS: Final = {
     "s3:prefix": "prefix",
     "s3:delimiter": "delimiter",
     "s3:max-keys": "max-keys",
     "s3:versionid": "versionId",
 }
-_SAID_OF_OBJECTS: Final = (
+_OBJECT_HEADERS: Final = (
     *("x-amz-acl", "x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp"),
     *("x-amz-grant-write", "x-amz-grant-write-acp", "x-amz-storage-class"),
     *("x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
     *("x-amz-server-side-encryption-customer-algorithm", "x-amz-website-redirect-location"),
 )
-_HEADERS: Final = {
+_HEADER_KEYS: Final = {
     **{
         f"s3:{name}": name
         for name in (
-            *_SAID_OF_OBJECTS,
+            *_OBJECT_HEADERS,
             *("x-amz-metadata-directive", "x-amz-object-ownership", "x-amz-content-sha256"),
             *("if-match", "if-none-match", "x-amz-bucket-namespace"),
         )
@@ -48,8 +48,8 @@ _HEADERS: Final = {
     "aws:referer": "referer",
     "aws:useragent": "user-agent",
 }
-_OF_NEW_OBJECTS: Final = (
-    *_SAID_OF_OBJECTS,
+_CREATE_UPLOAD_HEADERS: Final = (
+    *_OBJECT_HEADERS,
     *("x-amz-tagging", "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date"),
     "x-amz-object-lock-legal-hold",
 )
@@ -59,20 +59,20 @@ _REQUEST_TAG: Final = "s3:requestobjecttag/"
 _PRINCIPAL_TAG: Final = "aws:principaltag/"
 _BUCKET_TAG: Final = "aws:requesttag/"
 _CREATE_BUCKET: Final = "s3:CreateBucket"
-_MAKING_BUCKETS: Final = frozenset({_CREATE_BUCKET, "s3:TagResource"})
+_CREATE_BUCKET_ACTIONS: Final = frozenset({_CREATE_BUCKET, "s3:TagResource"})
 """Policy actions that are checked for a request with a CreateBucketConfiguration body."""
 _FORM_DATE: Final = "x-amz-date"
 """The signing time of a SigV4 form. PostObject copies the form field into this header."""
 _SOURCE_VERSION: Final = "?versionId="
 _DAY_MS: Final = 24 * 60 * 60 * 1000
-_PREPARING: Final = frozenset({"uploads", "partNumber"})
+_UPLOAD_STEP_PARAMETERS: Final = frozenset({"uploads", "partNumber"})
 """Query parameters of requests that need s3:PutObject but do not create an object yet."""
 
 
-def begun_with(request: S3Request) -> tuple[tuple[str, str], ...]:
+def upload_condition_headers(request: S3Request) -> tuple[tuple[str, str], ...]:
     """Return the CreateMultipartUpload headers that policies may test on later requests."""
-    told = ((name, request.told(name)) for name in _OF_NEW_OBJECTS)
-    return tuple((name, value) for name, value in told if value is not None)
+    headers = ((name, request.get_header(name)) for name in _CREATE_UPLOAD_HEADERS)
+    return tuple((name, value) for name, value in headers if value is not None)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,7 @@ class RequestConditionKeys:
     """Provides the values of policy condition keys for one request and the object it addresses.
 
     `prefix` overrides the query's prefix when checking whether a key may be listed. `action` is the
-    policy action being checked. `begun` holds the CreateMultipartUpload headers of the upload that
+    policy action being checked. `upload_headers` holds the CreateMultipartUpload headers of the upload that
     the request continues.
     """
 
@@ -93,14 +93,14 @@ class RequestConditionKeys:
     prefix: str | None = None
     version_id: str | None = None
     action: str = ""
-    begun: Mapping[str, str] | None = None
+    upload_headers: Mapping[str, str] | None = None
 
     def values(self, key: str) -> Sequence[str] | None:
         """Return the values of a condition key, or None if the request does not have the key."""
         if key.startswith(_EXISTING_TAG):
-            return _one(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
+            return _as_values(dict(self.existing_tags).get(key[len(_EXISTING_TAG) :]))
         if key.startswith(_REQUEST_TAG):
-            return _one(dict(self._request_tags()).get(key[len(_REQUEST_TAG) :]))
+            return _as_values(dict(self._request_tags()).get(key[len(_REQUEST_TAG) :]))
         if key.startswith(_PRINCIPAL_TAG):
             return of_key(self.principal.tags, key[len(_PRINCIPAL_TAG) :])
         if key.startswith(_BUCKET_TAG):
@@ -109,27 +109,27 @@ class RequestConditionKeys:
             return (self.prefix,)
         if key == "s3:versionid" and self.version_id is not None:
             return (self.version_id,)
-        argument = _QUERY.get(key)
+        argument = _QUERY_KEYS.get(key)
         if argument is not None:
-            return _one(self.request.query.get(argument))
-        header = _HEADERS.get(key)
+            return _as_values(self.request.query.get(argument))
+        header = _HEADER_KEYS.get(key)
         if header is not None:
-            return _one(self._header(header) or self._told_by_update(header))
-        rule = _RULES.get(key)
+            return _as_values(self._header(header) or self._encryption_update_value(header))
+        rule = _COMPUTED_KEYS.get(key)
         return None if rule is None else rule(self)
 
     def _header(self, name: str) -> str | None:
-        if self.begun is not None and name in _OF_NEW_OBJECTS:
-            return self.begun.get(name)
-        return self.request.told(name)
+        if self.upload_headers is not None and name in _CREATE_UPLOAD_HEADERS:
+            return self.upload_headers.get(name)
+        return self.request.get_header(name)
 
-    def _told_by_update(self, name: str) -> str | None:
+    def _encryption_update_value(self, name: str) -> str | None:
         """Return the value that an UpdateObjectEncryption body gives for an encryption header."""
-        asked = self.request
-        if name not in (ENCRYPTION, KEY_ID) or not asked.key or "encryption" not in asked.query:
+        request = self.request
+        if name not in (ENCRYPTION, KEY_ID) or not request.key or "encryption" not in request.query:
             return None
         try:
-            update = parse_encryption_update(asked.document)
+            update = parse_encryption_update(request.document)
         except S3Error:
             return None  # the operation rejects the body when it decodes it
         return update.key_arn or None if name == KEY_ID else KMS
@@ -145,7 +145,7 @@ class RequestConditionKeys:
         except (S3Error, ValueError):
             return ()  # the operation rejects the body when it decodes it
 
-    def lock(self) -> tuple[str | None, str | None]:
+    def retention(self) -> tuple[str | None, str | None]:
         """Return the retention mode and the retain-until date that the request sets."""
         if "retention" not in self.request.query:
             until = self._header("x-amz-object-lock-retain-until-date")
@@ -158,7 +158,7 @@ class RequestConditionKeys:
 
     def retention_days(self) -> Sequence[str] | None:
         """Return the number of days until the requested retention ends, rounded up."""
-        until_ms = parse_iso8601(self.lock()[1] or "")
+        until_ms = parse_iso8601(self.retention()[1] or "")
         return None if until_ms is None else (str(-((self._now_ms - until_ms) // _DAY_MS)),)
 
     def legal_hold(self) -> str | None:
@@ -174,13 +174,13 @@ class RequestConditionKeys:
         """Return whether an s3:PutObject request creates an object, as a condition value."""
         if self.action != "s3:PutObject":
             return None
-        return ("false",) if _PREPARING & self.request.query.keys() else ("true",)
+        return ("false",) if _UPLOAD_STEP_PARAMETERS & self.request.query.keys() else ("true",)
 
     def _new_bucket(self) -> BucketConfiguration:
         """Return the configuration of a CreateBucket request, or an empty one for other
         requests.
         """
-        if self.action in _MAKING_BUCKETS:
+        if self.action in _CREATE_BUCKET_ACTIONS:
             with suppress(S3Error):  # the operation rejects the body when it decodes it
                 return parse_create_bucket(self.request.document)
         return BucketConfiguration()
@@ -189,7 +189,7 @@ class RequestConditionKeys:
         """Return the location constraint of a CreateBucket request."""
         if self.action != _CREATE_BUCKET:
             return None
-        return _text(self._new_bucket().location_constraint or "")
+        return _nonempty_values(self._new_bucket().location_constraint or "")
 
     def bucket_tag_keys(self) -> Sequence[str] | None:
         """Return the tag keys of a CreateBucket request."""
@@ -199,12 +199,12 @@ class RequestConditionKeys:
         """Return the optional fields of the inventory configuration that the request sets."""
         if self.action != "s3:PutInventoryConfiguration":
             return None
-        asked, known = self.request, frozenset(OPTIONAL_FIELDS)
+        request, known = self.request, frozenset(OPTIONAL_FIELDS)
         try:
-            found = parse_inventory(asked.document, asked.query.get("id", ""), known)
+            inventory = parse_inventory(request.document, request.query.get("id", ""), known)
         except S3Error:
             return None  # a delete request, or a body that the operation will reject
-        return found["fields"] or None
+        return inventory["fields"] or None
 
     def request_tag_keys(self) -> Sequence[str] | None:
         """Return the keys of the object tags that the request sets."""
@@ -257,67 +257,67 @@ class RequestConditionKeys:
         return "User" if self.principal.user else "Account"
 
 
-def _one(value: str | None) -> Sequence[str] | None:
+def _as_values(value: str | None) -> Sequence[str] | None:
     return None if value is None else (value,)
 
 
-def _text(value: str) -> Sequence[str] | None:
+def _nonempty_values(value: str) -> Sequence[str] | None:
     return (value,) if value else None
 
 
-def _user_id(facts: RequestConditionKeys) -> Sequence[str] | None:
-    principal = facts.principal
+def _user_id(keys: RequestConditionKeys) -> Sequence[str] | None:
+    principal = keys.principal
     if not principal.access_key:
         return ("anonymous",)
     return (principal.user_id or principal.account_id,)
 
 
-def _issued(facts: RequestConditionKeys) -> Sequence[str] | None:
-    session = facts.principal.session
+def _token_issue_time(keys: RequestConditionKeys) -> Sequence[str] | None:
+    session = keys.principal.session
     return None if session is None else (format_iso8601(session.issued_ms),)
 
 
-_RULES: Final[dict[str, Callable[[RequestConditionKeys], Sequence[str] | None]]] = {
+_COMPUTED_KEYS: Final[dict[str, Callable[[RequestConditionKeys], Sequence[str] | None]]] = {
     "s3:x-amz-copy-source": RequestConditionKeys.copy_source,
     "s3:requestobjecttagkeys": RequestConditionKeys.request_tag_keys,
-    "s3:object-lock-mode": lambda facts: _one(facts.lock()[0]),
-    "s3:object-lock-retain-until-date": lambda facts: _one(facts.lock()[1]),
+    "s3:object-lock-mode": lambda keys: _as_values(keys.retention()[0]),
+    "s3:object-lock-retain-until-date": lambda keys: _as_values(keys.retention()[1]),
     "s3:object-lock-remaining-retention-days": RequestConditionKeys.retention_days,
-    "s3:object-lock-legal-hold": lambda facts: _one(facts.legal_hold()),
+    "s3:object-lock-legal-hold": lambda keys: _as_values(keys.legal_hold()),
     "s3:objectcreationoperation": RequestConditionKeys.creates_object,
     "s3:locationconstraint": RequestConditionKeys.location,
     "aws:tagkeys": RequestConditionKeys.bucket_tag_keys,
     "s3:inventoryaccessibleoptionalfields": RequestConditionKeys.inventory_fields,
-    "s3:signatureversion": lambda facts: _text(facts.signature()[0]),
-    "s3:authtype": lambda facts: _text(facts.signature()[1]),
+    "s3:signatureversion": lambda keys: _nonempty_values(keys.signature()[0]),
+    "s3:authtype": lambda keys: _nonempty_values(keys.signature()[1]),
     "s3:signatureage": RequestConditionKeys.signature_age,
-    "s3:tlsversion": lambda facts: _text(facts.request.tls_version),
-    "s3:resourceaccount": lambda facts: _text(facts.bucket_owner),
-    "aws:resourceaccount": lambda facts: _text(facts.bucket_owner),
-    "aws:requestedregion": lambda facts: (facts.region,),
-    "aws:sourceip": lambda facts: _text(facts.request.remote),
-    "aws:securetransport": lambda facts: ("true" if facts.request.secure else "false",),
-    "aws:currenttime": lambda facts: (
-        datetime.fromtimestamp(facts.now_ns // 1_000_000_000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+    "s3:tlsversion": lambda keys: _nonempty_values(keys.request.tls_version),
+    "s3:resourceaccount": lambda keys: _nonempty_values(keys.bucket_owner),
+    "aws:resourceaccount": lambda keys: _nonempty_values(keys.bucket_owner),
+    "aws:requestedregion": lambda keys: (keys.region,),
+    "aws:sourceip": lambda keys: _nonempty_values(keys.request.remote),
+    "aws:securetransport": lambda keys: ("true" if keys.request.secure else "false",),
+    "aws:currenttime": lambda keys: (
+        datetime.fromtimestamp(keys.now_ns // 1_000_000_000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
     ),
-    "aws:epochtime": lambda facts: (str(facts.now_ns // 1_000_000_000),),
-    "aws:username": lambda facts: _text(facts.principal.user),
+    "aws:epochtime": lambda keys: (str(keys.now_ns // 1_000_000_000),),
+    "aws:username": lambda keys: _nonempty_values(keys.principal.user),
     "aws:userid": _user_id,
-    "aws:principalarn": lambda facts: (
-        (facts.principal.role_arn or facts.principal.arn,) if facts.principal.access_key else None
+    "aws:principalarn": lambda keys: (
+        (keys.principal.role_arn or keys.principal.arn,) if keys.principal.access_key else None
     ),
-    "aws:principalaccount": lambda facts: (
-        (facts.principal.account_id,) if facts.principal.access_key else None
+    "aws:principalaccount": lambda keys: (
+        (keys.principal.account_id,) if keys.principal.access_key else None
     ),
     # Policies use these keys to deny all callers except services, and to revoke old sessions.
-    "aws:principalisawsservice": lambda facts: ("false",) if facts.principal.access_key else None,
-    "aws:viaawsservice": lambda facts: ("false",),
-    "aws:multifactorauthpresent": lambda facts: (
-        None if facts.principal.session is None else ("false",)
+    "aws:principalisawsservice": lambda keys: ("false",) if keys.principal.access_key else None,
+    "aws:viaawsservice": lambda keys: ("false",),
+    "aws:multifactorauthpresent": lambda keys: (
+        None if keys.principal.session is None else ("false",)
     ),
-    "aws:tokenissuetime": _issued,
+    "aws:tokenissuetime": _token_issue_time,
     # A Ceph RGW extension that distinguishes temporary from long-term credentials.
-    "sts:authentication": lambda facts: ("false" if facts.principal.session is None else "true",),
-    "aws:principaltype": lambda facts: (facts.principal_type(),),
+    "sts:authentication": lambda keys: ("false" if keys.principal.session is None else "true",),
+    "aws:principaltype": lambda keys: (keys.principal_type(),),
 }
 """Functions that compute the condition keys that are not a header or a query parameter."""

@@ -10,22 +10,22 @@ Amazon S3 Inventory".
 from collections.abc import Sequence
 from typing import Final
 
-from gateway.authorization import denied, may
+from gateway.authorization import access_denied, is_action_allowed
 from gateway.domain.access import allows
 from gateway.domain.policy.access_request import AccessRequest, Caller
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.message import Principal
 
-LOGGING: Final = "logging.s3.amazonaws.com"
-INVENTORY: Final = "s3.amazonaws.com"
-_WRITING: Final = "s3:PutObject"
+LOGGING_SERVICE: Final = "logging.s3.amazonaws.com"
+INVENTORY_SERVICE: Final = "s3.amazonaws.com"
+_PUT_OBJECT: Final = "s3:PutObject"
 
 
-class _Facts:
+class _ServiceConditionKeys:
     """The condition keys of a service that delivers logs or reports about the `source` bucket."""
 
     def __init__(self, service: str, source: BucketEntry) -> None:
-        self._told = {
+        self._values = {
             "aws:sourcearn": f"arn:aws:s3:::{source.name}",
             "aws:sourceaccount": source.record.owner,
             "aws:principalisawsservice": "true",
@@ -34,19 +34,22 @@ class _Facts:
         }
 
     def values(self, key: str) -> Sequence[str] | None:
-        found = self._told.get(key)
-        return None if found is None else (found,)
+        value = self._values.get(key)
+        return None if value is None else (value,)
 
 
-def demand_target(
+def require_delivery_permission(
     principal: Principal, service: str, source: BucketEntry, target: BucketEntry, key: str
 ) -> None:
     """Raise AccessDenied unless the caller or the delivery service may write `key` to `target`."""
-    if may(principal, target, _WRITING, key):
+    if is_action_allowed(principal, target, _PUT_OBJECT, key):
         return
     resource = f"arn:aws:s3:::{target.name}/{key}"
-    question = AccessRequest(
-        Caller("", "", service=service), _WRITING, resource, _Facts(service, source)
+    access_request = AccessRequest(
+        Caller("", "", service=service),
+        _PUT_OBJECT,
+        resource,
+        _ServiceConditionKeys(service, source),
     )
-    if target.policy is None or not allows(target.policy, question):
-        raise denied()
+    if target.policy is None or not allows(target.policy, access_request):
+        raise access_denied()

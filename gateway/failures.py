@@ -11,17 +11,17 @@ from gateway.s3.message import DataUnreadable
 log = logging.getLogger("ostraka.gateway")
 
 
-def refusal_of(http: HttpRequest, error: Exception) -> S3Error:
+def classify_failure(http: HttpRequest, error: Exception) -> S3Error:
     """Convert an exception to an S3Error. Log bugs and unreadable data, and flag them on `http`."""
     if isinstance(error, S3Error):
         return error
     if isinstance(error, BodyTooLargeError):
         return S3Error(ErrorCode.MAX_MESSAGE_LENGTH_EXCEEDED)
-    known = to_s3_error(error)
-    if known is not None and isinstance(error, DataUnreadable | ObjectRecordDamaged):
+    s3_error = to_s3_error(error)
+    if s3_error is not None and isinstance(error, DataUnreadable | ObjectRecordDamaged):
         http.met_unreadable = True
         log.warning("request %s: cannot read stored data: %s", http.request_id, error)
-    elif known is None or known.code is ErrorCode.INTERNAL_ERROR:
+    elif s3_error is None or s3_error.code is ErrorCode.INTERNAL_ERROR:
         http.met_bug = True
         log.error("request %s failed", http.request_id, exc_info=error)
-    return known or S3Error(ErrorCode.INTERNAL_ERROR)
+    return s3_error or S3Error(ErrorCode.INTERNAL_ERROR)

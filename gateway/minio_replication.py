@@ -21,8 +21,8 @@ from gateway.domain.versions import RANDOM_SIZE_BYTES, id_at, is_foreign, order_
 from gateway.s3.errors import invalid_argument
 from gateway.s3.message import S3Request
 
-SENT_BY_MINIO: Final = "x-minio-source-replication-request"
-_HEALTH: Final = frozenset({"health/live", "health/ready"})
+MINIO_REPLICATION_HEADER: Final = "x-minio-source-replication-request"
+_HEALTH_PATHS: Final = frozenset({"health/live", "health/ready"})
 _MODIFIED: Final = "x-minio-source-mtime"
 _ETAG: Final = "x-minio-source-etag"
 _MARKER: Final = "x-minio-source-deletemarker"
@@ -40,7 +40,9 @@ def is_health_probe(request: S3Request) -> bool:
     it too.
     """
     return (
-        request.bucket == "minio" and request.key in _HEALTH and request.method in ("GET", "HEAD")
+        request.bucket == "minio"
+        and request.key in _HEALTH_PATHS
+        and request.method in ("GET", "HEAD")
     )
 
 
@@ -56,11 +58,11 @@ def translate_request(request: S3Request) -> None:
     is_delete = request.method == "DELETE"
     if text is None or (is_delete and request.headers.get(_MARKER) != "true"):
         return
-    order = _nanoseconds(text)
+    order = _parse_time_ns(text)
     random = source_version(request)
     if not random:  # CompleteMultipartUpload, or a null version
-        told = request.headers.get(_ETAG, "").encode() + order.to_bytes(8, "big")
-        random = sha256(told).digest()[:RANDOM_SIZE_BYTES]
+        seed = request.headers.get(_ETAG, "").encode() + order.to_bytes(8, "big")
+        random = sha256(seed).digest()[:RANDOM_SIZE_BYTES]
     if not is_delete:
         request.query.pop(_VERSION, None)
     replica = Replica(id_at(order, random), order // 10**6)
@@ -70,12 +72,12 @@ def translate_request(request: S3Request) -> None:
 def source_version(request: S3Request) -> bytes:
     """Return the 16-byte UUID of the version that a MinIO request replicates, or b"" if none."""
     version = request.query.get(_VERSION, "")
-    if SENT_BY_MINIO not in request.headers or not is_foreign(version):
+    if MINIO_REPLICATION_HEADER not in request.headers or not is_foreign(version):
         return b""
     return version_bytes(version)
 
 
-def named_anew(cause: Cause, source_version: bytes) -> Cause:
+def with_source_version(cause: Cause, source_version: bytes) -> Cause:
     """Return `cause` with a replica version ID built from the UUID saved when the upload
     started.
     """
@@ -85,16 +87,16 @@ def named_anew(cause: Cause, source_version: bytes) -> Cause:
     return cause._replace(replica=cause.replica._replace(version_id=version_id))
 
 
-def _nanoseconds(text: str) -> int:
+def _parse_time_ns(text: str) -> int:
     """Parse an RFC 3339 time, in any time zone, into nanoseconds since the epoch."""
-    found = _TIME.fullmatch(text)
+    match = _TIME.fullmatch(text)
     try:
-        seconds = -1 if found is None else timegm(strptime(found[1], "%Y-%m-%dT%H:%M:%S"))
+        seconds = -1 if match is None else timegm(strptime(match[1], "%Y-%m-%dT%H:%M:%S"))
     except ValueError:
         seconds = -1
-    if found is not None and found[3] and seconds >= 0:
-        ahead = int(found[4]) * 3600 + int(found[5]) * 60
-        seconds += ahead if found[3] == "-" else -ahead
-    if found is None or not 0 <= seconds < 1 << 33:
+    if match is not None and match[3] and seconds >= 0:
+        offset_seconds = int(match[4]) * 3600 + int(match[5]) * 60
+        seconds += offset_seconds if match[3] == "-" else -offset_seconds
+    if match is None or not 0 <= seconds < 1 << 33:
         raise invalid_argument(_MODIFIED, text, "The time is not valid.")
-    return seconds * 10**9 + int((found[2] or "").ljust(9, "0"))
+    return seconds * 10**9 + int((match[2] or "").ljust(9, "0"))

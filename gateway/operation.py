@@ -17,7 +17,7 @@ In = TypeVar("In")
 Out = TypeVar("Out")
 
 
-class Resource(StrEnum):
+class ResourceKind(StrEnum):
     """The kind of resource that a request path addresses.
 
     This is a StrEnum because strings cache their hash, and the router hashes it for every request.
@@ -29,7 +29,7 @@ class Resource(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Match:
+class RouteMatch:
     """The method, resource, query parameters and headers that select an operation.
 
     The entry "list-type=2" requires that value, "events=s3:*" requires a prefix, and "uploads"
@@ -38,7 +38,7 @@ class Match:
     """
 
     method: str
-    resource: Resource
+    resource: ResourceKind
     query: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()
 
@@ -54,7 +54,7 @@ class Operation(Generic[In, Out]):
 
     name: str
     """S3's name for the operation, used as the label in logs and metrics."""
-    match: Match
+    match: RouteMatch
     permission: str
     """The policy action that the operation requires."""
     decode: Callable[[S3Request], In]
@@ -62,7 +62,7 @@ class Operation(Generic[In, Out]):
     encode: Callable[[Out], S3Response]
     document_limit_bytes: int = 0
     """If positive, the whole body is read and verified before `decode` runs."""
-    document_is_judged: bool = False
+    authorize_after_body: bool = False
     """Policies can test the body, so a signed request's body is read before authorization."""
     length_required: bool = False
     """Reject a request without Content-Length."""
@@ -79,22 +79,22 @@ class Operation(Generic[In, Out]):
 AnyOperation = Operation[Any, Any]
 
 
-def principal_of(request: S3Request) -> Principal:
+def get_principal(request: S3Request) -> Principal:
     """Return the request's principal, which is the anonymous principal for an unsigned request."""
     assert request.principal is not None
     return request.principal
 
 
-def cause_of(request: S3Request, event: str) -> Cause:
+def change_cause(request: S3Request, event: str) -> Cause:
     """Describe the request's change for event notifications and replication.
 
     Raises InvalidArgument if the replica header is malformed.
     """
-    principal = principal_of(request)
+    principal = get_principal(request)
     identity = principal.user_id or principal.account_id
-    replica, told = None, request.headers.get(REPLICA_HEADER)
-    if told is not None:
-        replica = parse_replica(told)
+    replica, header = None, request.headers.get(REPLICA_HEADER)
+    if header is not None:
+        replica = parse_replica(header)
         if replica is None:
-            raise invalid_argument(REPLICA_HEADER, told, "The replica's version is not valid.")
+            raise invalid_argument(REPLICA_HEADER, header, "The replica's version is not valid.")
     return Cause(event, identity, request.remote, request.request_id, replica, request.host_id)

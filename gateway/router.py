@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from gateway.operation import AnyOperation, Match, Resource
+from gateway.operation import AnyOperation, ResourceKind, RouteMatch
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.unsupported_operations import UNSUPPORTED, UnsupportedOperation
 
-_PLAIN_ARGUMENTS: Final = frozenset(
+_ORDINARY_PARAMETERS: Final = frozenset(
     {
         *("bucket-region", "continuation-token", "delimiter", "encoding-type", "fetch-owner"),
         *("key-marker", "list-type", "marker", "max-buckets", "max-keys", "max-parts"),
@@ -24,15 +24,15 @@ Any other parameter without a value may be a subresource. A request for an unsup
 must not be executed on the resource itself.
 """
 
-_READS: Final = ("GET", "HEAD")
-_NOT_OF_KEYS: Final = {
+_READ_METHODS: Final = ("GET", "HEAD")
+_BUCKET_ONLY_MESSAGES: Final = {
     "uploads": "Key is not expected for the GET method ?uploads subresource",
     "versions": "There is no such thing as the ?versions sub-resource for a key",
 }
 """S3's error messages for listing subresources that are requested on an object key."""
 
 
-class _Row(NamedTuple):
+class _Route(NamedTuple):
     rank: tuple[int, int]
     query: tuple[tuple[str, str | None], ...]
     headers: tuple[tuple[str, str | None], ...]
@@ -41,41 +41,43 @@ class _Row(NamedTuple):
     """None for an S3 operation that Ostraka does not support."""
 
     def matches(self, query: Mapping[str, str], headers: Mapping[str, str]) -> bool:
-        return _holds(self.query, query) and _holds(self.headers, headers)
+        return _satisfies(self.query, query) and _satisfies(self.headers, headers)
 
 
-class _Plain(NamedTuple):
+class _DefaultRoute(NamedTuple):
     """The route for requests with no query and no routing header, which is the common case."""
 
-    row: _Row
+    route: _Route
     headers: frozenset[str]
     """Headers that select a different route."""
 
 
-def _holds(required: tuple[tuple[str, str | None], ...], present: Mapping[str, str]) -> bool:
+def _satisfies(required: tuple[tuple[str, str | None], ...], present: Mapping[str, str]) -> bool:
     for name, value in required:
-        found = present.get(name)
-        if found is None or (value is not None and found != value and not _begins(found, value)):
+        actual = present.get(name)
+        if actual is None or (
+            value is not None and actual != value and not _matches_prefix(actual, value)
+        ):
             return False
     return True
 
 
-def _begins(found: str, value: str) -> bool:
-    """Return whether `value` is a pattern ending in "*" whose prefix matches `found`."""
-    return value.endswith("*") and found.startswith(value[:-1])
+def _matches_prefix(actual: str, value: str) -> bool:
+    """Return whether `value` is a pattern ending in "*" whose prefix matches `actual`."""
+    return value.endswith("*") and actual.startswith(value[:-1])
 
 
-def _row(match: Match, name: str, operation: AnyOperation | None) -> _Row:
-    return _Row(
+def _build_route(match: RouteMatch, name: str, operation: AnyOperation | None) -> _Route:
+    return _Route(
         rank=(len(match.query), len(match.headers)),
-        query=tuple(_requirement(text) for text in match.query),
-        headers=tuple(_requirement(text) for text in match.headers),
+        query=tuple(_parse_requirement(text) for text in match.query),
+        headers=tuple(_parse_requirement(text) for text in match.headers),
         name=name,
         operation=operation,
     )
 
 
-def _requirement(text: str) -> tuple[str, str | None]:
+def _parse_requirement(text: str) -> tuple[str, str | None]:
     name, equals, value = text.partition("=")
     return name, value if equals else None
 
@@ -88,12 +90,12 @@ class Router:
         operations: Iterable[AnyOperation],
         unsupported: Iterable[UnsupportedOperation] = UNSUPPORTED,
     ) -> None:
-        groups: dict[tuple[str, Resource], list[_Row]] = {}
-        seen: dict[tuple[str, Resource, frozenset[str], frozenset[str]], str] = {}
+        groups: dict[tuple[str, ResourceKind], list[_Route]] = {}
+        names: dict[tuple[str, ResourceKind, frozenset[str], frozenset[str]], str] = {}
         rows = [(operation.match, operation.name, operation) for operation in operations]
         for match, name, operation in (
             *rows,
-            *((row.match, row.name, None) for row in unsupported),
+            *((route.match, route.name, None) for route in unsupported),
         ):
             identity = (
                 match.method,
@@ -101,23 +103,25 @@ class Router:
                 frozenset(match.query),
                 frozenset(match.headers),
             )
-            other = seen.setdefault(identity, name)
+            other = names.setdefault(identity, name)
             assert other == name, f"{other} and {name} match the same requests"
             groups.setdefault((match.method, match.resource), []).append(
-                _row(match, name, operation)
+                _build_route(match, name, operation)
             )
         for group in groups.values():
-            group.sort(key=lambda row: row.rank, reverse=True)
+            group.sort(key=lambda route: route.rank, reverse=True)
         self._groups = {key: tuple(group) for key, group in groups.items()}
         self._subresources = frozenset(
             name
             for group in groups.values()
-            for row in group
-            for name, value in row.query
-            if value is None and name not in _PLAIN_ARGUMENTS
+            for route in group
+            for name, value in route.query
+            if value is None and name not in _ORDINARY_PARAMETERS
         )
-        self._plain = {
-            key: _Plain(group[-1], frozenset(name for row in group for name, _ in row.headers))
+        self._default_routes = {
+            key: _DefaultRoute(
+                group[-1], frozenset(name for route in group for name, _ in route.headers)
+            )
             for key, group in groups.items()
             if group[-1].rank == (0, 0)
         }
@@ -135,24 +139,24 @@ class Router:
         Raises NotImplemented, MethodNotAllowed, or InvalidArgument for conflicting subresources.
         """
         if key is not None:
-            resource = Resource.OBJECT
+            resource = ResourceKind.OBJECT
         else:
-            resource = Resource.SERVICE if bucket is None else Resource.BUCKET
-        plain = None if query else self._plain.get((method, resource))
-        if plain is not None and plain.headers.isdisjoint(headers):
-            best = plain.row
+            resource = ResourceKind.SERVICE if bucket is None else ResourceKind.BUCKET
+        default = None if query else self._default_routes.get((method, resource))
+        if default is not None and default.headers.isdisjoint(headers):
+            best = default.route
         else:
-            best = self._best(method, resource, query, headers)
+            best = self._find_best_route(method, resource, query, headers)
         if query and not best.query:
-            self._refuse_subresources(method, resource, query)
-            if method == "PUT" and resource is Resource.OBJECT:
-                _refuse_stray_arguments(query)
+            self._reject_subresources(method, resource, query)
+            if method == "PUT" and resource is ResourceKind.OBJECT:
+                _reject_stray_parameters(query)
         if best.operation is None:
-            raise _not_offered(best.name)
+            raise _not_implemented(best.name)
         return best.operation
 
-    def _refuse_subresources(
-        self, method: str, resource: Resource, query: Mapping[str, str]
+    def _reject_subresources(
+        self, method: str, resource: ResourceKind, query: Mapping[str, str]
     ) -> None:
         """Raise NotImplemented if the query names an unsupported subresource.
 
@@ -161,31 +165,39 @@ class Router:
         subresource newer than this program, and ignoring it would overwrite or delete the object.
         """
         for name, value in query.items():
-            if value or name in _PLAIN_ARGUMENTS or name.startswith("X-Amz-"):
+            if value or name in _ORDINARY_PARAMETERS or name.startswith("X-Amz-"):
                 continue
-            if name in _NOT_OF_KEYS and resource is Resource.OBJECT and method == "GET":
-                raise S3Error(ErrorCode.INVALID_REQUEST, _NOT_OF_KEYS[name])
-            if name in self._subresources or method not in _READS:
-                raise _not_offered(name)
+            if (
+                name in _BUCKET_ONLY_MESSAGES
+                and resource is ResourceKind.OBJECT
+                and method == "GET"
+            ):
+                raise S3Error(ErrorCode.INVALID_REQUEST, _BUCKET_ONLY_MESSAGES[name])
+            if name in self._subresources or method not in _READ_METHODS:
+                raise _not_implemented(name)
 
-    def _best(
-        self, method: str, resource: Resource, query: Mapping[str, str], headers: Mapping[str, str]
-    ) -> _Row:
+    def _find_best_route(
+        self,
+        method: str,
+        resource: ResourceKind,
+        query: Mapping[str, str],
+        headers: Mapping[str, str],
+    ) -> _Route:
         """Return the matching route that has the most requirements."""
-        best: _Row | None = None
-        for row in self._groups.get((method, resource), ()):
-            if best is not None and row.rank < best.rank:
+        best: _Route | None = None
+        for route in self._groups.get((method, resource), ()):
+            if best is not None and route.rank < best.rank:
                 break
-            if row.matches(query, headers):
+            if route.matches(query, headers):
                 if best is not None:
-                    raise _conflict(best, row)
-                best = row
+                    raise _conflict_error(best, route)
+                best = route
         if best is None:
-            raise _no_row(method, resource, query)
+            raise _no_route_error(method, resource, query)
         return best
 
 
-def _conflict(first: _Row, second: _Row) -> S3Error:
+def _conflict_error(first: _Route, second: _Route) -> S3Error:
     names = sorted({name for name, _ in first.query} | {name for name, _ in second.query})
     return S3Error(
         ErrorCode.INVALID_ARGUMENT,
@@ -194,16 +206,16 @@ def _conflict(first: _Row, second: _Row) -> S3Error:
     )
 
 
-def _no_row(method: str, resource: Resource, query: Mapping[str, str]) -> S3Error:
-    if any(value == "" and name not in _PLAIN_ARGUMENTS for name, value in query.items()):
-        return _not_offered(next(iter(query)))
+def _no_route_error(method: str, resource: ResourceKind, query: Mapping[str, str]) -> S3Error:
+    if any(value == "" and name not in _ORDINARY_PARAMETERS for name, value in query.items()):
+        return _not_implemented(next(iter(query)))
     return S3Error(
         ErrorCode.METHOD_NOT_ALLOWED,
         details={"Method": method, "ResourceType": resource.name},
     )
 
 
-def _refuse_stray_arguments(query: Mapping[str, str]) -> None:
+def _reject_stray_parameters(query: Mapping[str, str]) -> None:
     """Reject an incomplete UploadPart or a PUT to a version, which must not run as PutObject."""
     for name, without in (
         ("uploadId", " without partNumber"),
@@ -218,7 +230,7 @@ def _refuse_stray_arguments(query: Mapping[str, str]) -> None:
             )
 
 
-def _not_offered(what: str) -> S3Error:
+def _not_implemented(what: str) -> S3Error:
     return S3Error(
         ErrorCode.NOT_IMPLEMENTED,
         f"{what} is not implemented by this server.",

@@ -6,26 +6,27 @@ Remove an entry when its operation is implemented, even in part. Source: the S3 
 
 from typing import Final, NamedTuple
 
-from gateway.operation import Match, Resource
+from gateway.operation import ResourceKind, RouteMatch
 
 
 class UnsupportedOperation(NamedTuple):
     """The name of an unsupported S3 operation and the requests that select it."""
 
     name: str
-    match: Match
+    match: RouteMatch
 
 
-def _rows(
-    resource: Resource, table: tuple[tuple[str, str, tuple[str, ...]], ...]
+def _build_entries(
+    resource: ResourceKind, table: tuple[tuple[str, str, tuple[str, ...]], ...]
 ) -> tuple[UnsupportedOperation, ...]:
     return tuple(
-        UnsupportedOperation(name, Match(method, resource, query)) for name, method, query in table
+        UnsupportedOperation(name, RouteMatch(method, resource, query))
+        for name, method, query in table
     )
 
 
-_BUCKET: Final = _rows(
-    Resource.BUCKET,
+_BUCKET: Final = _build_entries(
+    ResourceKind.BUCKET,
     (
         ("CreateBucketMetadataConfiguration", "POST", ("metadataConfiguration",)),
         ("CreateBucketMetadataTableConfiguration", "POST", ("metadataTable",)),
@@ -47,8 +48,8 @@ _BUCKET: Final = _rows(
     ),
 )
 
-_OBJECT: Final = _rows(
-    Resource.OBJECT,
+_OBJECT: Final = _build_entries(
+    ResourceKind.OBJECT,
     (
         ("DeleteObjectAnnotation", "DELETE", ("annotation",)),
         ("GetObjectAnnotation", "GET", ("annotation", "annotationName")),
@@ -70,5 +71,5 @@ ALIASES: Final = {
 }
 """Maps deprecated operation names to the current names of the same requests."""
 
-ELSEWHERE: Final = frozenset({"ListDirectoryBuckets", "WriteGetObjectResponse"})
+OTHER_ENDPOINT_OPERATIONS: Final = frozenset({"ListDirectoryBuckets", "WriteGetObjectResponse"})
 """Operations that AWS serves on endpoints other than the regional S3 endpoint."""

@@ -11,7 +11,7 @@ from http import HTTPStatus
 from typing import Final
 
 from gateway.app import NO_BODY
-from gateway.authorization import ANONYMOUS, admit
+from gateway.authorization import ANONYMOUS, attach_authorizer
 from gateway.context import Context
 from gateway.domain.website import (
     MOVED,
@@ -22,23 +22,23 @@ from gateway.domain.website import (
     location_of,
     routed,
 )
-from gateway.failures import refusal_of
+from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
 from gateway.metadata.buckets.website import stored_website
 from gateway.operations.buckets.cors import headers_of_answer
 from gateway.operations.objects.get_object import OPERATIONS
 from gateway.operations.objects.headers import WEBSITE_REDIRECT
-from gateway.s3.addressing import bucket_of_host, locate, split_target
+from gateway.s3.addressing import bucket_of_host, parse_address, split_target
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 
 WEBSITE: Final = "Website"
 """The operation label for website requests in logs and metrics."""
-_READS: Final = {operation.match.method: operation for operation in OPERATIONS}
+_READ_OPERATIONS: Final = {operation.match.method: operation for operation in OPERATIONS}
 _HOST: Final = re.compile(r"[a-z0-9][a-z0-9._-]{1,253}")
 
 
-class WebsitePort:
+class WebsiteEndpoint:
     """The application that serves the website port of one gateway process."""
 
     def __init__(self, context: Context, *, domains: Sequence[str]) -> None:
@@ -51,28 +51,28 @@ class WebsitePort:
         """
         http.operation = WEBSITE
         try:
-            response = await self._answer(http)
+            response = await self._serve(http)
         except ClientDisconnected:
             raise
         except Exception as error:
-            response = _page(http, refusal_of(http, error))
+            response = _error_page(http, classify_failure(http, error))
         if http.bucket and "origin" in http.headers:
             added = await headers_of_answer(self._context, http.bucket, http.method, http.headers)
             response.headers = [*response.headers, *added]
         return response
 
-    async def _answer(self, http: HttpRequest) -> S3Response:
-        if http.method not in _READS:
+    async def _serve(self, http: HttpRequest) -> S3Response:
+        if http.method not in _READ_OPERATIONS:
             raise S3Error(ErrorCode.METHOD_NOT_ALLOWED, headers={"Allow": "GET, HEAD"})
         host = http.headers.get("host", "")
         raw_path, _ = split_target(http.target)
-        bucket = bucket_of_host(host, self._domains) or _name_of(host)
+        bucket = bucket_of_host(host, self._domains) or _host_without_port(host)
         http.bucket = bucket
         if _HOST.fullmatch(bucket) is None:
             raise S3Error(ErrorCode.NO_SUCH_BUCKET, details={"BucketName": bucket})
         # S3 websites treat "+" in a path literally, whereas the S3 API decodes it as a space.
         path = raw_path.replace(b"+", b"%2B")
-        key = locate(b"/" + bucket.encode() + path, "").key or ""
+        key = parse_address(b"/" + bucket.encode() + path, "").key or ""
         http.key = key
         entry = await self._context.metadata.buckets.read_unasked(bucket)
         website = stored_website(entry.record.website, bucket)
@@ -84,33 +84,33 @@ class WebsitePort:
         if rule is not None:
             return _redirect(http, rule, key)
         try:
-            return await self._document(http, document_key(website, key))
+            return await self._serve_document(http, document_key(website, key))
         except ClientDisconnected:
             raise
         except Exception as error:
-            refusal = refusal_of(http, error)
-            if not 400 <= refusal.code.status < 500:
-                raise refusal from error
-            return await self._instead(http, website, key, refusal)
+            s3_error = classify_failure(http, error)
+            if not 400 <= s3_error.code.status < 500:
+                raise s3_error from error
+            return await self._serve_fallback(http, website, key, s3_error)
 
-    async def _document(self, http: HttpRequest, key: str) -> S3Response:
+    async def _serve_document(self, http: HttpRequest, key: str) -> S3Response:
         """Return the object, or its redirect, which takes precedence over ranges and conditions."""
-        moved = _moved(await self._read(http, "HEAD", key, {}))
-        if moved is not None:
-            return moved
+        redirect = _object_redirect(await self._read(http, "HEAD", key, {}))
+        if redirect is not None:
+            return redirect
         return await self._read(http, http.method, key, http.headers)
 
-    async def _instead(
-        self, http: HttpRequest, website: Website, key: str, refusal: S3Error
+    async def _serve_fallback(
+        self, http: HttpRequest, website: Website, key: str, s3_error: S3Error
     ) -> S3Response:
         """Return a redirect or an error page for a document that could not be served."""
-        status = refusal.code.status
-        missing = refusal.code in (ErrorCode.NO_SUCH_KEY, ErrorCode.ACCESS_DENIED)
+        status = s3_error.code.status
+        missing = s3_error.code in (ErrorCode.NO_SUCH_KEY, ErrorCode.ACCESS_DENIED)
         if missing and key and not key.endswith("/"):
             try:
                 await self._read(http, "HEAD", document_key(website, f"{key}/"), {})
             except Exception as error:
-                refusal_of(http, error)
+                classify_failure(http, error)
             else:
                 return S3Response(302, [("Location", folder_location(key))])
         rule = routed(website, key, status)
@@ -122,15 +122,17 @@ class WebsitePort:
             except ClientDisconnected:
                 raise
             except Exception as error:
-                refusal_of(http, error)
+                classify_failure(http, error)
             else:
-                http.error_code = refusal.code.code
-                moved = _moved(page)  # S3 also follows a redirect set on the error document
-                if moved is not None:
-                    return moved
+                http.error_code = s3_error.code.code
+                redirect = _object_redirect(
+                    page
+                )  # S3 also follows a redirect set on the error document
+                if redirect is not None:
+                    return redirect
                 page.status = status
                 return page
-        return _page(http, refusal)
+        return _error_page(http, s3_error)
 
     async def _read(
         self, http: HttpRequest, method: str, key: str, headers: dict[str, str]
@@ -141,7 +143,7 @@ class WebsitePort:
             bucket=http.bucket,
             key=key,
             query={},
-            headers={name: text for name, text in headers.items() if _is_readers(name)},
+            headers={name: text for name, text in headers.items() if _is_forwarded_header(name)},
             raw_path=http.target,
             raw_query=b"",
             body=NO_BODY,
@@ -149,27 +151,27 @@ class WebsitePort:
             secure=http.secure,
             remote=http.remote,
         )
-        operation = _READS[method]
-        request.principal = admit(
+        operation = _READ_OPERATIONS[method]
+        request.principal = attach_authorizer(
             self._context, request, ANONYMOUS, operation.permission, name=operation.name
         )
-        asked = operation.decode(request)
+        decoded = operation.decode(request)
         request.principal = None  # break the reference cycle through the authorizer
-        return operation.encode(await operation.handle(self._context, asked))
+        return operation.encode(await operation.handle(self._context, decoded))
 
 
-def _moved(found: S3Response) -> S3Response | None:
+def _object_redirect(response: S3Response) -> S3Response | None:
     """Return a redirect if the object has a website redirect location, otherwise None."""
-    target = dict(found.headers).get(WEBSITE_REDIRECT)
+    target = dict(response.headers).get(WEBSITE_REDIRECT)
     return None if target is None else S3Response(MOVED, [("Location", target)])
 
 
-def _is_readers(name: str) -> bool:
+def _is_forwarded_header(name: str) -> bool:
     """Return whether a header is passed on to the read. Signatures and keys are not."""
     return not name.startswith("x-amz-") and name != "authorization"
 
 
-def _name_of(host: str) -> str:
+def _host_without_port(host: str) -> str:
     name, colon, port = host.lower().rpartition(":")
     return name if colon and (port.isdigit() or not port) else host.lower()
 
@@ -181,18 +183,18 @@ def _redirect(http: HttpRequest, rule: RoutingRule, key: str) -> S3Response:
     return S3Response(rule.redirect.code, [("Location", location)])
 
 
-def _page(http: HttpRequest, refusal: S3Error) -> S3Response:
+def _error_page(http: HttpRequest, s3_error: S3Error) -> S3Response:
     """Render the built-in HTML page for an error."""
-    http.error_code = refusal.code.code
-    status = refusal.code.status
+    http.error_code = s3_error.code.code
+    status = s3_error.code.status
     title = f"{status} {HTTPStatus(status).phrase}"
-    told = {"Code": refusal.code.code, "Message": str(refusal), "RequestId": http.request_id}
-    items = "".join(f"<li>{name}: {html.escape(text)}</li>" for name, text in told.items())
+    fields = {"Code": s3_error.code.code, "Message": str(s3_error), "RequestId": http.request_id}
+    items = "".join(f"<li>{name}: {html.escape(text)}</li>" for name, text in fields.items())
     text = (
         f"<html><head><title>{title}</title></head>"
         f"<body><h1>{title}</h1><ul>{items}</ul></body></html>\n"
     ).encode()
-    headers = [("Content-Type", "text/html; charset=utf-8"), *refusal.headers.items()]
+    headers = [("Content-Type", "text/html; charset=utf-8"), *s3_error.headers.items()]
     if http.method == "HEAD":
         return S3Response(status, headers, b"", content_length=len(text))
     return S3Response(status, headers, text)

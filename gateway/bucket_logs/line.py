@@ -11,7 +11,7 @@ from typing import Final
 from urllib.parse import quote, quote_plus, unquote
 
 from gateway.http.message import HttpRequest
-from gateway.operation import AnyOperation, Resource
+from gateway.operation import AnyOperation, ResourceKind
 from gateway.s3.message import ObjectAccess
 
 _TEXT_LENGTH_MAX: Final = 2048
@@ -23,7 +23,7 @@ _KINDS: Final = {
     "uploadId": "UPLOAD",
     "partNumber": "PART",
     "delete": "MULTI_OBJECT_DELETE",
-    "tagging": {Resource.BUCKET: "TAGGING", Resource.OBJECT: "OBJECT_TAGGING"},
+    "tagging": {ResourceKind.BUCKET: "TAGGING", ResourceKind.OBJECT: "OBJECT_TAGGING"},
 }
 """Arguments whose name does not say by itself what is worked on."""
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from gateway.http.error_responses import INTERNAL_ERROR
 from gateway.http.message import HttpRequest
 from gateway.s3.errors import ClientDisconnected, ErrorCode
-from gateway.s3.message import ENDLESS, UNSIZED, Buffer, DataUnreadable, Stream
+from gateway.s3.message import ENDLESS, UNSIZED, Buffer, DataUnreadable, ResponseStream
 
 logger = logging.getLogger("ostraka.http")
 
@@ -91,7 +91,7 @@ class ResponseWriter:
             self._waiter = None
 
     async def write_stream(
-        self, request: HttpRequest, head: bytes, stream: Stream, *, chunked: bool = False
+        self, request: HttpRequest, head: bytes, stream: ResponseStream, *, chunked: bool = False
     ) -> bool:
         """Hand over group by group, each as a chunk if `chunked`, the next when the transport is empty;
         False when the stream broke off, after which the connection must be cut."""

@@ -22,7 +22,7 @@ from gateway.http_client.client import (
 from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.message import Buffer
 from gateway.s3.signature import UNSIGNED_PAYLOAD
-from gateway.s3.signing import Signatory, authorization, signed_target
+from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
 from placement.runtime.clock import Clock
 
 CONNECT_SECONDS: Final = 10.0
@@ -47,7 +47,7 @@ class RemoteAnswer(NamedTuple):
 
 def presigned_url(
     url: str,
-    signatory: Signatory,
+    signatory: SigningCredentials,
     clock: Clock,
     bucket: str,
     key: str,
@@ -57,7 +57,7 @@ def presigned_url(
 ) -> str:
     """An address in the store at `url` with which anybody may get the object for so long."""
     target, host = _target(bucket, key, query), _authority(Place.of(url))
-    return url + signed_target(signatory, "GET", target, host, _timestamp(clock), seconds)
+    return url + presign_target(signatory, "GET", target, host, _timestamp(clock), seconds)
 
 
 @dataclass(slots=True)
@@ -77,7 +77,7 @@ class S3Client:
     def __init__(
         self,
         url: str,
-        signatory: Signatory,
+        signatory: SigningCredentials,
         clock: Clock,
         *,
         trusted: str = "",
@@ -150,7 +150,7 @@ class S3Client:
             signed["x-amz-security-token"] = self._signatory.session_token
         sent = {
             **signed,
-            "authorization": authorization(self._signatory, method, target, signed),
+            "authorization": authorization_header(self._signatory, method, target, signed),
             "user-agent": USER_AGENT,
         }
         for name, value in sent.items():

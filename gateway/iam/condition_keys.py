@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from gateway.authorization import caller_of
+from gateway.authorization import to_policy_caller
 from gateway.condition_keys import RequestConditionKeys
 from gateway.domain.identity.iam_tags import of_key
 from gateway.domain.policy.access_request import AccessRequest
@@ -80,4 +80,4 @@ def access_request_of(
 ) -> AccessRequest:
     """Whether the caller may do this to a resource of the account `owner`, as a question."""
     facts = facts_of(call, owner, resource_tags=resource_tags)
-    return AccessRequest(caller_of(call.principal), permission, resource, facts)
+    return AccessRequest(to_policy_caller(call.principal), permission, resource, facts)

@@ -31,4 +31,4 @@ def demand_permission(call: Call, permission: str, resource: str, tags: Tags = (
 
 
 def _is_root(call: Call) -> bool:
-    return call.principal.plain_account == call.principal.account_id
+    return call.principal.fast_path_account == call.principal.account_id

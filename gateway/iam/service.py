@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 
 from gateway.authorization import ANONYMOUS
-from gateway.caller_identity import identify, session_token_of
+from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.identity.iam import IamRefused, Refusal
-from gateway.failures import refusal_of
+from gateway.failures import classify_failure
 from gateway.http.audit_log import subject_of
 from gateway.http.message import BodyTooLargeError, HttpRequest
 from gateway.iam.action import VERSIONS, Action, Call, Wire
@@ -27,14 +27,14 @@ from gateway.metadata.errors import Contended
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request, S3Response
-from gateway.s3.payload import gather_unsized, make_payload
-from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
+from gateway.s3.payload import buffer_unsized_body, make_payload
+from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 
 BODY_SIZE_BYTES_MAX: Final = 256 * 1024
 _FORM: Final = "application/x-www-form-urlencoded"
 _SERVICE: Final = re.compile(r"/(iam|sts)/aws4_request\b")
 _NANOSECONDS: Final = 1_000_000_000
-_UNPROVED: Final = Verified(UNSIGNED_PAYLOAD)
+_UNPROVED: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
 _RENAMED: Final = {
     "InvalidAccessKeyId": ("InvalidClientTokenId", 403),
     "InvalidToken": ("InvalidClientTokenId", 403),
@@ -76,7 +76,7 @@ class QueryService:
         except BodyTooLargeError:
             code, status, message = "ValidationError", 400, "The request is too long."
         except Exception as error:
-            known = refusal_of(http, error)
+            known = classify_failure(http, error)
             code, status = _RENAMED.get(known.code.code, (known.code.code, known.code.status))
             message = known.message
         http.error_code = code
@@ -118,12 +118,12 @@ class QueryService:
 
 
 async def read_signed(
-    context: Context, claim: sigv4.Claim, request: S3Request, http: HttpRequest
+    context: Context, claim: sigv4.SigV4Claim, request: S3Request, http: HttpRequest
 ) -> tuple[Principal, str, bytes]:
     """Who signed the request, with the secret key, and the body, which the signature proves."""
     http.access_key = claim.access_key
-    principal, secret = await identify(
-        context.metadata, claim.access_key, session_token_of(request)
+    principal, secret = await look_up_identity(
+        context.metadata, claim.access_key, get_session_token(request)
     )
     body = await _read_body(request, http)
     signed = msgspec.structs.replace(claim, signed_payload=hashlib.sha256(body).hexdigest())
@@ -133,7 +133,7 @@ async def read_signed(
 
 async def _read_body(request: S3Request, http: HttpRequest) -> bytes:
     """The whole of a body that nothing proves yet. Raises MaxMessageLengthExceeded."""
-    raw = await gather_unsized(http.body)
+    raw = await buffer_unsized_body(http.body)
     payload = make_payload(request.headers, raw, _UNPROVED, body_checksums=False)
     return await payload.read_document(BODY_SIZE_BYTES_MAX)
 

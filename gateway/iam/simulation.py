@@ -25,7 +25,7 @@ from gateway.iam.permissions import demand_permission
 from gateway.iam.responses import Answer, Value
 from gateway.metadata.identities.identities import Entity
 from gateway.metadata.identities.policies import stored_identity_policy
-from gateway.s3.message import Principal, Session
+from gateway.s3.message import Principal, PrincipalSession
 
 _ARN_LENGTH_MAX: Final = 2048
 _NAMES_MAX: Final = 100
@@ -58,7 +58,9 @@ def _as_principal(call: Call, entity: Entity) -> Principal:
     """Who is tried, as condition keys tell of it; of a group nobody in particular."""
     record, session = entity.record, None
     if entity.kind is ROLE:
-        session = Session(entity.arn, 0, role_arn=entity.arn, issued_ms=call.metadata.now_ms())
+        session = PrincipalSession(
+            entity.arn, 0, role_arn=entity.arn, issued_ms=call.metadata.now_ms()
+        )
     return msgspec.structs.replace(
         call.principal,
         user=record.name if entity.kind is USER else "",
@@ -66,7 +68,7 @@ def _as_principal(call: Call, entity: Entity) -> Principal:
         user_path=record.path,
         tags=record.tags,
         session=session,
-        plain_account="",
+        fast_path_account="",
     )
 
 
@@ -91,8 +93,10 @@ def _named(call: Call, arn: str) -> Principal:
         user_id="",
         user_path=f"{path}/",
         tags=(),
-        session=None if name else Session(arn, 0, role_arn=arn, issued_ms=call.metadata.now_ms()),
-        plain_account="",
+        session=None
+        if name
+        else PrincipalSession(arn, 0, role_arn=arn, issued_ms=call.metadata.now_ms()),
+        fast_path_account="",
     )
 
 

@@ -284,7 +284,7 @@ class Metadata:
         if value is not None:
             assert mod_revision is not None
             current = ObjectEntry(record_key, record_in_place(record_key, value), mod_revision)
-        if entry.plain_owner != principal.plain_account or (
+        if entry.plain_owner != principal.fast_path_account or (
             current is not None and current.record.owner != principal.account_id
         ):
             admit_to_object(entry, current, principal)

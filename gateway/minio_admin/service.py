@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from gateway.context import Context
 from gateway.domain.identity.iam import IamRefused
-from gateway.failures import refusal_of
+from gateway.failures import classify_failure
 from gateway.http.message import BodyTooLargeError, HttpRequest
 from gateway.iam.action import Wire
 from gateway.iam.provider_keys import ProviderKeys
@@ -127,7 +127,7 @@ class MinioAdmin:
         except BodyTooLargeError:
             code, status, message = "EntityTooLarge", 400, "The request is too long."
         except Exception as error:
-            known = refusal_of(http, error)
+            known = classify_failure(http, error)
             code, status, message = known.code.code, known.code.status, known.message
         http.error_code = code
         told = {

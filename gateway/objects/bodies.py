@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Body, Buffer, Stream
+from gateway.s3.message import Buffer, RequestBody, ResponseStream
 
 
 class StreamBody:
-    """A stream of stored bytes as the `Body` of something new."""
+    """A stream of stored bytes as the `RequestBody` of something new."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: ResponseStream) -> None:
         self.size_bytes = stream.size_bytes
         self.trailers: dict[str, str] = {}
         self._groups = stream.chunks()
@@ -45,9 +45,9 @@ class StreamBody:
 
 
 class StartedBody:
-    """A `Body` whose first bytes were taken already: they come first again."""
+    """A `RequestBody` whose first bytes were taken already: they come first again."""
 
-    def __init__(self, start: bytearray, rest: Body) -> None:
+    def __init__(self, start: bytearray, rest: RequestBody) -> None:
         self.size_bytes = rest.size_bytes
         self._start = memoryview(start)
         self._rest = rest

@@ -29,7 +29,7 @@ from gateway.objects.hashing import Hashing, NoHashing, hash_whole
 from gateway.objects.interface import Objects, Staged
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
-from gateway.s3.message import Body, Buffer, Stream
+from gateway.s3.message import Buffer, RequestBody, ResponseStream
 from placement.ids import GroupId
 from placement.schemes import Scheme
 
@@ -93,7 +93,7 @@ def _damaged(number: int) -> BlobDamaged:
 
 async def stage_body(
     objects: Objects,
-    body: Body,
+    body: RequestBody,
     size_bytes: int,
     digests: Hashing,
     cipher: BlobCipher | None,
@@ -115,7 +115,7 @@ async def stage_body(
 
 async def stage_encrypted_to_end(
     objects: Objects,
-    body: Body,
+    body: RequestBody,
     size_bytes_max: int,
     digests: Hashing,
     cipher: BlobCipher,
@@ -129,13 +129,13 @@ async def stage_encrypted_to_end(
 
 
 class EncryptingBody:
-    """A `Body` of ciphertext over a plain one, which is hashed on the way.
+    """A `RequestBody` of ciphertext over a plain one, which is hashed on the way.
 
     While one piece is hashed in threads the next one is received: two pieces of 1 MiB at most, made
     when the first is read. `digests` are complete once the end was read.
     """
 
-    def __init__(self, body: Body, cipher: BlobCipher, digests: Hashing) -> None:
+    def __init__(self, body: RequestBody, cipher: BlobCipher, digests: Hashing) -> None:
         self.size_bytes = stored_size(body.size_bytes)
         self._body = body
         self._cipher = cipher
@@ -223,7 +223,7 @@ class EncryptedPiece(NamedTuple):
     length: int
 
 
-async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> Stream:
+async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> ResponseStream:
     """As `Objects.read`, of plain bytes: the first group is opened when this returns. Raises
     BlobDamaged."""
     pieces = [piece for piece in pieces if piece.length]

@@ -14,7 +14,7 @@ from typing import Protocol
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.hashing import Hashing
-from gateway.s3.message import Body, Stream
+from gateway.s3.message import RequestBody, ResponseStream
 from placement.ids import GroupId
 from placement.schemes import Scheme, Schemes
 
@@ -43,7 +43,7 @@ class Objects(Protocol):
 
     async def stage(
         self,
-        body: Body,
+        body: RequestBody,
         size_bytes: int,
         digests: Hashing,
         *,
@@ -54,7 +54,12 @@ class Objects(Protocol):
         ...
 
     async def stage_to_end(
-        self, body: Body, size_bytes_max: int, digests: Hashing, *, scheme: Scheme | None = None
+        self,
+        body: RequestBody,
+        size_bytes_max: int,
+        digests: Hashing,
+        *,
+        scheme: Scheme | None = None,
     ) -> Staged:
         """Receive a body whose size shows only when it ends, after at most `size_bytes_max`; then
         `Staged.ref` tells it. Memory: as `stage`."""
@@ -105,7 +110,7 @@ class Objects(Protocol):
         """Raises `BlobDamaged` where too few shards of a blob are left. Reads none of them."""
         ...
 
-    async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> Stream:
+    async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
         """Stream [offset, offset + length) of each blob in turn. The first group of buffers has been
         read and verified when this returns."""
         ...

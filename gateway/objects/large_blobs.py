@@ -21,7 +21,7 @@ from gateway.objects.errors import NotEnoughDrives, StoreFull
 from gateway.objects.hashing import Hashing
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Body
+from gateway.s3.message import RequestBody
 from placement.codec import Codec, checksum_bytes, codec_for
 from placement.errors import NO_SPACE
 from placement.fragment_binding import place_of, seed_at
@@ -127,7 +127,7 @@ class LargeWriter:
         self.remote: dict[int, memoryview] = {}
         """Of the batch in work: parts of the shards that no local file takes."""
 
-    async def receive(self, body: Body, append: Append) -> None:
+    async def receive(self, body: RequestBody, append: Append) -> None:
         """Read the body to its end. Raises what the body raises, and NotEnoughDrives when fewer
         than k shards are left. The blob takes the size of a body that may end early and does."""
         pool = self._memory.buffers
@@ -181,7 +181,7 @@ class LargeWriter:
 
     async def _fill_in_time(
         self,
-        body: Body,
+        body: RequestBody,
         buffer: memoryview,
         first: int,
         buffers: list[memoryview],
@@ -302,7 +302,7 @@ class LargeWriter:
         """How a failed index is to be reported."""
         return Outcome.DRIVE_FULL if index in self.full else Outcome.DRIVE_FAILED
 
-    async def _fill(self, body: Body, buffer: memoryview, first: int) -> _Batch:
+    async def _fill(self, body: RequestBody, buffer: memoryview, first: int) -> _Batch:
         batch = _Batch(buffer, first, [])
         last = min(first + self._layout.stripes, self._geometry.stripes)
         for position, stripe in enumerate(range(first, last)):

@@ -10,7 +10,7 @@ from gateway.objects.hashing import Hashing
 from gateway.objects.large_blobs import LargeWriter, Threads
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.objects.topology import Topology
-from gateway.s3.message import Body
+from gateway.s3.message import RequestBody
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
 from storage_node.interface import (
@@ -57,7 +57,7 @@ class FileWrites:
     async def receive(
         self,
         staged: StagedFiles,
-        body: Body,
+        body: RequestBody,
         digests: Hashing,
         memory: WritingMemory,
         *,

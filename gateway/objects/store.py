@@ -37,7 +37,7 @@ from gateway.objects.staging import (
     StagedFiles,
 )
 from gateway.objects.topology import MARK, Topology
-from gateway.s3.message import Body, Stream
+from gateway.s3.message import RequestBody, ResponseStream
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
@@ -117,7 +117,7 @@ class ObjectStore:
 
     async def stage(
         self,
-        body: Body,
+        body: RequestBody,
         size_bytes: int,
         digests: Hashing,
         *,
@@ -136,7 +136,12 @@ class ObjectStore:
         return StagedBytes(ref, group or GroupId(blob), plan, placed, data, scheme)
 
     async def stage_to_end(
-        self, body: Body, size_bytes_max: int, digests: Hashing, *, scheme: Scheme | None = None
+        self,
+        body: RequestBody,
+        size_bytes_max: int,
+        digests: Hashing,
+        *,
+        scheme: Scheme | None = None,
     ) -> Staged:
         """Receive a body that ends after at most `size_bytes_max`. Raises as `stage` does."""
         start = bytearray(min(size_bytes_max, MEMORY_SIZE_BYTES_MAX) + 1)
@@ -277,7 +282,7 @@ class ObjectStore:
         """See `Objects`."""
         await demand_shards(refs, self._nodes, self._topology)
 
-    async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> Stream:
+    async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
         """Stream the pieces; the first step has been read and verified when this returns. Raises
         `BlobDamaged`: then read the record again, once."""
         total = sum(length for _, _, length in pieces)
@@ -316,7 +321,7 @@ class ObjectStore:
 
     async def _stage_files(
         self,
-        body: Body,
+        body: RequestBody,
         size_bytes: int,
         digests: Hashing,
         group: GroupId | None,

@@ -5,12 +5,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple, Protocol
 
-from gateway.authorization import ANONYMOUS, denied, owner_of
+from gateway.authorization import ANONYMOUS, access_denied, object_owner
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED, PREFERRED
 from gateway.metadata.entries import BucketEntry
-from gateway.s3.documents.access import BY_EMAIL, CANONICAL_USER, GROUP, XSI, WantedGrant
+from gateway.s3.documents.access import BY_EMAIL, CANONICAL_USER, GROUP, XSI, RequestedGrant
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import Principal
 from gateway.s3.xml import element
@@ -35,7 +35,7 @@ class AclAsked(NamedTuple):
     """What a request's headers (or document) ask for: a canned list, or grants."""
 
     canned: str | None
-    grants: tuple[WantedGrant, ...] = ()
+    grants: tuple[RequestedGrant, ...] = ()
 
 
 class ObjectAccess(NamedTuple):
@@ -72,15 +72,15 @@ def acl_asked(headers: Mapping[str, str], query: Mapping[str, str] = {}) -> AclA
     return AclAsked(canned)
 
 
-def _header_grants(name: str, text: str, permission: str) -> list[WantedGrant]:
-    grants: list[WantedGrant] = []
+def _header_grants(name: str, text: str, permission: str) -> list[RequestedGrant]:
+    grants: list[RequestedGrant] = []
     position = 0
     while position < len(text):
         found = _GRANTEE.match(text, position)
         if found is None or (found.end() < len(text) and text[found.end()] != ","):
             raise invalid_argument(name, text, "Argument format not recognized")
         value = found[2] if found[2] is not None else found[3]
-        grants.append(WantedGrant(_KINDS[found[1].lower()], value, permission))
+        grants.append(RequestedGrant(_KINDS[found[1].lower()], value, permission))
         position = found.end() + 1
     return grants
 
@@ -94,7 +94,7 @@ async def resolve(
     return await resolve_grants(context, asked.grants)
 
 
-async def resolve_grants(context: Context, wanted: Sequence[WantedGrant]) -> acl.Grants:
+async def resolve_grants(context: Context, wanted: Sequence[RequestedGrant]) -> acl.Grants:
     """Grants by account id or group. Raises as `resolve`, and MalformedACLError."""
     if len(wanted) > acl.GRANTS_MAX:
         raise S3Error(ErrorCode.MALFORMED_ACL)
@@ -108,7 +108,7 @@ async def resolve_grants(context: Context, wanted: Sequence[WantedGrant]) -> acl
     return tuple(grants)
 
 
-async def _grantee(context: Context, grant: WantedGrant) -> str:
+async def _grantee(context: Context, grant: RequestedGrant) -> str:
     accounts = context.metadata.accounts
     if grant.kind == GROUP:
         group = acl.GROUP_OF_URI.get(grant.value)
@@ -135,7 +135,7 @@ def own_access(entry: BucketEntry, principal: Principal) -> ObjectAccess:
     return _without_list(
         record.owner
         if record.ownership == ENFORCED
-        else owner_of(principal.account_id, record.owner)
+        else object_owner(principal.account_id, record.owner)
     )
 
 
@@ -157,7 +157,7 @@ async def access_of_new(
         if not await _gives_bucket_owner_all(context, asked, record.owner):
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return ObjectAccess(record.owner, None)
-    owner = owner_of(principal.account_id, record.owner)
+    owner = object_owner(principal.account_id, record.owner)
     if record.ownership == PREFERRED and asked.canned == acl.BUCKET_OWNER_FULL_CONTROL:
         return ObjectAccess(record.owner, None)
     grants = await resolve(context, asked, owner=owner, bucket_owner=record.owner, of_bucket=False)
@@ -175,7 +175,7 @@ def demand_not_public(entry: BucketEntry, grants: acl.Grants | None) -> None:
     """AccessDenied for a public list where the bucket blocks those."""
     block = entry.record.public_access_block
     if block is not None and block[0] and acl.is_public(grants):
-        raise denied()
+        raise access_denied()
 
 
 # Showing

@@ -9,7 +9,7 @@ import msgspec
 from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord
-from gateway.operation import principal_of
+from gateway.operation import get_principal
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
 
@@ -25,7 +25,7 @@ class BucketNamed:
 def bucket_named(request: S3Request) -> BucketNamed:
     """Decode the bucket and the caller."""
     assert request.bucket is not None
-    return BucketNamed(request.bucket, principal_of(request))
+    return BucketNamed(request.bucket, get_principal(request))
 
 
 def required_document(request: S3Request) -> bytes:

@@ -10,7 +10,7 @@ from gateway.metadata import errors as metadata
 from gateway.metadata.keys import unescape
 from gateway.metadata.records import ObjectRecordDamaged, RecordError
 from gateway.objects import errors as objects
-from gateway.s3.addressing import was_ever_bucket_name
+from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.errors import ErrorCode, S3Error
 from placement import errors as placement
 
@@ -31,7 +31,7 @@ def _not_empty(error: metadata.BucketNotEmpty) -> S3Error:
 
 
 def _no_such_bucket(error: metadata.NoSuchBucket) -> S3Error:
-    known = was_ever_bucket_name(error.bucket)
+    known = is_legacy_bucket_name(error.bucket)
     code = ErrorCode.NO_SUCH_BUCKET if known else ErrorCode.INVALID_BUCKET_NAME
     return _bucket(code)(error)
 

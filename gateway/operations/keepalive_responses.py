@@ -72,7 +72,7 @@ def encode_in_time(encode: Callable[[Out], S3Response]) -> Callable[[Out | Late]
 
 
 class LateDocument:
-    """Implements `gateway.s3.message.Stream`. `refuse` makes an answer of an error: the pipeline sets it."""
+    """Implements `gateway.s3.message.ResponseStream`. `refuse` makes an answer of an error: the pipeline sets it."""
 
     refuse: Callable[[Exception], S3Response]
 

@@ -12,11 +12,11 @@ from gateway.s3.message import S3Request
 
 MAX_KEY_BYTES: Final = 1024
 """Maximum size of an object key in UTF-8. Source: S3 User Guide, "Naming Amazon S3 objects"."""
-MAX_QUERY_ARGUMENTS: Final = 128
+MAX_QUERY_PARAMETERS: Final = 128
 """Maximum number of query parameters. No S3 request needs more than about twenty."""
 
 
-class Address(msgspec.Struct, frozen=True, gc=False):
+class ObjectAddress(msgspec.Struct, frozen=True, gc=False):
     """The bucket and key of a request. `virtual_host` is true if the Host header named the
     bucket.
     """
@@ -26,7 +26,7 @@ class Address(msgspec.Struct, frozen=True, gc=False):
     virtual_host: bool = False
 
 
-_SERVICE: Final = Address(None, None)
+_SERVICE: Final = ObjectAddress(None, None)
 _PERCENT: Final = ord("%")
 """An int, because `x in bytes` tries to treat x as an int first, which makes bytes slower."""
 _PLUS: Final = ord("+")
@@ -39,7 +39,7 @@ def split_target(target: bytes) -> tuple[bytes, bytes]:
     return path, query
 
 
-def locate(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> Address:
+def parse_address(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> ObjectAddress:
     """Return the bucket and key of a request. Raises InvalidURI or KeyTooLongError.
 
     `host` is the Host header. `domains` are the lowercase domains for virtual-hosted-style
@@ -62,13 +62,13 @@ def locate(raw_path: bytes, host: str, domains: Sequence[str] = ()) -> Address:
                 raise S3Error(ErrorCode.INVALID_URI)
             return _SERVICE
     if not key:
-        return Address(bucket, None, virtual_host)
+        return ObjectAddress(bucket, None, virtual_host)
     if len(key) > MAX_KEY_BYTES // 4:
-        demand_key_length(key)
-    return Address(bucket, key, virtual_host)
+        check_key_length(key)
+    return ObjectAddress(bucket, key, virtual_host)
 
 
-def demand_key_length(key: str) -> None:
+def check_key_length(key: str) -> None:
     """Raise KeyTooLongError if the key exceeds the maximum size."""
     size_bytes = len(key.encode())
     if size_bytes > MAX_KEY_BYTES:
@@ -118,8 +118,8 @@ def parse_query(raw_query: bytes) -> dict[str, str]:
     if not raw_query:
         return {}
     text = decode_escapes(raw_query, keep_escapes=True)
-    pairs = text.split("&", MAX_QUERY_ARGUMENTS + 1)
-    if len(pairs) > MAX_QUERY_ARGUMENTS:
+    pairs = text.split("&", MAX_QUERY_PARAMETERS + 1)
+    if len(pairs) > MAX_QUERY_PARAMETERS:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "Too many query parameters.")
     arguments: dict[str, str] = {}
     for pair in pairs:
@@ -181,7 +181,7 @@ def regional_namespace(name: str) -> tuple[str, str] | None:
     return None if match is None else (match[1], match[2])
 
 
-def was_ever_bucket_name(name: str) -> bool:
+def is_legacy_bucket_name(name: str) -> bool:
     """Return whether the name is valid under the looser rules that S3 used until 2018.
 
     S3 still looks up buckets with such names. Source: S3 User Guide, "General purpose bucket naming

@@ -6,18 +6,18 @@ from gateway.s3 import sigv2, sigv4
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
 
-Claim = sigv4.Claim | sigv2.Claim
+SignatureClaim = sigv4.SigV4Claim | sigv2.SigV2Claim
 
-TEMPORARY: Final = "ASIA"
+TEMPORARY_KEY_PREFIX: Final = "ASIA"
 """The prefix of temporary access keys."""
 
-_MECHANISMS: Final = (
+_MULTIPLE_MECHANISMS_MESSAGE: Final = (
     "Only one auth mechanism allowed; only the X-Amz-Algorithm query parameter, Signature query "
     "string parameter or the Authorization header should be specified"
 )
 
 
-def parse_claim(request: S3Request, *, region: str) -> Claim | None:
+def parse_claim(request: S3Request, *, region: str) -> SignatureClaim | None:
     """Parse the request's signature without verifying it. Return None if the request is anonymous.
 
     The caller looks up the secret for `claim.access_key` (InvalidAccessKeyId if there is none) and
@@ -32,11 +32,11 @@ def parse_claim(request: S3Request, *, region: str) -> Claim | None:
         or "Signature" in query
     )
     if not authorization:
-        return _query_claim(request, region) if in_query else None
+        return _parse_query_claim(request, region) if in_query else None
     if in_query:
-        raise S3Error(ErrorCode.INVALID_ARGUMENT, _MECHANISMS)
+        raise S3Error(ErrorCode.INVALID_ARGUMENT, _MULTIPLE_MECHANISMS_MESSAGE)
     if authorization.startswith(sigv4.ALGORITHM):
-        claim: Claim = sigv4.parse_header(request, region)
+        claim: SignatureClaim = sigv4.parse_header(request, region)
     elif authorization.startswith(sigv2.SCHEME):
         claim = sigv2.parse_header(request)
     elif authorization.startswith("AWS4-"):
@@ -51,18 +51,18 @@ def parse_claim(request: S3Request, *, region: str) -> Claim | None:
             details={"ArgumentName": "Authorization"},
         )
     if "x-amz-security-token" in request.headers:
-        demand_temporary(claim.access_key)
+        require_temporary_key(claim.access_key)
     return claim
 
 
-def _query_claim(request: S3Request, region: str) -> Claim:
+def _parse_query_claim(request: S3Request, region: str) -> SignatureClaim:
     query = request.query
     if "X-Amz-Algorithm" in query:
         if "AWSAccessKeyId" in query or "Signature" in query:
-            raise S3Error(ErrorCode.INVALID_ARGUMENT, _MECHANISMS)
-        claim: Claim = sigv4.parse_query(request, region)
+            raise S3Error(ErrorCode.INVALID_ARGUMENT, _MULTIPLE_MECHANISMS_MESSAGE)
+        claim: SignatureClaim = sigv4.parse_query(request, region)
         if "X-Amz-Security-Token" in query:
-            demand_temporary(claim.access_key)
+            require_temporary_key(claim.access_key)
         return claim
     if "X-Amz-Signature" in query:
         raise S3Error(
@@ -71,11 +71,11 @@ def _query_claim(request: S3Request, region: str) -> Claim:
         )
     claim = sigv2.parse_query(request)
     if "x-amz-security-token" in query:
-        demand_temporary(claim.access_key)
+        require_temporary_key(claim.access_key)
     return claim
 
 
-def demand_temporary(access_key: str) -> None:
+def require_temporary_key(access_key: str) -> None:
     """Raise InvalidToken unless the access key that came with a session token is temporary."""
-    if not access_key.startswith(TEMPORARY):
+    if not access_key.startswith(TEMPORARY_KEY_PREFIX):
         raise S3Error(ErrorCode.INVALID_TOKEN)

@@ -190,7 +190,7 @@ class Digests:
         return self._sha256.digest()
 
 
-def checksum_of(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:
+def compute_checksum(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:
     digests = Digests(algorithm, md5=False)
     digests.update_rest(data)
     result = digests.checksum
@@ -198,12 +198,12 @@ def checksum_of(algorithm: ChecksumAlgorithm, data: bytes) -> bytes:
     return result
 
 
-def composite(algorithm: ChecksumAlgorithm, parts: Iterable[bytes]) -> bytes:
+def composite_checksum(algorithm: ChecksumAlgorithm, parts: Iterable[bytes]) -> bytes:
     """Return the composite checksum of a multipart object, computed over its part checksums."""
-    return checksum_of(algorithm, b"".join(parts))
+    return compute_checksum(algorithm, b"".join(parts))
 
 
-def full_object(algorithm: ChecksumAlgorithm, parts: Sequence[tuple[bytes, int]]) -> bytes:
+def full_object_checksum(algorithm: ChecksumAlgorithm, parts: Sequence[tuple[bytes, int]]) -> bytes:
     """Compute a multipart object's full-object CRC from each part's (CRC, size in bytes)."""
     combine = _CRC_COMBINE[algorithm]
     total = 0
@@ -219,7 +219,7 @@ def format_checksum(value: bytes, parts: int = 0) -> str:
     return f"{text}-{parts}" if parts else text
 
 
-def algorithm_named(name: str) -> ChecksumAlgorithm:
+def parse_algorithm(name: str) -> ChecksumAlgorithm:
     """Return the algorithm with this case-insensitive name. Raises InvalidRequest if unknown."""
     algorithm = ALGORITHM_BY_NAME.get(name.strip().upper())
     if algorithm is None:
@@ -249,11 +249,11 @@ def upload_checksum(
                 "x-amz-checksum-algorithm header.",
             )
         return None
-    algorithm = algorithm_named(name)
+    algorithm = parse_algorithm(name)
     if kind is None:
         full = algorithm is ChecksumAlgorithm.CRC64NVME
         return algorithm, ChecksumType.FULL_OBJECT if full else ChecksumType.COMPOSITE
-    chosen = checksum_type(kind)
+    chosen = parse_checksum_type(kind)
     assert chosen is not None
     if (chosen is ChecksumType.FULL_OBJECT and not algorithm.is_crc) or (
         chosen is ChecksumType.COMPOSITE and algorithm is ChecksumAlgorithm.CRC64NVME
@@ -266,7 +266,7 @@ def upload_checksum(
     return algorithm, chosen
 
 
-def checksum_type(value: str | None) -> ChecksumType | None:
+def parse_checksum_type(value: str | None) -> ChecksumType | None:
     """Parse an x-amz-checksum-type header. Raises InvalidRequest for an unknown type."""
     if value is None:
         return None
@@ -283,17 +283,17 @@ def header_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, str]
 
     Raises InvalidRequest if there are several or the algorithm is unknown.
     """
-    named = [name for name in headers if name.startswith("x-amz-checksum-")]
-    if not named:
+    checksum_headers = [name for name in headers if name.startswith("x-amz-checksum-")]
+    if not checksum_headers:
         return None
-    values = [name for name in named if name not in _OTHER_CHECKSUM_HEADERS]
+    values = [name for name in checksum_headers if name not in _OTHER_CHECKSUM_HEADERS]
     if not ALGORITHM_BY_HEADER.keys() >= set(values):
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             "The algorithm type you specified in x-amz-checksum- header is invalid.",
         )
     if len(values) > 1:
-        raise _several_checksums()
+        raise _multiple_checksums_error()
     return (ALGORITHM_BY_HEADER[values[0]], headers[values[0]]) if values else None
 
 
@@ -318,11 +318,11 @@ def trailer_algorithm(headers: Mapping[str, str]) -> ChecksumAlgorithm | None:
             "The value specified in the x-amz-trailer header is not supported",
         )
     if len(algorithms) > 1:
-        raise _several_checksums()
+        raise _multiple_checksums_error()
     return algorithms[0]
 
 
-def _several_checksums() -> S3Error:
+def _multiple_checksums_error() -> S3Error:
     return S3Error(
         ErrorCode.INVALID_REQUEST,
         "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed.",

@@ -18,10 +18,10 @@ from gateway.s3.signature import (
     STREAMING_SIGNED,
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
-    Verified,
-    mismatch,
-    same,
-    signer_with,
+    VerifiedSignature,
+    cached_signer,
+    signature_mismatch,
+    signatures_equal,
 )
 
 MIN_CHUNK_BYTES: Final = 8192
@@ -41,14 +41,16 @@ class ChunkedDecoder:
     """An incremental decoder for an aws-chunked body.
 
     Pass raw bytes to `decode_into`, or receive the current chunk's data in place and report it with
-    `account`. Chunks can be of any size and are not buffered, so data is returned before its
+    `record_data`. Chunks can be of any size and are not buffered, so data is returned before its
     signature is checked. A body is valid only once `done` is true.
 
     Raises S3Error: SignatureDoesNotMatch, IncompleteBody, InvalidChunkSizeError or
     MalformedTrailerError.
     """
 
-    def __init__(self, decoded_size_bytes: int, verified: Verified, trailer: str | None) -> None:
+    def __init__(
+        self, decoded_size_bytes: int, verified: VerifiedSignature, trailer: str | None
+    ) -> None:
         form = verified.content_sha256
         assert form in (STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
         self.trailers: dict[str, str] = {}
@@ -59,7 +61,7 @@ class ChunkedDecoder:
         self._signed = form != STREAMING_UNSIGNED_TRAILER
         self._trailer_signed = form == STREAMING_SIGNED_TRAILER
         self._trailer = trailer
-        self._signer = signer_with(verified.signing_key)
+        self._signer = cached_signer(verified.signing_key)
         self._string_head = f"AWS4-HMAC-SHA256-PAYLOAD\n{verified.timestamp}\n{verified.scope}\n"
         self._verified = verified
         self._previous = verified.seed_signature
@@ -125,7 +127,7 @@ class ChunkedDecoder:
                     break
                 piece = source[position : position + count]
                 target[produced : produced + count] = piece
-                self.account(piece)
+                self.record_data(piece)
                 position += count
                 produced += count
             else:
@@ -134,7 +136,7 @@ class ChunkedDecoder:
                     self._handle_line(self, line)
         return position, produced
 
-    def account(self, piece: memoryview) -> None:
+    def record_data(self, piece: memoryview) -> None:
         """Record data of the current chunk (at most `chunk_left_bytes`) that was read in place."""
         assert len(piece) <= self.chunk_left_bytes
         if self._signed:
@@ -178,7 +180,7 @@ class ChunkedDecoder:
         size_bytes = int(match[1], 16)
         self._chunks += 1
         if self._signed:
-            self._chunk_signature = self._signature_in(parameter.decode("latin-1"))
+            self._chunk_signature = self._parse_signature(parameter.decode("latin-1"))
         if size_bytes == 0:
             if self._signed:
                 self._check_chunk(_EMPTY_SHA256)
@@ -191,19 +193,19 @@ class ChunkedDecoder:
                 details={"Chunk": str(self._chunks), "BadChunkSize": str(self._last_size_bytes)},
             )
         if size_bytes > self._undeclared_bytes:
-            raise self._incomplete(size_bytes)
+            raise self._length_error(size_bytes)
         self._last_size_bytes = size_bytes
         self._undeclared_bytes -= size_bytes
         self.chunk_left_bytes = size_bytes
         if self._signed:
             self._chunk_hash = hashlib.sha256()
 
-    def _signature_in(self, parameter: str) -> str:
+    def _parse_signature(self, parameter: str) -> str:
         """Extract the signature from a chunk header's only parameter."""
         name, _, signature = parameter.partition("=")
         signature = signature.strip(" \t")
         if signature and name.strip(" \t") != _SIGNATURE_PARAMETER:
-            raise self._mismatch(self._chunk_text(_EMPTY_SHA256), signature)
+            raise self._mismatch_error(self._chunk_string_to_sign(_EMPTY_SHA256), signature)
         if not signature or ";" in signature:
             raise S3Error(ErrorCode.BODY_TERMINATED)
         return signature
@@ -213,26 +215,28 @@ class ChunkedDecoder:
             raise S3Error(ErrorCode.BODY_TERMINATED)
         self._handle_line = ChunkedDecoder._start_chunk
 
-    def _incomplete(self, size_bytes: int) -> S3Error:
+    def _length_error(self, size_bytes: int) -> S3Error:
         """Return the error for a length mismatch, counting one more chunk of `size_bytes`."""
         provided = self._decoded_size_bytes - self._undeclared_bytes + size_bytes
-        return incomplete(provided, self._decoded_size_bytes)
+        return incomplete_body(provided, self._decoded_size_bytes)
 
-    def _chunk_text(self, digest: str) -> str:
+    def _chunk_string_to_sign(self, digest: str) -> str:
         return f"{self._string_head}{self._previous}\n{_EMPTY_SHA256}\n{digest}"
 
     def _check_chunk(self, digest: str) -> None:
-        self._check(self._chunk_text(digest), self._chunk_signature)
+        self._check(self._chunk_string_to_sign(digest), self._chunk_signature)
 
     def _check(self, string_to_sign: str, given: str) -> None:
         expected = self._signer.sign(string_to_sign.encode("latin-1"))
-        if not same(expected, given):
-            raise self._mismatch(string_to_sign, given)
+        if not signatures_equal(expected, given):
+            raise self._mismatch_error(string_to_sign, given)
         self._previous = expected
 
-    def _mismatch(self, string_to_sign: str, given: str) -> S3Error:
+    def _mismatch_error(self, string_to_sign: str, given: str) -> S3Error:
         verified = self._verified
-        return mismatch(verified.access_key, string_to_sign, given, verified.canonical_request)
+        return signature_mismatch(
+            verified.access_key, string_to_sign, given, verified.canonical_request
+        )
 
     def _handle_trailer_line(self, line: bytes) -> None:
         if not line:
@@ -255,7 +259,7 @@ class ChunkedDecoder:
         if self._trailer_signed and (self._trailer is None or self._trailer_signature is None):
             raise S3Error(ErrorCode.BODY_TERMINATED)
         if self._undeclared_bytes:
-            raise self._incomplete(0)
+            raise self._length_error(0)
         if self._trailer is not None and self._trailer not in self.trailers:
             raise S3Error(ErrorCode.MALFORMED_TRAILER)
         if self._trailer_signature is not None:
@@ -266,7 +270,7 @@ class ChunkedDecoder:
         self.done = True
 
 
-def incomplete(provided_bytes: int, expected_bytes: int) -> S3Error:
+def incomplete_body(provided_bytes: int, expected_bytes: int) -> S3Error:
     """Return an IncompleteBody error that reports the received and the declared size."""
     return S3Error(
         ErrorCode.INCOMPLETE_BODY,

@@ -13,19 +13,19 @@ from gateway.s3.errors import ErrorCode, S3Error
 MAX_ELEMENTS: Final = 100_000
 
 
-def malformed(reason: str) -> S3Error:
+def malformed_xml(reason: str) -> S3Error:
     """Return a MalformedXML error whose Reason element explains what is wrong."""
     return S3Error(ErrorCode.MALFORMED_XML, details={"Reason": reason})
 
 
-def parse(text: bytes, *roots: str) -> "etree._Element":
+def parse_document(text: bytes, *roots: str) -> "etree._Element":
     """Parse an XML document and return its root element, whose name must be one of `roots`.
 
     AWS accepts any namespace or none, so compare names with `name_of`. Depth is limited by libxml2
     (256) and by the functions in this module, which reject children in text elements.
     """
     if text.count(b"<") > 2 * MAX_ELEMENTS:
-        raise malformed("the document contains too many elements")
+        raise malformed_xml("the document contains too many elements")
     parser = etree.XMLParser(
         resolve_entities=False,
         no_network=True,
@@ -39,11 +39,11 @@ def parse(text: bytes, *roots: str) -> "etree._Element":
     try:
         tree = etree.fromstring(text, parser)
     except (etree.XMLSyntaxError, ValueError, LookupError) as error:
-        raise malformed(f"not well-formed: {error}") from error
+        raise malformed_xml(f"not well-formed: {error}") from error
     if tree.getroottree().docinfo.internalDTD is not None:
-        raise malformed("document type declarations are not allowed")
+        raise malformed_xml("document type declarations are not allowed")
     if name_of(tree) not in roots:
-        raise malformed(f"the document is not a {roots[0]}")
+        raise malformed_xml(f"the document is not a {roots[0]}")
     return tree
 
 
@@ -52,34 +52,34 @@ def name_of(node: "etree._Element") -> str:
     tag: object = node.tag
     # in lxml, the tag of an entity, comment or instruction is a function
     if not isinstance(tag, str):
-        raise malformed("only elements are allowed")
+        raise malformed_xml("only elements are allowed")
     return tag.rpartition("}")[2]
 
 
 def text_of(leaf: "etree._Element") -> str:
     """Return the text of an element, which must have no children."""
     if len(leaf):
-        raise malformed(f"{name_of(leaf)} must contain only text")
+        raise malformed_xml(f"{name_of(leaf)} must contain only text")
     return leaf.text or ""
 
 
-def boolean(text: str) -> bool:
+def parse_boolean(text: str) -> bool:
     """Parse `true` or `false`, ignoring case."""
     value = text.strip().lower()
     if value not in ("true", "false"):
-        raise malformed("expected true or false")
+        raise malformed_xml("expected true or false")
     return value == "true"
 
 
 def children_of(parent: "etree._Element", known: Collection[str]) -> dict[str, "etree._Element"]:
     """Return an element's children by name, rejecting repeated and unknown names."""
-    found: dict[str, etree._Element] = {}
+    children: dict[str, etree._Element] = {}
     for child in parent:
         name = name_of(child)
-        if name not in known or name in found:
-            raise malformed(f"{name} is not expected here")
-        found[name] = child
-    return found
+        if name not in known or name in children:
+            raise malformed_xml(f"{name} is not expected here")
+        children[name] = child
+    return children
 
 
 def conditions_of(parent: "etree._Element", known: Collection[str]) -> list["etree._Element"]:
@@ -89,11 +89,11 @@ def conditions_of(parent: "etree._Element", known: Collection[str]) -> list["etr
     """
     parts = children_of(parent, {*known, "And"})
     if len(parts) > 1:
-        raise malformed("a Filter may contain only one condition; use And to combine several")
+        raise malformed_xml("a Filter may contain only one condition; use And to combine several")
     if "And" not in parts:
         return list(parts.values())
     if len(parts["And"]) < 2:
-        raise malformed("an And must contain at least two conditions")
+        raise malformed_xml("an And must contain at least two conditions")
     return list(parts["And"])
 
 

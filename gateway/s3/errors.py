@@ -441,7 +441,7 @@ def invalid_argument(name: str, value: str, message: str) -> S3Error:
     )
 
 
-BODY_REFUSED: Final = (
+UNEXPECTED_BODY_MESSAGE: Final = (
     "The request included a body. Requests of this type must not include a non-empty body."
 )
 """S3's error message for a copy request that has a body."""

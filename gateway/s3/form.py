@@ -35,7 +35,7 @@ class SizedBody(Protocol):
         ...
 
 
-def malformed(reason: str) -> S3Error:
+def malformed_form(reason: str) -> S3Error:
     """Return a MalformedPOSTRequest error whose Reason element explains what is wrong."""
     return S3Error(ErrorCode.MALFORMED_POST_REQUEST, details={"Reason": reason})
 
@@ -44,12 +44,12 @@ def is_form(content_type: str) -> bool:
     return content_type.partition(";")[0].strip().lower() == "multipart/form-data"
 
 
-def boundary_of(content_type: str) -> bytes:
+def parse_boundary(content_type: str) -> bytes:
     """Return the boundary in a form's Content-Type. Raises MalformedPOSTRequest."""
     _, parameters = _parse_parameters(content_type)
     boundary = parameters.get("boundary", "").encode("latin-1")
     if not 0 < len(boundary) <= BOUNDARY_LIMIT_BYTES or boundary != boundary.strip():
-        raise malformed("the Content-Type has no usable boundary")
+        raise malformed_form("the Content-Type has no usable boundary")
     return boundary
 
 
@@ -61,18 +61,18 @@ def _parse_parameters(text: str) -> tuple[str, dict[str, str]]:
     while semicolon and position < len(text) and text[position:].strip("; \t"):
         match = _PARAMETER.match(text, position)
         if match is None:
-            raise malformed("a header has malformed parameters")
+            raise malformed_form("a header has malformed parameters")
         position = match.end()
         name = match[1].lower()
         if name in parameters:
-            raise malformed(f"a header repeats the parameter {name}")
+            raise malformed_form(f"a header repeats the parameter {name}")
         # Undo only \" and \\, because old browsers send paths with unescaped backslashes.
         quoted, word = match[2], match[3]
         parameters[name] = word if quoted is None else _ESCAPE.sub(r"\1", quoted)
     return value.strip().lower(), parameters
 
 
-class _State(Enum):
+class _ParserState(Enum):
     PREAMBLE = auto()
     DELIMITER = auto()
     HEADERS = auto()
@@ -96,7 +96,7 @@ class FormParser:
         """The file name that the client sent, or None if it sent none."""
         self._delimiter = b"\r\n--" + boundary
         self._after_file = after_file
-        self._state = _State.DELIMITER if after_file else _State.PREAMBLE
+        self._state = _ParserState.DELIMITER if after_file else _ParserState.PREAMBLE
         # The first delimiter is not preceded by a line break, so supply one.
         self._data = bytearray(b"" if after_file else b"\r\n")
         self._form_bytes = 0
@@ -105,15 +105,15 @@ class FormParser:
     @property
     def stopped(self) -> bool:
         """Whether the parser has reached the file or the end of the form and takes no more data."""
-        return self._state in (_State.FILE, _State.END)
+        return self._state in (_ParserState.FILE, _ParserState.END)
 
     @property
     def at_file(self) -> bool:
         """Whether the parser has stopped at the file's content."""
-        return self._state is _State.FILE
+        return self._state is _ParserState.FILE
 
     @property
-    def rest(self) -> bytes:
+    def unparsed(self) -> bytes:
         """The bytes fed but not parsed: the start of the file, or data after the form."""
         assert self.stopped
         return bytes(self._data)
@@ -124,8 +124,8 @@ class FormParser:
         self._data += data
         while not self.stopped and self._advance():
             pass
-        kept = 0 if self.stopped else len(self._data)
-        if self._form_bytes + kept > FORM_LIMIT_BYTES:
+        buffered_bytes = 0 if self.stopped else len(self._data)
+        if self._form_bytes + buffered_bytes > FORM_LIMIT_BYTES:
             raise S3Error(
                 ErrorCode.MAX_POST_PRE_DATA_LENGTH_EXCEEDED,
                 details={"MaxPostPreDataLengthBytes": str(FORM_LIMIT_BYTES)},
@@ -134,13 +134,13 @@ class FormParser:
     def _advance(self) -> bool:
         """Run one parsing step. Return False if more data is needed."""
         match self._state:
-            case _State.PREAMBLE | _State.VALUE:
-                return self._to_delimiter()
-            case _State.DELIMITER:
-                return self._past_delimiter()
+            case _ParserState.PREAMBLE | _ParserState.VALUE:
+                return self._read_until_delimiter()
+            case _ParserState.DELIMITER:
+                return self._read_delimiter_end()
             case _:
-                assert self._state is _State.HEADERS
-                return self._past_headers()
+                assert self._state is _ParserState.HEADERS
+                return self._read_part_headers()
 
     def _take(self, count: int) -> bytes:
         taken = bytes(self._data[:count])
@@ -148,35 +148,35 @@ class FormParser:
         self._form_bytes += count
         return taken
 
-    def _to_delimiter(self) -> bool:
+    def _read_until_delimiter(self) -> bool:
         position = self._data.find(self._delimiter)
         if position < 0:
             return False
         value = self._take(position)
-        if self._state is _State.VALUE:
+        if self._state is _ParserState.VALUE:
             self.fields.append((self._name, value))
         self._take(len(self._delimiter))
-        self._state = _State.DELIMITER
+        self._state = _ParserState.DELIMITER
         return True
 
-    def _past_delimiter(self) -> bool:
+    def _read_delimiter_end(self) -> bool:
         if len(self._data) < 2:
             return False
         if self._data.startswith(b"--"):
             self._take(2)
-            self._state = _State.END
+            self._state = _ParserState.END
             return True
         end = self._data.find(b"\r\n")
         padding = self._data[: len(self._data) - 1 if end < 0 else end]
         if padding.strip(b" \t"):
-            raise malformed("the boundary is followed by unexpected data")
+            raise malformed_form("the boundary is followed by unexpected data")
         if end < 0:
             return False
         self._take(end)
-        self._state = _State.HEADERS
+        self._state = _ParserState.HEADERS
         return True
 
-    def _past_headers(self) -> bool:
+    def _read_part_headers(self) -> bool:
         # The preceding line break is still in the buffer, so a part without headers is found too.
         end = self._data.find(b"\r\n\r\n")
         if end < 0:
@@ -184,12 +184,12 @@ class FormParser:
         block = self._take(end + 4)
         self._name, file_name = _parse_part_headers(block[2:end])
         if self._name != FILE_FIELD:
-            self._state = _State.VALUE
+            self._state = _ParserState.VALUE
             return True
         if self._after_file:
             raise S3Error(ErrorCode.INCORRECT_NUMBER_OF_FILES)
         self.file_name = file_name
-        self._state = _State.FILE
+        self._state = _ParserState.FILE
         return True
 
 
@@ -198,22 +198,22 @@ def _parse_part_headers(block: bytes) -> tuple[str, str | None]:
     try:
         text = block.decode("utf-8")
     except UnicodeDecodeError:
-        raise malformed("a part's headers are not UTF-8") from None
+        raise malformed_form("a part's headers are not UTF-8") from None
     disposition: str | None = None
     for line in text.split("\r\n"):
         name, colon, value = line.partition(":")
         if not colon:
-            raise malformed("a part has a header line without a colon")
+            raise malformed_form("a part has a header line without a colon")
         if name.strip().lower() == "content-disposition":
             if disposition is not None:
-                raise malformed("a part has two Content-Disposition headers")
+                raise malformed_form("a part has two Content-Disposition headers")
             disposition = value
     if disposition is None:
-        raise malformed("a part has no Content-Disposition")
+        raise malformed_form("a part has no Content-Disposition")
     kind, parameters = _parse_parameters(disposition)
     field = parameters.get("name", "")
     if kind != "form-data" or not field:
-        raise malformed("a part's Content-Disposition has no form field name")
+        raise malformed_form("a part's Content-Disposition has no form field name")
     file_name = parameters.get("filename")
     extended = parameters.get("filename*")
     # RFC 7578 forbids filename*, but some clients use it for non-ASCII names
@@ -225,22 +225,24 @@ def _parse_part_headers(block: bytes) -> tuple[str, str | None]:
 
 
 class FormFile:
-    """The content of a form's file, as a `message.Body` whose size is known only at its end.
+    """The content of a form's file, as a `message.RequestBody` whose size is known only at its end.
 
     `size_bytes` is an upper bound. The caller sets `bounds` from the POST policy. Reading raises
     EntityTooLarge as soon as the file exceeds them, EntityTooSmall at the end of a short file, and
     MalformedPOSTRequest if the file is not followed by valid form data.
     """
 
-    def __init__(self, body: SizedBody, boundary: bytes, held: bytes, unread_bytes: int) -> None:
+    def __init__(
+        self, body: SizedBody, boundary: bytes, buffered: bytes, unread_bytes: int
+    ) -> None:
         self._body = body
         self._boundary = boundary
         self._delimiter = b"\r\n--" + boundary
-        self._held = held
+        self._buffered = buffered
         self._unread_bytes = unread_bytes
         self._ended = False
         self.received_bytes = 0
-        self.size_bytes = max(0, len(held) + unread_bytes - len(self._delimiter) - len(b"--"))
+        self.size_bytes = max(0, len(buffered) + unread_bytes - len(self._delimiter) - len(b"--"))
         self.trailers: dict[str, str] = {}
         self.bounds = (0, self.size_bytes)
 
@@ -248,29 +250,29 @@ class FormFile:
         """Fill the buffer and return the byte count, which is short only at the end of the file."""
         if self._ended or not buffer:
             return 0
-        count = min(len(self._held), len(buffer))
-        buffer[:count] = self._held[:count]
-        self._held = self._held[count:]
+        count = min(len(self._buffered), len(buffer))
+        buffer[:count] = self._buffered[:count]
+        self._buffered = self._buffered[count:]
         if count < len(buffer):
             count += await self._read(buffer[count:])
         # A delimiter may straddle the end of the buffer.
         lookahead_bytes = len(self._delimiter) - 1
-        if len(self._held) < lookahead_bytes:
-            self._held += await self._read_bytes(lookahead_bytes - len(self._held))
-        window = b"".join((buffer[:count], self._held[:lookahead_bytes]))
+        if len(self._buffered) < lookahead_bytes:
+            self._buffered += await self._read_bytes(lookahead_bytes - len(self._buffered))
+        window = b"".join((buffer[:count], self._buffered[:lookahead_bytes]))
         position = window.find(self._delimiter)
         if position < 0:
             if count < len(buffer):
-                raise malformed("the form has no closing boundary")
-            self._account(count)
+                raise malformed_form("the form has no closing boundary")
+            self._count_received(count)
             return count
-        self._account(position)
+        self._count_received(position)
         self._ended = True
         behind = position + len(self._delimiter)
-        # `_held` directly follows the buffer, and may start with the rest of the delimiter.
-        after = bytes(buffer[behind:count]) + self._held[max(0, behind - count) :]
+        # `_buffered` directly follows the buffer, and may start with the rest of the delimiter.
+        after = bytes(buffer[behind:count]) + self._buffered[max(0, behind - count) :]
         await self._read_tail(after)
-        self._demand_least()
+        self._check_minimum_size()
         return position
 
     async def read_all(self, limit_bytes: int) -> bytes:
@@ -281,28 +283,28 @@ class FormFile:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
         return bytes(memoryview(data)[:count])
 
-    def _account(self, count: int) -> None:
+    def _count_received(self, count: int) -> None:
         self.received_bytes += count
         if self.received_bytes > self.size_bytes:
-            raise malformed("the form has no closing boundary")
-        most = self.bounds[1]
-        if self.received_bytes > most:
+            raise malformed_form("the form has no closing boundary")
+        maximum = self.bounds[1]
+        if self.received_bytes > maximum:
             raise S3Error(
                 ErrorCode.ENTITY_TOO_LARGE,
                 details={
                     "ProposedSize": str(self.received_bytes),
-                    "MaxSizeAllowed": str(most),
+                    "MaxSizeAllowed": str(maximum),
                 },
             )
 
-    def _demand_least(self) -> None:
-        least = self.bounds[0]
-        if self.received_bytes < least:
+    def _check_minimum_size(self) -> None:
+        minimum = self.bounds[0]
+        if self.received_bytes < minimum:
             raise S3Error(
                 ErrorCode.ENTITY_TOO_SMALL,
                 details={
                     "ProposedSize": str(self.received_bytes),
-                    "MinSizeAllowed": str(least),
+                    "MinSizeAllowed": str(minimum),
                 },
             )
 
@@ -315,14 +317,14 @@ class FormFile:
         while not parser.stopped:
             data = await self._read_bytes(_PIECE_BYTES)
             if not data:
-                raise malformed("the form has no closing boundary")
+                raise malformed_form("the form has no closing boundary")
             parser.feed(data)
 
     async def _read(self, buffer: memoryview) -> int:
-        wanted = min(len(buffer), self._unread_bytes)
-        if wanted == 0:
+        size_bytes = min(len(buffer), self._unread_bytes)
+        if size_bytes == 0:
             return 0
-        count = await self._body.read_into(buffer[:wanted])
+        count = await self._body.read_into(buffer[:size_bytes])
         self._unread_bytes -= count
         return count
 
@@ -344,9 +346,9 @@ async def read_form(body: SizedBody, boundary: bytes) -> tuple[FormParser, FormF
         piece = memoryview(bytearray(min(_PIECE_BYTES, unread_bytes)))
         count = await body.read_into(piece) if piece else 0
         if count == 0:
-            raise malformed("the form has no closing boundary")
+            raise malformed_form("the form has no closing boundary")
         unread_bytes -= count
         parser.feed(bytes(piece[:count]))
     if not parser.at_file:
         raise S3Error(ErrorCode.INCORRECT_NUMBER_OF_FILES)
-    return parser, FormFile(body, boundary, parser.rest, unread_bytes)
+    return parser, FormFile(body, boundary, parser.unparsed, unread_bytes)

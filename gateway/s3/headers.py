@@ -197,7 +197,7 @@ _POSITION_MAX: Final = 10**18
 _COPY_RANGE: Final = re.compile(r"bytes=(\d{1,19})-(\d{1,19})", re.ASCII)
 
 
-def _position(digits: str | None) -> int | None:
+def _parse_position(digits: str | None) -> int | None:
     if digits is None:
         return None
     digits = digits.lstrip("0") or "0"
@@ -212,7 +212,7 @@ def parse_range(text: str, if_range: str = "") -> ByteRange | None:
     match = _RANGE.fullmatch(text.strip())
     if match is None or (match[1] is None and match[2] is None):
         return None
-    first, last = _position(match[1]), _position(match[2])
+    first, last = _parse_position(match[1]), _parse_position(match[2])
     if first is not None and last is not None and last < first:
         return None
     return ByteRange(first, last, text.strip(), if_range)
@@ -237,34 +237,34 @@ def user_metadata(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     Values are kept exactly as sent, one latin-1 character per byte. Raises MetadataTooLarge above 2
     KiB.
     """
-    found = tuple(
+    metadata = tuple(
         (name[len(METADATA_PREFIX) :], value)
         for name, value in headers.items()
         if name.startswith(METADATA_PREFIX)
     )
-    if found:
-        size_bytes = sum(len(name) + len(value) for name, value in found)
+    if metadata:
+        size_bytes = sum(len(name) + len(value) for name, value in metadata)
         if size_bytes > MAX_METADATA_BYTES:
             raise S3Error(
                 ErrorCode.METADATA_TOO_LARGE,
                 details={"Size": str(size_bytes), "MaxSizeAllowed": str(MAX_METADATA_BYTES)},
             )
-    return found
+    return metadata
 
 
-_CHARACTERS_A_WORD: Final = 22
+_CHARACTERS_PER_ENCODED_WORD: Final = 22
 """At two bytes per character, this keeps an encoded word within RFC 2047's 75 characters."""
 
 
-def encoded_words(value: str) -> str:
+def encode_rfc2047(value: str) -> str:
     """Encode a non-ASCII user metadata value as RFC 2047 encoded words, as S3 does.
 
     Each received byte is treated as one character. Many clients cannot read non-ASCII headers.
     Source: S3 User Guide, "Working with object metadata".
     """
     return " ".join(
-        f"=?UTF-8?B?{b64encode(value[at : at + _CHARACTERS_A_WORD].encode()).decode()}?="
-        for at in range(0, len(value), _CHARACTERS_A_WORD)
+        f"=?UTF-8?B?{b64encode(value[at : at + _CHARACTERS_PER_ENCODED_WORD].encode()).decode()}?="
+        for at in range(0, len(value), _CHARACTERS_PER_ENCODED_WORD)
     )
 
 

@@ -10,7 +10,7 @@ BUCKET_REGION: Final = "x-amz-bucket-region"
 """The response header that gives a bucket's region. It is also sent with errors."""
 
 
-class Body(Protocol):
+class RequestBody(Protocol):
     """A request body as an operation sees it: decoded from aws-chunked, bounded and verified.
 
     `size_bytes` is the decoded length, which is always known because S3 requires Content-Length or
@@ -44,7 +44,7 @@ class DataUnreadable(Exception):
     """Stored data cannot be read because of damage or offline drives. This is not a bug."""
 
 
-class Stream(Protocol):
+class ResponseStream(Protocol):
     """A response body that is produced while it is being sent."""
 
     size_bytes: int
@@ -58,25 +58,25 @@ class Stream(Protocol):
         ...
 
 
-class Admission(Protocol):
+class Authorizer(Protocol):
     """Checks whether one request is allowed, and raises S3Error AccessDenied if it is not.
 
     The metadata repository calls it with the entries that it has read.
     """
 
-    def to_bucket(self, entry: Any) -> None:
+    def check_bucket(self, entry: Any) -> None:
         """Check access to a bucket, or to a key in the bucket that has not been looked up."""
         ...
 
-    def to_object(self, entry: Any, current: Any) -> None:
+    def check_object(self, entry: Any, current: Any) -> None:
         """Check access to an object. `current` is None if the key does not exist."""
         ...
 
 
-NOT_PLAIN: Final = "-"
+NO_FAST_PATH: Final = "-"
 
 
-class Session(msgspec.Struct, frozen=True):
+class PrincipalSession(msgspec.Struct, frozen=True):
     """The session of a principal that uses temporary credentials.
 
     `role_arn` is empty if no role was assumed. `policy` is the parsed session policy, or None.
@@ -96,8 +96,8 @@ class Principal(msgspec.Struct, frozen=True):
     """The caller of a request.
 
     `is_root` is true only for the root of the store's first account. `user` is empty for an account
-    root and for an assumed role (see `session.role_arn`). `plain_account` is the account ID if the
-    caller is an account root that may take the owner fast path. It is `NOT_PLAIN` if `admission` or
+    root and for an assumed role (see `session.role_arn`). `fast_path_account` is the account ID if the
+    caller is an account root that may take the owner fast path. It is `NO_FAST_PATH` if `authorizer` or
     the parsed identity `policies` must be consulted. `tags` are the user's or role's tags.
     """
 
@@ -111,19 +111,19 @@ class Principal(msgspec.Struct, frozen=True):
     user_id: str = ""
     user_path: str = "/"
     policies: tuple[Any, ...] = ()
-    plain_account: str = ""
-    admission: Admission | None = None
-    session: Session | None = None
+    fast_path_account: str = ""
+    authorizer: Authorizer | None = None
+    session: PrincipalSession | None = None
     tags: tuple[tuple[str, str], ...] = ()
     written_arn: str | None = None
     """Passed on to `gateway.domain.policy.access_request.Caller`, which documents it."""
 
     def __post_init__(self) -> None:
         """Enable the owner fast path for an account root that carries no authorizer."""
-        if not self.plain_account:
-            plain = not self.user and self.admission is None and not self.role_arn
+        if not self.fast_path_account:
+            is_account_root = not self.user and self.authorizer is None and not self.role_arn
             msgspec.structs.force_setattr(
-                self, "plain_account", self.account_id if plain else NOT_PLAIN
+                self, "fast_path_account", self.account_id if is_account_root else NO_FAST_PATH
             )
 
     @property
@@ -169,7 +169,7 @@ class S3Request(msgspec.Struct):
     headers: dict[str, str]
     raw_path: bytes
     raw_query: bytes
-    body: Body
+    body: RequestBody
     request_id: str
     secure: bool = False
     remote: str = ""
@@ -180,7 +180,7 @@ class S3Request(msgspec.Struct):
     tls_version: str = ""
     host_id: str = ""
 
-    def told(self, name: str) -> str | None:
+    def get_header(self, name: str) -> str | None:
         """Return a header's value, also looking in a presigned URL's query for x-amz- headers."""
         value = self.headers.get(name)
         if value is None and self.query and name.startswith("x-amz-"):
@@ -210,6 +210,6 @@ class S3Response(msgspec.Struct):
 
     status: int = 200
     headers: list[tuple[str, str]] = []
-    body: bytes | Stream = b""
+    body: bytes | ResponseStream = b""
     content_length: int | None = None
     deletes: Sequence[ObjectAccess] = ()

@@ -15,14 +15,14 @@ from gateway.s3.checksums import (
     header_checksum,
     trailer_algorithm,
 )
-from gateway.s3.chunked import ChunkedDecoder, incomplete
+from gateway.s3.chunked import ChunkedDecoder, incomplete_body
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import parse_digits
 from gateway.s3.signature import (
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
     UNSIGNED_PAYLOAD,
-    Verified,
+    VerifiedSignature,
 )
 
 UNSIZED_BODY_LIMIT_BYTES: Final = 1024 * 1024
@@ -35,9 +35,9 @@ Many clients send 64 KiB chunks, and reading each chunk header and chunk separat
 times as many event loop iterations. Larger chunks are read directly into the consumer's buffer.
 """
 _MAX_SIZE_DIGITS: Final = 15
-_OF_BODIES: Final = frozenset({"content-md5", "x-amz-sdk-checksum-algorithm", "x-amz-trailer"})
+_BODY_HEADERS: Final = frozenset({"content-md5", "x-amz-sdk-checksum-algorithm", "x-amz-trailer"})
 _WITH_TRAILERS: Final = (STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
-_CHECKSUMS: Final = "x-amz-checksum-"
+_CHECKSUM_PREFIX: Final = "x-amz-checksum-"
 _CHECKSUM_MODE: Final = "x-amz-checksum-mode"
 """Requests an object's checksum. It is the only checksum header that does not describe a body."""
 
@@ -76,24 +76,24 @@ class BytesBody:
         return data
 
 
-async def gather_unsized(raw: RawBody) -> RawBody:
+async def buffer_unsized_body(raw: RawBody) -> RawBody:
     """Return a body of known size, buffering a chunked body in memory if necessary.
 
     Raises MissingContentLength if a body without a declared length exceeds 1 MiB.
     """
     if raw.size_bytes is not None:
         return raw
-    gathered = bytearray()
+    buffered = bytearray()
     piece = memoryview(bytearray(64 * 1024))
     while count := await raw.read_into(piece):
-        gathered += piece[:count]
-        if len(gathered) > UNSIZED_BODY_LIMIT_BYTES:
+        buffered += piece[:count]
+        if len(buffered) > UNSIZED_BODY_LIMIT_BYTES:
             raise S3Error(ErrorCode.MISSING_CONTENT_LENGTH)
-    return BytesBody(bytes(gathered))
+    return BytesBody(bytes(buffered))
 
 
 class Payload:
-    """A `message.Body` that decodes and verifies a raw body. Create one with `make_payload`."""
+    """A `message.RequestBody` that decodes and verifies a raw body. Create one with `make_payload`."""
 
     def __init__(
         self,
@@ -113,7 +113,7 @@ class Payload:
         self._content_md5 = content_md5
         self._checksum = checksum
         self._scratch: memoryview | None = None
-        self._held = memoryview(b"")
+        self._buffered = memoryview(b"")
         self._trailers: dict[str, str] = {}
 
     @property
@@ -127,7 +127,7 @@ class Payload:
         return self._content_md5 is not None or self._checksum is not None
 
     @property
-    def is_whole(self) -> bool:
+    def is_unread(self) -> bool:
         """Whether the body is unread, or has been restored with `put_back`."""
         return self._left_bytes == self.size_bytes
 
@@ -181,13 +181,13 @@ class Payload:
         By the time the last byte is returned, the trailers have been read and all signatures
         checked.
         """
-        wanted = min(len(buffer), self._left_bytes)
+        size_bytes = min(len(buffer), self._left_bytes)
         if self._decoder is not None:
-            return await self._read_decoded(self._decoder, buffer[:wanted])
-        if wanted == 0:
+            return await self._read_decoded(self._decoder, buffer[:size_bytes])
+        if size_bytes == 0:
             return 0
-        count = await self._raw.read_into(buffer[:wanted])
-        if count < wanted:
+        count = await self._raw.read_into(buffer[:size_bytes])
+        if count < size_bytes:
             raise S3Error(ErrorCode.INCOMPLETE_BODY)
         self._left_bytes -= count
         return count
@@ -251,16 +251,16 @@ class Payload:
         """Fill the buffer, reading large chunks in place and small ones via the scratch buffer."""
         filled = 0
         while filled < len(buffer):
-            if self._held:
-                consumed, produced = decoder.decode_into(self._held, buffer[filled:])
-                self._held = self._held[consumed:]
+            if self._buffered:
+                consumed, produced = decoder.decode_into(self._buffered, buffer[filled:])
+                self._buffered = self._buffered[consumed:]
                 filled += produced
             elif decoder.chunk_left_bytes > _READ_AHEAD_BYTES:
                 piece = buffer[filled : filled + decoder.chunk_left_bytes]
                 count = await self._raw.read_into(piece)
                 if count < len(piece):
                     raise S3Error(ErrorCode.BODY_TERMINATED)
-                decoder.account(piece)
+                decoder.record_data(piece)
                 filled += count
             else:
                 await self._read_ahead()
@@ -273,11 +273,11 @@ class Payload:
         """Consume the framing after the last data byte, without draining any excess data."""
         nothing = memoryview(bytearray(0))
         while True:
-            if self._held:
-                consumed, _ = decoder.decode_into(self._held, nothing)
+            if self._buffered:
+                consumed, _ = decoder.decode_into(self._buffered, nothing)
                 # No data can follow, because the decoder rejects chunks beyond the declared size.
-                assert consumed == len(self._held)
-                self._held = self._held[consumed:]
+                assert consumed == len(self._buffered)
+                self._buffered = self._buffered[consumed:]
                 if decoder.done:
                     return
             if not await self._read_ahead(at_end=True):
@@ -295,14 +295,14 @@ class Payload:
         count = await self._raw.read_into(self._scratch)
         if count == 0 and not at_end:
             raise S3Error(ErrorCode.BODY_TERMINATED)
-        self._held = self._scratch[:count]
+        self._buffered = self._scratch[:count]
         return count > 0
 
 
 def make_payload(
     headers: Mapping[str, str],
     raw: RawBody,
-    verified: Verified,
+    verified: VerifiedSignature,
     *,
     length_required: bool = False,
     body_checksums: bool = True,
@@ -319,7 +319,7 @@ def make_payload(
     form = verified.content_sha256
     decoder: ChunkedDecoder | None = None
     trailer = trailer_algorithm(headers)
-    checksum = announced_checksum(headers, trailer) if body_checksums else None
+    checksum = declared_checksum(headers, trailer) if body_checksums else None
     decoded_size_bytes = _decoded_size(headers) if form.startswith("STREAMING-") else None
     if verified.framed:
         assert decoded_size_bytes is not None
@@ -332,27 +332,27 @@ def make_payload(
             raise S3Error(ErrorCode.MISSING_CONTENT_LENGTH)
         size_bytes = raw.size_bytes
         if decoded_size_bytes is not None and decoded_size_bytes < size_bytes:
-            raise incomplete(size_bytes, decoded_size_bytes)
+            raise incomplete_body(size_bytes, decoded_size_bytes)
     if trailer is not None and not (verified.framed and form in _WITH_TRAILERS):
         raise S3Error(ErrorCode.MALFORMED_TRAILER)
-    plain = decoder is not None or form == UNSIGNED_PAYLOAD
+    skips_sha256 = decoder is not None or form == UNSIGNED_PAYLOAD
     return Payload(
         raw,
         size_bytes,
         decoder,
-        content_sha256=None if plain else form,
-        content_md5=announced_md5(headers),
+        content_sha256=None if skips_sha256 else form,
+        content_md5=declared_md5(headers),
         checksum=checksum,
     )
 
 
-def tells_of_body(headers: Mapping[str, str], verified: Verified) -> bool:
+def has_body_headers(headers: Mapping[str, str], verified: VerifiedSignature) -> bool:
     """Return whether a request has headers about its body that `make_payload` must validate."""
-    if verified.framed or not _OF_BODIES.isdisjoint(headers):
+    if verified.framed or not _BODY_HEADERS.isdisjoint(headers):
         return True
-    if _CHECKSUMS not in "\n".join(headers):  # the common case, which avoids the loop
+    if _CHECKSUM_PREFIX not in "\n".join(headers):  # the common case, which avoids the loop
         return False
-    return any(name.startswith(_CHECKSUMS) and name != _CHECKSUM_MODE for name in headers)
+    return any(name.startswith(_CHECKSUM_PREFIX) and name != _CHECKSUM_MODE for name in headers)
 
 
 def compare_md5(expected: bytes, digests: Digests, *, document: bool = False) -> None:
@@ -388,7 +388,7 @@ def _decoded_size(headers: Mapping[str, str]) -> int:
     return size_bytes
 
 
-def announced_md5(headers: Mapping[str, str]) -> bytes | None:
+def declared_md5(headers: Mapping[str, str]) -> bytes | None:
     """Return the decoded Content-MD5 header, if present. Raises InvalidDigest if it is
     malformed.
     """
@@ -401,7 +401,7 @@ def announced_md5(headers: Mapping[str, str]) -> bytes | None:
     return value
 
 
-def announced_checksum(
+def declared_checksum(
     headers: Mapping[str, str], trailer: ChecksumAlgorithm | None = None
 ) -> tuple[ChecksumAlgorithm, bytes | None] | None:
     """Return the (algorithm, checksum) that the client declares, if any.
@@ -416,15 +416,15 @@ def announced_checksum(
         expected = in_header[0], in_header[0].decode(in_header[1])
     elif trailer is not None:
         expected = trailer, None
-    named = headers.get("x-amz-sdk-checksum-algorithm")
-    if named is not None:
+    sdk_algorithm = headers.get("x-amz-sdk-checksum-algorithm")
+    if sdk_algorithm is not None:
         if expected is None:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
                 "x-amz-sdk-checksum-algorithm specified, but no corresponding x-amz-checksum-* or "
                 "x-amz-trailer headers were found.",
             )
-        if expected[0].text != named.strip().upper():
+        if expected[0].text != sdk_algorithm.strip().upper():
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
                 "Value for x-amz-sdk-checksum-algorithm header is invalid.",

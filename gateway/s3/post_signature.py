@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from gateway.s3 import sigv4
-from gateway.s3.authentication import demand_temporary
+from gateway.s3.authentication import require_temporary_key
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
-from gateway.s3.signature import mismatch, same
+from gateway.s3.signature import signature_mismatch, signatures_equal
 
 AUTHENTICATION_FIELDS: Final = frozenset(
     {
@@ -47,17 +47,17 @@ class PostClaim(NamedTuple):
             expected = hmac.digest(key, text, "sha256").hex()
         else:
             expected = b64encode(hmac.digest(secret.encode(), text, "sha1")).decode("ascii")
-        if not same(expected, self.signature):
-            raise mismatch(self.access_key, self.policy, self.signature)
+        if not signatures_equal(expected, self.signature):
+            raise signature_mismatch(self.access_key, self.policy, self.signature)
         if self.signed_at is not None and now > self.signed_at + sigv4.MAX_EXPIRES_SECONDS:
             raise S3Error(ErrorCode.ACCESS_DENIED, "Invalid according to Policy: Policy expired.")
 
 
-def session_token_in(fields: Mapping[str, str], access_key: str) -> str | None:
+def form_session_token(fields: Mapping[str, str], access_key: str) -> str | None:
     """Return the form's session token, if any. Raises InvalidToken if the key is not temporary."""
     token = fields.get("x-amz-security-token")
     if token is not None:
-        demand_temporary(access_key)
+        require_temporary_key(access_key)
     return token
 
 
@@ -74,24 +74,24 @@ def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None
         raise S3Error(ErrorCode.ACCESS_DENIED)
     if "x-amz-algorithm" not in fields and "x-amz-signature" not in fields:
         return PostClaim(
-            _required(fields, "AWSAccessKeyId"),
-            _required(fields, "policy"),
-            _required(fields, "Signature"),
+            _required_field(fields, "AWSAccessKeyId"),
+            _required_field(fields, "policy"),
+            _required_field(fields, "Signature"),
             "",
             "",
             None,
         )
     if "awsaccesskeyid" in fields or "signature" in fields:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "Only one auth mechanism allowed")
-    algorithm = _required(fields, "X-Amz-Algorithm")
+    algorithm = _required_field(fields, "X-Amz-Algorithm")
     if algorithm != sigv4.ALGORITHM:
         raise invalid_argument(
             "X-Amz-Algorithm", algorithm, f'X-Amz-Algorithm only supports "{sigv4.ALGORITHM}"'
         )
     access_key, scope, scope_region = sigv4.parse_credential(
-        _required(fields, "X-Amz-Credential"), {}, region, ErrorCode.INVALID_ARGUMENT
+        _required_field(fields, "X-Amz-Credential"), {}, region, ErrorCode.INVALID_ARGUMENT
     )
-    timestamp = _required(fields, "X-Amz-Date")
+    timestamp = _required_field(fields, "X-Amz-Date")
     signed_at = sigv4.timestamp_seconds(timestamp)
     if signed_at is None or timestamp[:8] != scope[:8]:
         raise invalid_argument(
@@ -101,15 +101,15 @@ def parse_post_claim(fields: Mapping[str, str], region: str) -> PostClaim | None
         )
     return PostClaim(
         access_key,
-        _required(fields, "policy"),
-        _required(fields, "X-Amz-Signature"),
+        _required_field(fields, "policy"),
+        _required_field(fields, "X-Amz-Signature"),
         scope[:8],
         scope_region,
         signed_at,
     )
 
 
-def _required(fields: Mapping[str, str], name: str) -> str:
+def _required_field(fields: Mapping[str, str], name: str) -> str:
     value = fields.get(name.lower())
     if not value:
         raise missing_field(name)

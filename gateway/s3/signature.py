@@ -21,14 +21,14 @@ STREAMING_SIGNED_TRAILER: Final = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 STREAMING_UNSIGNED_TRAILER: Final = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 
 
-STORES_OWN: Final = ("x-ostraka-", "x-minio-source-")
+REPLICATION_HEADER_PREFIXES: Final = ("x-ostraka-", "x-minio-source-")
 """Prefixes of the headers that stores use to replicate versions to each other.
 
 The holder of a presigned URL must not be able to add these headers unsigned.
 """
 
 
-class Verified(msgspec.Struct, frozen=True, gc=False):
+class VerifiedSignature(msgspec.Struct, frozen=True, gc=False):
     """A verified signature, with the state needed to verify the body's chunk signatures.
 
     `content_sha256` is the signed payload mode: 64 hex digits, UNSIGNED-PAYLOAD or a STREAMING-
@@ -70,12 +70,12 @@ class Signer:
 
 
 @lru_cache(maxsize=1024)
-def signer_with(key: bytes) -> Signer:
+def cached_signer(key: bytes) -> Signer:
     """Return the signer for a key. It is cached, because a client uses the same key all day."""
     return Signer(key)
 
 
-def collapsed(value: str) -> str:
+def collapse_whitespace(value: str) -> str:
     """Trim a header value and collapse runs of spaces and tabs, as SigV4 requires.
 
     Only ASCII whitespace counts. Values are decoded as latin-1, in which the UTF-8 bytes 0x85 and
@@ -84,7 +84,7 @@ def collapsed(value: str) -> str:
     return " ".join([word for word in value.replace("\t", " ").split(" ") if word])
 
 
-def same(expected: str, given: str) -> bool:
+def signatures_equal(expected: str, given: str) -> bool:
     """Compare two signatures in constant time."""
     return hmac.compare_digest(expected.encode("ascii"), given.encode("utf-8", "replace"))
 
@@ -107,7 +107,7 @@ def check_skew(signed_at: float, now: float, request_time: str) -> None:
         )
 
 
-def mismatch(
+def signature_mismatch(
     access_key: str, string_to_sign: str, given: str, canonical_request: str | None = None
 ) -> S3Error:
     """Return a SignatureDoesNotMatch error that includes the signed text, to help debug clients."""
@@ -134,7 +134,7 @@ def headers_in_query(request: S3Request) -> dict[str, str]:
     }
 
 
-def adopt(request: S3Request, moved: Mapping[str, str]) -> None:
+def merge_query_headers(request: S3Request, moved: Mapping[str, str]) -> None:
     """Add headers found in the query to the request's headers, without replacing any.
 
     Raises InvalidArgument for an invalid name or value, since GET responses may include it.
@@ -145,7 +145,7 @@ def adopt(request: S3Request, moved: Mapping[str, str]) -> None:
         request.headers.setdefault(name, value)
 
 
-def expired(expires_at: int, now: float, window: str | None = None) -> S3Error:
+def request_expired(expires_at: int, now: float, window: str | None = None) -> S3Error:
     """Return the AccessDenied error for an expired presigned URL."""
     details = {} if window is None else {"X-Amz-Expires": window}
     details["Expires"] = format_iso8601(expires_at * 1000)

@@ -8,19 +8,19 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from gateway.s3.signature import UNSIGNED_PAYLOAD, collapsed
+from gateway.s3.signature import UNSIGNED_PAYLOAD, collapse_whitespace
 from gateway.s3.sigv4 import (
     ALGORITHM,
     SERVICE,
     canonical_path,
     canonical_query,
     canonical_request,
-    signer_of,
+    get_signer,
     string_to_sign,
 )
 
 
-class Signatory(NamedTuple):
+class SigningCredentials(NamedTuple):
     """The keys, region and service with which outgoing requests are signed."""
 
     access_key: str
@@ -33,8 +33,8 @@ class Signatory(NamedTuple):
         return f"SigningCredentials({self.access_key!r}, region={self.region!r})"
 
 
-def authorization(
-    signatory: Signatory, method: str, target: str, headers: Mapping[str, str]
+def authorization_header(
+    credentials: SigningCredentials, method: str, target: str, headers: Mapping[str, str]
 ) -> str:
     """Return the Authorization header value that signs the request and all of `headers`.
 
@@ -43,38 +43,43 @@ def authorization(
     """
     timestamp, names = headers["x-amz-date"], sorted(headers)
     signature = _signature(
-        signatory, method, target, headers, timestamp, headers["x-amz-content-sha256"]
+        credentials, method, target, headers, timestamp, headers["x-amz-content-sha256"]
     )
     return (
-        f"{ALGORITHM} Credential={signatory.access_key}/{_scope(signatory, timestamp)},"
+        f"{ALGORITHM} Credential={credentials.access_key}/{_scope(credentials, timestamp)},"
         f"SignedHeaders={';'.join(names)},Signature={signature}"
     )
 
 
-def signed_target(
-    signatory: Signatory, method: str, target: str, host: str, timestamp: str, seconds: int
+def presign_target(
+    credentials: SigningCredentials,
+    method: str,
+    target: str,
+    host: str,
+    timestamp: str,
+    seconds: int,
 ) -> str:
     """Return the request target with a query signature that is valid for `seconds` seconds."""
-    told = {
+    parameters = {
         "X-Amz-Algorithm": ALGORITHM,
-        "X-Amz-Credential": f"{signatory.access_key}/{_scope(signatory, timestamp)}",
+        "X-Amz-Credential": f"{credentials.access_key}/{_scope(credentials, timestamp)}",
         "X-Amz-Date": timestamp,
         "X-Amz-Expires": str(seconds),
         "X-Amz-SignedHeaders": "host",
     }
-    if signatory.session_token:
-        told["X-Amz-Security-Token"] = signatory.session_token
-    target += ("&" if "?" in target else "?") + urlencode(told)
-    signature = _signature(signatory, method, target, {"host": host}, timestamp, UNSIGNED_PAYLOAD)
+    if credentials.session_token:
+        parameters["X-Amz-Security-Token"] = credentials.session_token
+    target += ("&" if "?" in target else "?") + urlencode(parameters)
+    signature = _signature(credentials, method, target, {"host": host}, timestamp, UNSIGNED_PAYLOAD)
     return f"{target}&X-Amz-Signature={signature}"
 
 
-def _scope(signatory: Signatory, timestamp: str) -> str:
-    return f"{timestamp[:8]}/{signatory.region}/{signatory.service}/aws4_request"
+def _scope(credentials: SigningCredentials, timestamp: str) -> str:
+    return f"{timestamp[:8]}/{credentials.region}/{credentials.service}/aws4_request"
 
 
 def _signature(
-    signatory: Signatory,
+    credentials: SigningCredentials,
     method: str,
     target: str,
     headers: Mapping[str, str],
@@ -87,9 +92,13 @@ def _signature(
         method,
         canonical_path(path.encode()),
         canonical_query(query.encode(), skip_signature=False),
-        "".join([f"{name}:{collapsed(headers[name])}\n" for name in names]),
+        "".join([f"{name}:{collapse_whitespace(headers[name])}\n" for name in names]),
         names,
         payload,
     ).encode("latin-1")
-    signer = signer_of(signatory.secret_key, timestamp[:8], signatory.region, signatory.service)
-    return signer.sign(string_to_sign(timestamp, _scope(signatory, timestamp), canonical).encode())
+    signer = get_signer(
+        credentials.secret_key, timestamp[:8], credentials.region, credentials.service
+    )
+    return signer.sign(
+        string_to_sign(timestamp, _scope(credentials, timestamp), canonical).encode()
+    )

@@ -14,23 +14,23 @@ from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_digits, parse_http_date
 from gateway.s3.message import S3Request
 from gateway.s3.signature import (
-    STORES_OWN,
+    REPLICATION_HEADER_PREFIXES,
     UNSIGNED_PAYLOAD,
-    Verified,
-    adopt,
+    VerifiedSignature,
     check_skew,
-    expired,
     headers_in_query,
     headers_not_signed,
-    mismatch,
-    same,
+    merge_query_headers,
+    request_expired,
+    signature_mismatch,
+    signatures_equal,
 )
 
 SCHEME: Final = "AWS "
 _BLANKS: Final = " \t"
-_MOVED_HEADERS: Final = ("content-md5", "content-type")
+_QUERY_HEADERS: Final = ("content-md5", "content-type")
 
-_SIGNED_ARGUMENTS: Final = frozenset(
+_SIGNED_PARAMETERS: Final = frozenset(
     {
         *("accelerate", "acl", "analytics", "cors", "defaultObjectAcl", "delete", "encryption"),
         *("intelligent-tiering", "inventory", "legal-hold", "lifecycle", "location", "logging"),
@@ -45,7 +45,7 @@ _SIGNED_ARGUMENTS: Final = frozenset(
 """Query parameters that are part of the canonicalized resource."""
 
 
-class Claim(NamedTuple):
+class SigV2Claim(NamedTuple):
     """The unverified SigV2 signature of a request.
 
     `date` is the date line of the string to sign. `expires_at` is set only for a presigned URL.
@@ -58,7 +58,7 @@ class Claim(NamedTuple):
     expires_at: int | None
     request: S3Request
 
-    def verify(self, secret: str, now: float) -> Verified:
+    def verify(self, secret: str, now: float) -> VerifiedSignature:
         """Check the request time and the signature. `now` is in seconds since the epoch.
 
         Headers in a presigned URL's query are added to the request's headers. Raises
@@ -67,20 +67,22 @@ class Claim(NamedTuple):
         if self.expires_at is None:
             check_skew(self.signed_at, now, self.date or self.request.headers["x-amz-date"])
         elif now > self.expires_at:
-            raise expired(self.expires_at, now)
+            raise request_expired(self.expires_at, now)
         string_to_sign = self._string_to_sign()
-        if not self._signs(secret, string_to_sign) and not any(
-            self._signs(secret, variant) for variant in self._variants()
+        if not self._signature_matches(secret, string_to_sign) and not any(
+            self._signature_matches(secret, variant) for variant in self._variants()
         ):
-            raise mismatch(self.access_key, string_to_sign, self.signature)
-        if unsigned := [name for name in self.request.headers if name.startswith(STORES_OWN)]:
+            raise signature_mismatch(self.access_key, string_to_sign, self.signature)
+        if unsigned := [
+            name for name in self.request.headers if name.startswith(REPLICATION_HEADER_PREFIXES)
+        ]:
             raise headers_not_signed(unsigned)
-        adopt(self.request, self._moved())
-        return Verified(self.request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD))
+        merge_query_headers(self.request, self._query_headers())
+        return VerifiedSignature(self.request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD))
 
-    def _signs(self, secret: str, string_to_sign: str) -> bool:
+    def _signature_matches(self, secret: str, string_to_sign: str) -> bool:
         digest = hmac.digest(secret.encode(), string_to_sign.encode("latin-1", "replace"), "sha1")
-        return same(b64encode(digest).decode("ascii"), self.signature)
+        return signatures_equal(b64encode(digest).decode("ascii"), self.signature)
 
     def _variants(self) -> Iterator[str]:
         """Yield the alternative strings that some clients sign for the same request."""
@@ -105,7 +107,7 @@ class Claim(NamedTuple):
 
     def _string_to_sign(self, *, slash: str = "", bare: bool = False) -> str:
         request = self.request
-        headers = {**self._moved(), **request.headers}
+        headers = {**self._query_headers(), **request.headers}
         lines = [
             request.method,
             headers.get("content-md5", ""),
@@ -121,7 +123,7 @@ class Claim(NamedTuple):
         lines.append(self._canonical_resource(slash, bare))
         return "\n".join(lines)
 
-    def _moved(self) -> dict[str, str]:
+    def _query_headers(self) -> dict[str, str]:
         """Return the x-amz-*, Content-Type and Content-MD5 headers in a presigned URL's query.
 
         They are signed as headers. A real header of the same name takes precedence.
@@ -131,7 +133,7 @@ class Claim(NamedTuple):
         return {
             name: value
             for name, value in headers_in_query(self.request).items()
-            if name.startswith("x-amz-") or name in _MOVED_HEADERS
+            if name.startswith("x-amz-") or name in _QUERY_HEADERS
         }
 
     def _canonical_resource(self, slash: str, bare: bool) -> str:
@@ -143,7 +145,7 @@ class Claim(NamedTuple):
         arguments = []
         for pair in request.raw_query.decode("latin-1").split("&"):
             name, equals, value = pair.partition("=")
-            if name in _SIGNED_ARGUMENTS:
+            if name in _SIGNED_PARAMETERS:
                 # Values are signed decoded. Using latin-1 preserves their bytes.
                 mark = "" if bare and not value else equals
                 arguments.append((name, mark + unquote(value, "latin-1")))
@@ -153,7 +155,7 @@ class Claim(NamedTuple):
         return path + "?" + "&".join(name + value for name, value in arguments)
 
 
-def parse_header(request: S3Request) -> Claim:
+def parse_header(request: S3Request) -> SigV2Claim:
     """Parse an `Authorization: AWS key:signature` header.
 
     Raises InvalidArgument if it is malformed, and AccessDenied if the request has no valid date.
@@ -171,7 +173,7 @@ def parse_header(request: S3Request) -> Claim:
     signed_at = parse_http_date(date)
     if signed_at is None:
         raise S3Error(ErrorCode.DATE_MISSING)
-    return Claim(
+    return SigV2Claim(
         access_key,
         signature,
         # With x-amz-date, which is among the signed headers, the date line is empty.
@@ -182,7 +184,7 @@ def parse_header(request: S3Request) -> Claim:
     )
 
 
-def parse_query(request: S3Request) -> Claim:
+def parse_query(request: S3Request) -> SigV2Claim:
     """Parse the SigV2 parameters of a presigned URL. Raises AccessDenied if they are invalid."""
     query = request.query
     access_key = query.get("AWSAccessKeyId")
@@ -200,4 +202,4 @@ def parse_query(request: S3Request) -> Claim:
             ErrorCode.ACCESS_DENIED,
             f"Invalid date (should be seconds since epoch): {expires}",
         )
-    return Claim(access_key, signature, expires, 0, expires_at, request)
+    return SigV2Claim(access_key, signature, expires, 0, expires_at, request)

@@ -1,7 +1,7 @@
 """Verifies AWS Signature Version 4, in the Authorization header or in the query.
 
-`parse_header` and `parse_query` return an unverified `Claim`. The caller looks up the secret key
-and calls `Claim.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature Version
+`parse_header` and `parse_query` return an unverified `SigV4Claim`. The caller looks up the secret key
+and calls `SigV4Claim.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature Version
 4)".
 """
 
@@ -22,22 +22,22 @@ from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_http_date
 from gateway.s3.message import BUCKET_REGION, S3Request
 from gateway.s3.signature import (
-    STORES_OWN,
+    REPLICATION_HEADER_PREFIXES,
     STREAMING_SIGNED,
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
     UNSIGNED_PAYLOAD,
     Signer,
-    Verified,
-    adopt,
+    VerifiedSignature,
+    cached_signer,
     check_skew,
-    collapsed,
-    expired,
+    collapse_whitespace,
     headers_in_query,
     headers_not_signed,
-    mismatch,
-    same,
-    signer_with,
+    merge_query_headers,
+    request_expired,
+    signature_mismatch,
+    signatures_equal,
 )
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
@@ -45,7 +45,7 @@ SERVICE: Final = "s3"
 MAX_EXPIRES_SECONDS: Final = 7 * 24 * 3600
 """Maximum lifetime of a presigned URL."""
 MAX_SIGNED_HEADERS: Final = 100
-_TELLING: Final = ("x-amz-", *STORES_OWN)
+_MUST_SIGN_PREFIXES: Final = ("x-amz-", *REPLICATION_HEADER_PREFIXES)
 """Prefixes of the headers that control an operation and must therefore be signed."""
 
 _STREAMING: Final = frozenset(
@@ -56,14 +56,14 @@ _COMPONENTS: Final = (
     f"{_MALFORMED}the authorization header requires three components: Credential, SignedHeaders, "
     "and Signature."
 )
-_START_CHARACTERS_MAX: Final = 512
+_CACHED_PREFIX_LENGTH_MAX: Final = 512
 """Maximum length of an Authorization header, up to the signature, whose parse result is cached."""
 _HEX_64: Final = re.compile(r"[0-9a-fA-F]{64}", re.ASCII)
 _TIMESTAMP: Final = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ESCAPE: Final = "%(?:[0189A-F][0-9A-F]|2[0-9A-C]|3[A-F]|40|5[B-E]|60|7[B-DF])"
 """Matches the escape of a byte that always needs one: not unreserved (RFC 3986) and not a slash."""
 _CANONICAL_PATH: Final = re.compile(rf"[A-Za-z0-9\-._~/]*(?:{_ESCAPE}[A-Za-z0-9\-._~/]*)*".encode())
-_CANONICAL_WORD: Final = re.compile(
+_CANONICAL_COMPONENT: Final = re.compile(
     rf"[A-Za-z0-9\-._~]*(?:(?:{_ESCAPE}|%2F)[A-Za-z0-9\-._~]*)*", re.ASCII
 )
 _ESCAPED: Final = re.compile(r"(?:[A-Za-z0-9\-._~]|%[0-9A-F]{2})*", re.ASCII)
@@ -73,7 +73,7 @@ _ESCAPED: Final = re.compile(r"(?:[A-Za-z0-9\-._~]|%[0-9A-F]{2})*", re.ASCII)
 """
 
 
-class Claim(msgspec.Struct, frozen=True):
+class SigV4Claim(msgspec.Struct, frozen=True):
     """The unverified SigV4 signature of a request.
 
     `content_sha256` is the value that the body is checked against, and `signed_payload` is the
@@ -94,7 +94,7 @@ class Claim(msgspec.Struct, frozen=True):
     request: S3Request
     service: str = SERVICE
 
-    def verify(self, secret: str, now: float) -> Verified:
+    def verify(self, secret: str, now: float) -> VerifiedSignature:
         """Check the request time and the signature. `now` is in seconds since the epoch.
 
         Headers in a presigned URL's query are added to the request's headers. Raises
@@ -102,21 +102,21 @@ class Claim(msgspec.Struct, frozen=True):
         """
         self._check_time(now)
         canonical = self._canonical_request()
-        signer = signer_of(secret, self.scope[:8], self.region, self.service)
+        signer = get_signer(secret, self.scope[:8], self.region, self.service)
         # Header text is latin-1, so this restores the bytes that the client sent.
         string_to_sign = self._string_to_sign(canonical.encode("latin-1", "replace"))
         expected = signer.sign(string_to_sign.encode("latin-1", "replace"))
-        if not same(expected, self.signature):
-            for form in self._other_forms(canonical):
+        if not signatures_equal(expected, self.signature):
+            for form in self._canonical_variants(canonical):
                 expected = signer.sign(self._string_to_sign(form).encode("latin-1", "replace"))
-                if same(expected, self.signature):
+                if signatures_equal(expected, self.signature):
                     break
             else:
-                raise mismatch(self.access_key, string_to_sign, self.signature, canonical)
+                raise signature_mismatch(self.access_key, string_to_sign, self.signature, canonical)
         if self.expires_seconds is not None:
             adopt_query_headers(self.request, self.signed_headers)
-            return Verified(self.content_sha256)
-        return Verified(
+            return VerifiedSignature(self.content_sha256)
+        return VerifiedSignature(
             self.content_sha256,
             self.content_sha256.startswith("STREAMING-"),
             signer.key,
@@ -127,7 +127,7 @@ class Claim(msgspec.Struct, frozen=True):
             canonical,
         )
 
-    def _other_forms(self, canonical: str) -> Iterator[bytes]:
+    def _canonical_variants(self, canonical: str) -> Iterator[bytes]:
         """Yield the nonstandard canonical requests that some clients sign."""
         if not canonical.isascii():
             # botocore signs header values as UTF-8, and then sends them as latin-1.
@@ -136,7 +136,7 @@ class Claim(msgspec.Struct, frozen=True):
         unsorted = self._canonical_request(sorts_values=False)
         # Some clients sign escapes as sent (`a%2Fb`). S3 rejects this; it is kept for
         # compatibility.
-        as_sent = self._canonical_request(escapes_anew=False)
+        as_sent = self._canonical_request(reencode=False)
         for form in {unsorted, as_sent} - {canonical}:
             yield form.encode("latin-1", "replace")
 
@@ -148,14 +148,16 @@ class Claim(msgspec.Struct, frozen=True):
             check_skew(self.signed_at, now, self.timestamp)
             return
         if now > self.signed_at + self.expires_seconds:
-            raise expired(self.signed_at + self.expires_seconds, now, str(self.expires_seconds))
+            raise request_expired(
+                self.signed_at + self.expires_seconds, now, str(self.expires_seconds)
+            )
         if self.signed_at > now:
             try:
                 check_skew(self.signed_at, now, self.timestamp)
             except S3Error:
                 raise S3Error(ErrorCode.REQUEST_NOT_YET_VALID) from None
 
-    def _canonical_request(self, *, sorts_values: bool = True, escapes_anew: bool = True) -> str:
+    def _canonical_request(self, *, sorts_values: bool = True, reencode: bool = True) -> str:
         request = self.request
         headers, names = request.headers, self.signed_headers
         if self.expires_seconds is not None and not headers.keys() >= set(names):
@@ -164,25 +166,27 @@ class Claim(msgspec.Struct, frozen=True):
             headers = {**headers_in_query(request), **headers}
         lines = "".join([f"{name}:{headers.get(name, '')}\n" for name in names])
         if "  " in lines or "\t" in lines:
-            lines = "".join([f"{name}:{collapsed(headers.get(name, ''))}\n" for name in names])
+            lines = "".join(
+                [f"{name}:{collapse_whitespace(headers.get(name, ''))}\n" for name in names]
+            )
         query = (
             canonical_query(
                 request.raw_query,
                 skip_signature=self.expires_seconds is not None,
                 sorts_values=sorts_values,
-                escapes_anew=escapes_anew,
+                reencode=reencode,
             )
             if request.raw_query
             else ""
         )
         path = canonical_path(request.raw_path)
-        if not escapes_anew:
+        if not reencode:
             sent = request.raw_path.decode("latin-1")
             path = sent if all(map(_is_escaped, sent.split("/"))) else path
         return canonical_request(request.method, path, query, lines, names, self.signed_payload)
 
 
-def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> Claim:
+def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> SigV4Claim:
     """Parse an `Authorization: AWS4-HMAC-SHA256 …` header. `region` is the gateway's region.
 
     For a service other than S3, any region is accepted and x-amz-content-sha256 is optional. The
@@ -191,9 +195,13 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
     Raises AuthorizationHeaderMalformed, AccessDenied (no date, unsigned headers) or InvalidRequest.
     """
     headers = request.headers
-    start, signature = _cut_signature(headers["authorization"])
-    read_start = _read_start if len(start) <= _START_CHARACTERS_MAX else _read_start.__wrapped__
-    access_key, scope, scope_region, signed_headers = read_start(
+    start, signature = _split_signature(headers["authorization"])
+    parse_prefix = (
+        _parse_header_prefix
+        if len(start) <= _CACHED_PREFIX_LENGTH_MAX
+        else _parse_header_prefix.__wrapped__
+    )
+    access_key, scope, scope_region, signed_headers = parse_prefix(
         start, region, service, "location" in request.query
     )
     if not signature:
@@ -213,7 +221,7 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
         )
     _check_content_sha256(content_sha256)
     _check_signed_headers(request, signed_headers)
-    return Claim(
+    return SigV4Claim(
         access_key,
         scope,
         scope_region,
@@ -229,7 +237,7 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
     )
 
 
-def parse_query(request: S3Request, region: str) -> Claim:
+def parse_query(request: S3Request, region: str) -> SigV4Claim:
     """Parse the SigV4 parameters of a presigned URL.
 
     As in S3, x-amz-content-sha256 need not be signed, because HTTP clients add it themselves.
@@ -264,12 +272,12 @@ def parse_query(request: S3Request, region: str) -> Claim:
             f'Invalid credential date "{scope[:8]}". This date is not the same as X-Amz-Date: '
             f'"{timestamp[:8]}".'
         )
-    expires_seconds = _expires(expires)
+    expires_seconds = _parse_expires(expires)
     in_header = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     content_sha256 = query.get("X-Amz-Content-Sha256", in_header)
     is_signed = "X-Amz-Content-Sha256" in query or "x-amz-content-sha256" in names
     _check_signed_headers(request, (*names, "x-amz-content-sha256"))
-    return Claim(
+    return SigV4Claim(
         access_key,
         scope,
         scope_region,
@@ -304,12 +312,12 @@ def signing_key(secret: str, date: str, region: str, service: str = SERVICE) -> 
 
 
 @lru_cache(maxsize=1024)
-def signer_of(secret: str, date: str, region: str, service: str) -> Signer:
+def get_signer(secret: str, date: str, region: str, service: str) -> Signer:
     """Return the signer for a date, region and service, cached because clients reuse it all day.
 
     The secret is part of the cache key, so a changed secret never yields a stale signer.
     """
-    return signer_with(signing_key(secret, date, region, service))
+    return cached_signer(signing_key(secret, date, region, service))
 
 
 @lru_cache(maxsize=256)
@@ -336,15 +344,15 @@ def canonical_path(raw_path: bytes) -> str:
 
 
 def canonical_query(
-    raw_query: bytes, *, skip_signature: bool, sorts_values: bool = True, escapes_anew: bool = True
+    raw_query: bytes, *, skip_signature: bool, sorts_values: bool = True, reencode: bool = True
 ) -> str:
     """Return the canonical query string: sorted and encoded.
 
     `skip_signature` omits X-Amz-Signature, for presigned URLs. Without `sorts_values`, the values
-    of a repeated name keep their order. Without `escapes_anew`, escaped text is left as sent.
+    of a repeated name keep their order. Without `reencode`, escaped text is left as sent.
     """
     pairs = []
-    encoded = _canonical_word if escapes_anew else _escaped_word
+    encoded = _canonical_component if reencode else _component_as_sent
     for pair in raw_query.decode("latin-1").split("&"):
         if not pair:
             continue
@@ -362,17 +370,17 @@ def _is_escaped(text: str) -> bool:
     return _ESCAPED.fullmatch(text) is not None
 
 
-def _escaped_word(word: str) -> str:
-    return word if _is_escaped(word) else _canonical_word(word)
+def _component_as_sent(word: str) -> str:
+    return word if _is_escaped(word) else _canonical_component(word)
 
 
-def _canonical_word(word: str) -> str:
-    if _CANONICAL_WORD.fullmatch(word) is not None:
+def _canonical_component(word: str) -> str:
+    if _CANONICAL_COMPONENT.fullmatch(word) is not None:
         return word
     return quote(unquote_to_bytes(word.replace("+", " ").encode("latin-1")), safe="-_.~")
 
 
-_AUTHENTICATION_ARGUMENTS: Final = frozenset(
+_AUTHENTICATION_PARAMETERS: Final = frozenset(
     {
         *("x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-expires"),
         *("x-amz-signedheaders", "x-amz-signature", "x-amz-content-sha256", "x-amz-user-agent"),
@@ -400,42 +408,42 @@ def adopt_query_headers(request: S3Request, signed: tuple[str, ...] = ()) -> Non
         or name in _CONDITIONS
         or (
             name.startswith("x-amz-")
-            and name not in _AUTHENTICATION_ARGUMENTS
+            and name not in _AUTHENTICATION_PARAMETERS
             and _CHECKSUM_VALUE.fullmatch(name) is None
         )
     }
-    adopt(request, moved)
+    merge_query_headers(request, moved)
 
 
-def _cut_signature(authorization: str) -> tuple[str, str]:
+def _split_signature(authorization: str) -> tuple[str, str]:
     """Split an Authorization header into (everything before the signature, the signature)."""
     start, mark, signature = authorization.rpartition("Signature=")
     if mark and "," not in signature:
         return start, signature
-    fields = _fields(authorization)
+    fields = _parse_fields(authorization)
     if "Signature" not in fields:
-        raise _lacking(fields)
+        raise _missing_field_error(fields)
     signature = fields.pop("Signature")
     before = "".join([f"{name}={value}, " for name, value in fields.items()])
     return f"{ALGORITHM} {before}", signature
 
 
 @lru_cache(maxsize=1024)
-def _read_start(
-    start: str, region: str, service: str, asks_for_location: bool
+def _parse_header_prefix(
+    start: str, region: str, service: str, is_location_request: bool
 ) -> tuple[str, str, str, tuple[str, ...]]:
     """Parse the part of an Authorization header that precedes the signature.
 
     Return (access key, scope, region, signed headers). The result is cached, because a client sends
     the same text all day. Raises AuthorizationHeaderMalformed or InvalidRequest.
     """
-    fields = _fields(f"{start}Signature=-")
+    fields = _parse_fields(f"{start}Signature=-")
     credential, signed_headers = fields.get("Credential"), fields.get("SignedHeaders")
     if not credential or not signed_headers or fields.get("Signature") != "-":
-        raise _lacking(fields)
+        raise _missing_field_error(fields)
     access_key, scope, scope_region = parse_credential(
         credential,
-        {"location": ""} if asks_for_location else {},
+        {"location": ""} if is_location_request else {},
         region,
         ErrorCode.AUTHORIZATION_HEADER_MALFORMED,
         service,
@@ -443,7 +451,7 @@ def _read_start(
     return access_key, scope, scope_region, _signed_names(signed_headers)
 
 
-def _lacking(fields: Mapping[str, str]) -> S3Error:
+def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
     """Return the error for an Authorization header that lacks one of its three fields."""
     if len(fields) == 3:
         for name in ("Credential", "SignedHeaders", "Signature"):
@@ -460,7 +468,7 @@ def _signed_names(signed_headers: str) -> tuple[str, ...]:
     return names
 
 
-def _fields(authorization: str) -> dict[str, str]:
+def _parse_fields(authorization: str) -> dict[str, str]:
     """Parse the comma-separated `name=value` fields that follow the algorithm."""
     fields: dict[str, str] = {}
     for field in authorization[len(ALGORITHM) :].split(",", 8):
@@ -484,7 +492,7 @@ def parse_credential(
 
     The access key may contain slashes.
     """
-    what = (
+    message_prefix = (
         _MALFORMED
         if code is ErrorCode.AUTHORIZATION_HEADER_MALFORMED
         else "Error parsing the X-Amz-Credential parameter; "
@@ -493,14 +501,14 @@ def parse_credential(
     if len(pieces) != 5 or not pieces[0]:
         raise S3Error(
             code,
-            f'{what}the Credential is mal-formed; expecting "<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/'
+            f'{message_prefix}the Credential is mal-formed; expecting "<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/'
             'aws4_request".',
         )
     access_key, date, scope_region, service, terminator = pieces
     if len(date) != 8 or not date.isdigit() or not date.isascii():
         raise S3Error(
             code,
-            f'{what}incorrect date format "{date}". This date in the credential must be in the '
+            f'{message_prefix}incorrect date format "{date}". This date in the credential must be in the '
             'format "yyyyMMdd".',
         )
     # Clients that do not know a bucket's region sign GetBucketLocation for us-east-1.
@@ -511,19 +519,19 @@ def parse_credential(
     ):
         raise S3Error(
             code,
-            f"{what}the region '{scope_region}' is wrong; expecting '{region}'",
+            f"{message_prefix}the region '{scope_region}' is wrong; expecting '{region}'",
             details={"Region": region},
             headers={BUCKET_REGION: region},
         )
     if service != expected_service:
         raise S3Error(
             code,
-            f'{what}incorrect service "{service}". This endpoint belongs to "{expected_service}".',
+            f'{message_prefix}incorrect service "{service}". This endpoint belongs to "{expected_service}".',
         )
     if terminator != "aws4_request":
         raise S3Error(
             code,
-            f'{what}incorrect terminal "{terminator}". This endpoint uses "aws4_request".',
+            f'{message_prefix}incorrect terminal "{terminator}". This endpoint uses "aws4_request".',
         )
     return access_key, f"{date}/{scope_region}/{service}/aws4_request", scope_region
 
@@ -547,7 +555,7 @@ def _format_timestamp(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 
-def _expires(text: str) -> int:
+def _parse_expires(text: str) -> int:
     if not text.isascii() or not text.isdigit():
         raise _query_error(
             "X-Amz-Expires must be non-negative"
@@ -581,7 +589,9 @@ def _check_content_sha256(value: str) -> None:
 def _check_signed_headers(request: S3Request, signed: tuple[str, ...]) -> None:
     """Raise AccessDenied unless `host` and all x-amz- and replication headers are signed."""
     unsigned = [
-        name for name in request.headers if name.startswith(_TELLING) and name not in signed
+        name
+        for name in request.headers
+        if name.startswith(_MUST_SIGN_PREFIXES) and name not in signed
     ]
     if "host" not in signed:
         unsigned.insert(0, "host")

@@ -12,10 +12,12 @@ _FORBIDDEN: Final = (
     0xFFFE,
     0xFFFF,
 )
-_FIRST_STAND_IN: Final = 0x10FE00
+_FIRST_PLACEHOLDER: Final = 0x10FE00
 """The start of a block of 256 private-use code points that serve as placeholders."""
-_TO_STAND_IN: Final = {code: chr(_FIRST_STAND_IN + (code & 0xFF)) for code in _FORBIDDEN}
-_FROM_STAND_IN: Final = {ord(stand_in): chr(code) for code, stand_in in _TO_STAND_IN.items()}
+_TO_PLACEHOLDER: Final = {code: chr(_FIRST_PLACEHOLDER + (code & 0xFF)) for code in _FORBIDDEN}
+_FROM_PLACEHOLDER: Final = {
+    ord(placeholder): chr(code) for code, placeholder in _TO_PLACEHOLDER.items()
+}
 _TO_REPLACEMENT: Final = dict.fromkeys(_FORBIDDEN, "\ufffd")
 _CHARACTER: Final = re.compile(
     "[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff\U0010fe00-\U0010feff]"
@@ -23,21 +25,21 @@ _CHARACTER: Final = re.compile(
 )
 
 
-def with_stand_ins(text: bytes) -> bytes | None:
+def insert_placeholders(text: bytes) -> bytes | None:
     """Return the document with placeholders substituted for the characters that XML forbids.
 
     Return None if there is nothing to replace or the substitution could not be reversed.
     """
     try:
-        plain = text.decode()
+        decoded = text.decode()
     except UnicodeDecodeError:
         return None
-    if "<![CDATA[" in plain:  # references are literal text inside CDATA
+    if "<![CDATA[" in decoded:  # references are literal text inside CDATA
         return None
-    is_clear, is_changed = True, False
+    is_reversible, is_changed = True, False
 
     def replace(match: re.Match[str]) -> str:
-        nonlocal is_clear, is_changed
+        nonlocal is_reversible, is_changed
         hexadecimal, decimal = match.groups()
         if hexadecimal:
             code = int(hexadecimal, 16)
@@ -45,20 +47,20 @@ def with_stand_ins(text: bytes) -> bytes | None:
             code = int(decimal)
         else:
             code = ord(match[0])
-        is_clear = is_clear and code not in _FROM_STAND_IN
-        stand_in = _TO_STAND_IN.get(code)
-        is_changed = is_changed or stand_in is not None
-        return match[0] if stand_in is None else stand_in
+        is_reversible = is_reversible and code not in _FROM_PLACEHOLDER
+        placeholder = _TO_PLACEHOLDER.get(code)
+        is_changed = is_changed or placeholder is not None
+        return match[0] if placeholder is None else placeholder
 
-    replaced = _CHARACTER.sub(replace, plain)
-    return replaced.encode() if is_clear and is_changed else None
+    replaced = _CHARACTER.sub(replace, decoded)
+    return replaced.encode() if is_reversible and is_changed else None
 
 
-def without_stand_ins(text: str) -> str:
+def restore_placeholders(text: str) -> str:
     """Restore the original characters in text that contains placeholders."""
-    return text.translate(_FROM_STAND_IN)
+    return text.translate(_FROM_PLACEHOLDER)
 
 
-def representable(text: str) -> str:
+def replace_forbidden_characters(text: str) -> str:
     """Replace the characters that XML forbids with U+FFFD."""
     return text.translate(_TO_REPLACEMENT)

@@ -44,7 +44,7 @@ _LOCK: Final = frozenset(
     }
 )
 _NEW_OBJECT: Final = _LOCK | {"x-amz-storage-class", "x-amz-website-redirect-location"}
-_OFFERED: Final = {
+_SUPPORTED_BY_OPERATION: Final = {
     "DeleteObject": frozenset({"x-amz-if-match-last-modified-time", "x-amz-if-match-size"}),
     "PutObject": _NEW_OBJECT,
     "CopyObject": _NEW_OBJECT,
@@ -56,7 +56,7 @@ _OFFERED: Final = {
 """Maps an operation to the restricted headers that it supports."""
 
 
-def refuse_unoffered(
+def reject_unsupported_headers(
     operation_name: str, headers: Mapping[str, str], query: Mapping[str, str]
 ) -> None:
     """Raise NotImplemented for the first header that requests an unsupported feature.
@@ -65,15 +65,19 @@ def refuse_unoffered(
     them into headers. `x-amz-request-payer` is accepted, because nobody is billed.
     """
     if not _ACCEPTED_VALUES.keys().isdisjoint(headers):
-        _refuse(operation_name, headers)
+        _check_headers(operation_name, headers)
     if query and not _ACCEPTED_VALUES.keys().isdisjoint(query):
         # Operations read these only from the headers, so no operation supports them in the query.
-        _refuse("", {name: text for name, text in query.items() if name not in headers})
+        _check_headers("", {name: text for name, text in query.items() if name not in headers})
 
 
-def _refuse(operation_name: str, headers: Mapping[str, str]) -> None:
+def _check_headers(operation_name: str, headers: Mapping[str, str]) -> None:
     for name, accepted in _ACCEPTED_VALUES.items():
         value = headers.get(name)
-        if value is None or value in accepted or name in _OFFERED.get(operation_name, ()):
+        if (
+            value is None
+            or value in accepted
+            or name in _SUPPORTED_BY_OPERATION.get(operation_name, ())
+        ):
             continue
         raise not_implemented_header(name, operation=operation_name)

@@ -21,7 +21,7 @@ from gateway.operations.error_map import to_s3_error
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.message import S3Request
 from gateway.s3.payload import BytesBody, make_payload
-from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
+from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 from ops.canary.bucket import BUCKET, OWNER, CanaryObjects, CanaryTransactions, canary_metadata
 from ops.canary.result import CanaryResult, Step, StepResult
 from ops.config.environment import CANARY_SECONDS
@@ -213,7 +213,7 @@ class Canary:
             request_id="",
             principal=OWNER,
         )
-        request.body = make_payload(headers, BytesBody(data), Verified(UNSIGNED_PAYLOAD))
+        request.body = make_payload(headers, BytesBody(data), VerifiedSignature(UNSIGNED_PAYLOAD))
         body = operation.encode(
             await operation.handle(self._context, operation.decode(request))
         ).body

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from gateway.s3.elements import name_of, parse
+from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
 from gateway.s3.xml import DECLARATION, NAMESPACE, element
 
@@ -60,7 +60,7 @@ def fields_of(text: str, shape: Shape) -> Fields | None:
     if not text.strip():
         return Fields({}, ())
     try:
-        root = parse(text.encode(), shape.root)
+        root = parse_document(text.encode(), shape.root)
     except S3Error:
         return None
     head: list[tuple[str, str]] = []

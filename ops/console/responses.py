@@ -8,7 +8,7 @@ from email.utils import parsedate_to_datetime
 from typing import Any, Final
 from urllib.parse import unquote_plus
 
-from gateway.s3.elements import name_of, parse
+from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
 
 SETTINGS: Final = (
@@ -68,7 +68,7 @@ class Versions:
 
 def buckets_in(body: bytes) -> tuple[tuple[Bucket, ...], str]:
     """Of ListBuckets, with the token of the next page, or ""."""
-    root = parse(body, "ListAllMyBucketsResult")
+    root = parse_document(body, "ListAllMyBucketsResult")
     buckets = tuple(
         Bucket(found["Name"], found["CreationDate"])
         for node in _all(root, "Buckets")
@@ -79,7 +79,7 @@ def buckets_in(body: bytes) -> tuple[tuple[Bucket, ...], str]:
 
 def folder_in(body: bytes) -> Folder:
     """Of ListObjectsV2 with `encoding-type=url`."""
-    root = parse(body, "ListBucketResult")
+    root = parse_document(body, "ListBucketResult")
     return Folder(
         tuple(unquote_plus(_texts(node)["Prefix"]) for node in _all(root, "CommonPrefixes")),
         tuple(_listed(node) for node in _all(root, "Contents")),
@@ -89,7 +89,7 @@ def folder_in(body: bytes) -> Folder:
 
 def flat_versions_in(body: bytes) -> tuple[tuple[Listed, ...], tuple[str, str]]:
     """Of ListObjectVersions: all of them, and the markers of the next page, or two ""."""
-    root = parse(body, "ListVersionsResult")
+    root = parse_document(body, "ListVersionsResult")
     texts = _texts(root)
     following = (
         unquote_plus(texts.get("NextKeyMarker", "")),
@@ -101,7 +101,7 @@ def flat_versions_in(body: bytes) -> tuple[tuple[Listed, ...], tuple[str, str]]:
 def latest_in(body: bytes) -> Folder:
     """Of ListObjectVersions with a delimiter: the latest of each key, delete markers too. The next
     page begins after a key, so that its older versions are passed over."""
-    root = parse(body, "ListVersionsResult")
+    root = parse_document(body, "ListVersionsResult")
     return Folder(
         tuple(unquote_plus(_texts(node)["Prefix"]) for node in _all(root, "CommonPrefixes")),
         tuple(each for each in _versions(root) if each.is_latest),
@@ -111,13 +111,13 @@ def latest_in(body: bytes) -> Folder:
 
 def undeleted_in(body: bytes) -> tuple[tuple[str, str, str], ...]:
     """Of DeleteObjects: what is not deleted, with the code and message of its error."""
-    found = (_texts(node) for node in _all(parse(body, "DeleteResult"), "Error"))
+    found = (_texts(node) for node in _all(parse_document(body, "DeleteResult"), "Error"))
     return tuple((each["Key"], each.get("Code", ""), each.get("Message", "")) for each in found)
 
 
 def part_sizes_in(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
     """Of ListParts: entity tag and size by number, and the marker of the next page, or ""."""
-    root = parse(body, "ListPartsResult")
+    root = parse_document(body, "ListPartsResult")
     texts = _texts(root)
     found = (_texts(node) for node in _all(root, "Part"))
     parts = {int(each["PartNumber"]): (each["ETag"], int(each["Size"])) for each in found}
@@ -127,18 +127,20 @@ def part_sizes_in(body: bytes) -> tuple[dict[int, tuple[str, int]], str]:
 
 def uploads_in(body: bytes) -> tuple[tuple[str, str], ...]:
     """Of ListMultipartUploads: key and id of each."""
-    found = (_texts(node) for node in _all(parse(body, "ListMultipartUploadsResult"), "Upload"))
+    found = (
+        _texts(node) for node in _all(parse_document(body, "ListMultipartUploadsResult"), "Upload")
+    )
     return tuple((unquote_plus(each["Key"]), each["UploadId"]) for each in found)
 
 
 def text_in(body: bytes, name: str, *roots: str) -> str:
     """The text of one element below the root, or ""."""
-    return _texts(parse(body, *roots)).get(name, "")
+    return _texts(parse_document(body, *roots)).get(name, "")
 
 
 def versions_in(body: bytes, key: str) -> Versions:
     """Of ListObjectVersions: those of this very key."""
-    root = parse(body, "ListVersionsResult")
+    root = parse_document(body, "ListVersionsResult")
     texts = _texts(root)
     is_more = unquote_plus(texts.get("NextKeyMarker", "")) == key
     return Versions(
@@ -151,14 +153,14 @@ def tags_in(body: bytes) -> tuple[tuple[str, str], ...]:
     """Of GetObjectTagging."""
     return tuple(
         (found["Key"], found["Value"])
-        for node in _all(parse(body, "Tagging"), "TagSet")
+        for node in _all(parse_document(body, "Tagging"), "TagSet")
         for found in map(_texts, _all(node, "Tag"))
     )
 
 
 def versioning_in(body: bytes) -> str:
     """Of GetBucketVersioning: Enabled, Suspended, or "" when it never was."""
-    return _texts(parse(body, "VersioningConfiguration")).get("Status", "")
+    return _texts(parse_document(body, "VersioningConfiguration")).get("Status", "")
 
 
 def setting_in(body: bytes) -> str:
@@ -186,7 +188,7 @@ def setting_in(body: bytes) -> str:
 
 def result_in(body: bytes, action: str) -> dict[str, Any]:
     """Of an action of IAM: structures as dictionaries, lists of members as lists."""
-    result = next(_all(parse(body, f"{action}Response"), f"{action}Result"), ())
+    result = next(_all(parse_document(body, f"{action}Response"), f"{action}Result"), ())
     return {name_of(child): _structure(child) for child in result}
 
 
@@ -201,7 +203,7 @@ def _structure(node: Any) -> Any:
 def refusal_in(body: bytes) -> tuple[str, str]:
     """The code and message of an error of S3 or IAM; both "" when it is none."""
     try:
-        root = parse(body, "Error", "ErrorResponse")
+        root = parse_document(body, "Error", "ErrorResponse")
     except S3Error:
         return "", ""
     found = _texts(next(_all(root, "Error"), root))

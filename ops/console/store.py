@@ -9,7 +9,7 @@ from urllib.parse import urlencode, urlsplit
 
 from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed, S3Client, presigned_url
 from gateway.s3.errors import S3Error
-from gateway.s3.signing import Signatory
+from gateway.s3.signing import SigningCredentials
 from gateway.s3.xml import document, element
 from ops.admin.api.server import REGION as ADMIN_REGION
 from ops.console import responses as answers
@@ -91,7 +91,7 @@ class Store:
         self._host = host
         self._session = session
         self._clock = clock
-        self._signatory = Signatory(
+        self._signatory = SigningCredentials(
             session.access_key, session.secret_key, place.region, session.token
         )
         self._s3 = self._client(place.endpoint, self._signatory)
@@ -100,7 +100,7 @@ class Store:
         """After the last call."""
         self._s3.close()
 
-    def _client(self, url: str, signatory: Signatory) -> S3Client:
+    def _client(self, url: str, signatory: SigningCredentials) -> S3Client:
         return S3Client(
             url,
             signatory,

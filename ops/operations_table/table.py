@@ -3,14 +3,18 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from gateway.operation import Resource
+from gateway.operation import ResourceKind
 from gateway.operations.registry import OPERATIONS
 from gateway.unsupported_operations import UNSUPPORTED
 
 PAGE = Path("ops/docs/s3-operations.md")
 BEGIN = "<!-- operations: written by python -m ops.operations_table -->"
 END = "<!-- operations end -->"
-_TITLES = {Resource.SERVICE: "Account", Resource.BUCKET: "Buckets", Resource.OBJECT: "Objects"}
+_TITLES = {
+    ResourceKind.SERVICE: "Account",
+    ResourceKind.BUCKET: "Buckets",
+    ResourceKind.OBJECT: "Objects",
+}
 
 
 def operations_table() -> str:
@@ -18,7 +22,7 @@ def operations_table() -> str:
     return "\n\n".join("\n".join(_section(resource)) for resource in _TITLES)
 
 
-def _section(resource: Resource) -> Iterator[str]:
+def _section(resource: ResourceKind) -> Iterator[str]:
     offered = {row.name: row.permission for row in OPERATIONS if row.match.resource is resource}
     missing = {row.name for row in UNSUPPORTED if row.match.resource is resource} - offered.keys()
     yield from (f"## {_TITLES[resource]}", "", "| operation | policy action |", "|---|---|")

@@ -19,7 +19,7 @@ from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.metrics import DriveReads, RequestCounts
 from gateway.operations.registry import OPERATIONS
-from gateway.website import WebsitePort
+from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_at_signal
 from ops.runtime.process_metrics import PROCESS_VERB, ProcessWatch
@@ -61,7 +61,7 @@ async def run_worker(
     await control.listen_unix(settings.worker_socket(settings.number), replaces=True)
 
     def finished(request: HttpRequest) -> None:
-        gateway.finished(request)
+        gateway.record_metrics(request)
         bucket_logs.write(request)
         if access_log is not None:
             access_log.write(request)
@@ -97,7 +97,7 @@ async def run_worker(
     started, websites_started = asyncio.Event(), asyncio.Event()
     ports = [served(settings.listen_fd, gateway, started, _neighbours(settings))]
     if settings.website_fd >= 0:
-        websites = WebsitePort(context, domains=settings.domains)
+        websites = WebsiteEndpoint(context, domains=settings.domains)
         ports.append(served(settings.website_fd, websites, websites_started))
     serving = asyncio.gather(*ports)
     announce = asyncio.create_task(_announce(started, ready))

@@ -300,7 +300,7 @@ async def measure(
     access_log = AccessLog(log, clock=clients.clock)
 
     def finished(request: HttpRequest) -> None:
-        gateway.finished(request)
+        gateway.record_metrics(request)
         access_log.write(request)
 
     service = WorkerState(

@@ -6,17 +6,22 @@ import pytest
 from botocore.session import get_session
 
 from gateway.domain.access import OF_OBJECTS
-from gateway.operation import Match, Resource
+from gateway.operation import ResourceKind, RouteMatch
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.unsupported_headers import _ACCEPTED_VALUES
-from gateway.unsupported_operations import ALIASES, ELSEWHERE, UNSUPPORTED, UnsupportedOperation
+from gateway.unsupported_operations import (
+    ALIASES,
+    OTHER_ENDPOINT_OPERATIONS,
+    UNSUPPORTED,
+    UnsupportedOperation,
+)
 
 MODEL = get_session().get_service_model("s3")
 NOT_IN_THE_MODEL = {"PostObject", "ListenNotification", "ListenBucketNotification"}
 """Browsers send the first, MinIO's clients the others."""
 
 
-def offered() -> dict[str, Match]:
+def offered() -> dict[str, RouteMatch]:
     return {
         operation.name: operation.match
         for operation in OPERATIONS
@@ -24,12 +29,12 @@ def offered() -> dict[str, Match]:
     }
 
 
-def model_match(name: str) -> tuple[str, Resource, set[str]]:
+def model_match(name: str) -> tuple[str, ResourceKind, set[str]]:
     """Method, resource, and the subresources of the request URI in the model."""
     http = MODEL.operation_model(name).http
     path, _, query = re.sub(r"\{[^}]*\}", "x", http["requestUri"]).partition("?")
     depth = len([piece for piece in path.split("/") if piece])
-    resource = (Resource.SERVICE, Resource.BUCKET, Resource.OBJECT)[depth]
+    resource = (ResourceKind.SERVICE, ResourceKind.BUCKET, ResourceKind.OBJECT)[depth]
     return http["method"], resource, {part for part in query.split("&") if part}
 
 
@@ -46,7 +51,7 @@ def required_arguments(name: str) -> set[str]:
 
 def test_every_operation_is_offered_or_unsupported() -> None:
     rows = {row.name for row in UNSUPPORTED}
-    names = set(MODEL.operation_names) - ELSEWHERE - set(ALIASES)
+    names = set(MODEL.operation_names) - OTHER_ENDPOINT_OPERATIONS - set(ALIASES)
     assert names - rows - set(offered()) == set()
     assert rows - names == set(), "rows that S3 does not have"
     assert set(ALIASES.values()) <= rows | set(offered())
@@ -119,5 +124,5 @@ def test_an_object_that_is_missing_is_told_only_to_those_who_may_list() -> None:
         *("s3:PutObject", "s3:DeleteObject"),
         *("s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"),
     }
-    actions = {row.permission for row in OPERATIONS if row.match.resource is Resource.OBJECT}
+    actions = {row.permission for row in OPERATIONS if row.match.resource is ResourceKind.OBJECT}
     assert actions - OF_OBJECTS - makes_or_ends_it == set()

@@ -10,7 +10,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from gateway.s3.headers import encoded_words
+from gateway.s3.headers import encode_rfc2047
 from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
 from tests.support.store_process import StoreProcess
 
@@ -80,7 +80,7 @@ def test_a_file_is_stored_under_the_form_s_key(
     assert headers["etag"] == got["ETag"]
     assert headers["location"] == f"{store.endpoint}/{bucket}/user/photo.jpg"
     assert (got["ContentType"], got["CacheControl"]) == ("image/jpeg", "no-store")
-    assert got["Metadata"]["name"] == encoded_words("photo.jpg é".encode().decode("latin-1"))
+    assert got["Metadata"]["name"] == encode_rfc2047("photo.jpg é".encode().decode("latin-1"))
 
 
 def test_the_answer_is_what_the_form_asks_for(store: StoreProcess, s3: Any, bucket: str) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 import uvloop
 
 from gateway.http_client.s3_client import S3Client
-from gateway.s3.signing import Signatory
+from gateway.s3.signing import SigningCredentials
 from placement.runtime.clock import SystemClock
 from tests.support.store_process import StoreProcess
 
@@ -23,7 +23,7 @@ KEYS = (
 
 def asked(store: StoreProcess, scene: Callable[[S3Client], Awaitable[None]]) -> None:
     async def run() -> None:
-        signatory = Signatory(*store.credentials, "us-east-1")
+        signatory = SigningCredentials(*store.credentials, "us-east-1")
         client = S3Client(store.endpoint, signatory, SystemClock())
         try:
             await scene(client)
@@ -106,7 +106,7 @@ def test_parts_are_put_together(store: StoreProcess, s3: Any, bucket: str) -> No
 
 def test_who_signs_with_another_secret_is_refused_before_the_body(store: StoreProcess) -> None:
     async def run() -> None:
-        signatory = Signatory(store.credentials[0], "another", "us-east-1")
+        signatory = SigningCredentials(store.credentials[0], "another", "us-east-1")
         client = S3Client(store.endpoint, signatory, SystemClock())
         answer = await client.ask("PUT", "b", "k", body=mebibytes(20), size_bytes=20 * MEBIBYTE)
         assert answer.status == 403

@@ -27,7 +27,7 @@ from gateway.iam.request_form import read_form as read_iam_form
 from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
 from gateway.operations.buckets.website import website_fields, website_of
 from gateway.operations.objects.post_object import form_fields, header_fields
-from gateway.s3.addressing import locate, parse_query, split_target
+from gateway.s3.addressing import parse_address, parse_query, split_target
 from gateway.s3.authentication import parse_claim
 from gateway.s3.chunked import ChunkedDecoder
 from gateway.s3.documents import access as access_documents
@@ -38,7 +38,7 @@ from gateway.s3.documents import lock as lock_documents
 from gateway.s3.documents import requests as documents
 from gateway.s3.documents import website as website_documents
 from gateway.s3.errors import ErrorCode, S3Error, render_error
-from gateway.s3.form import boundary_of, read_form
+from gateway.s3.form import parse_boundary, read_form
 from gateway.s3.message import S3Request
 from gateway.s3.payload import BytesBody, make_payload
 from gateway.s3.post_policy import BUCKET_FIELD, parse_policy
@@ -47,7 +47,7 @@ from gateway.s3.signature import (
     STREAMING_SIGNED,
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
-    Verified,
+    VerifiedSignature,
 )
 from tests.fuzz import seeds
 from tests.support.doubles.post_forms import PlainBody
@@ -177,7 +177,7 @@ def _chunked(data: bytes) -> None:
         _http_chunked(wire, 1 + kind // 4)
         return
     forms = (STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER)
-    verified = Verified(
+    verified = VerifiedSignature(
         forms[kind % 4], True, b"k" * 32, "0" * 64, "20231114T221320Z", "20231114/us-east-1/s3"
     )
     trailer = None if kind % 4 == 0 else "x-amz-checksum-crc32"
@@ -209,7 +209,7 @@ def _post_form(data: bytes) -> None:
 
 
 async def _post(data: bytes) -> None:
-    boundary = boundary_of(f"multipart/form-data; boundary={seeds.BOUNDARY}")
+    boundary = parse_boundary(f"multipart/form-data; boundary={seeds.BOUNDARY}")
     parser, file = await read_form(PlainBody(data), boundary)
     buffer = memoryview(bytearray(512))
     read_bytes = 0
@@ -226,7 +226,7 @@ async def _post(data: bytes) -> None:
 
 def _post_policy(text: str, fields: dict[str, str]) -> None:
     policy = parse_policy(text)
-    policy.demand({**fields, BUCKET_FIELD: "bucket"}, NOW_SECONDS * 1000)
+    policy.check({**fields, BUCKET_FIELD: "bucket"}, NOW_SECONDS * 1000)
 
 
 def _post_document(data: bytes) -> None:
@@ -239,7 +239,7 @@ def _request(data: bytes) -> None:
     head = HeadParser(_HEADERS_MAX).parse(data + b"\r\n\r\n")
     raw_path, raw_query = split_target(head.target)
     host = head.headers.get("host", "")
-    address = locate(raw_path, host, ("s3.test",))
+    address = parse_address(raw_path, host, ("s3.test",))
     request = S3Request(
         method=head.method,
         bucket=address.bucket,
@@ -261,9 +261,9 @@ def _request(data: bytes) -> None:
         _answer(error)
         # What came before the signature did not hold; the payload's headers are read all the same.
         form = head.headers.get("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
-        verified = Verified(form, form.startswith("STREAMING-"), b"k" * 32)
+        verified = VerifiedSignature(form, form.startswith("STREAMING-"), b"k" * 32)
         if verified.content_sha256 not in (STREAMING_SIGNED, STREAMING_UNSIGNED_TRAILER):
-            verified = Verified("UNSIGNED-PAYLOAD")
+            verified = VerifiedSignature("UNSIGNED-PAYLOAD")
     make_payload(head.headers, BytesBody(b""), verified)
 
 

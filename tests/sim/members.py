@@ -11,9 +11,9 @@ from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
 from gateway.objects.topology import Topology
 from gateway.operations.registry import OPERATIONS
-from gateway.s3.authentication import Claim
+from gateway.s3.authentication import SignatureClaim
 from gateway.s3.message import Principal, S3Request
-from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
+from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 from ops.processes.keeper_command import LedDuties
 from ops.processes.node.drives import UNASSIGNED_SLOT
 from ops.processes.node.process import _register, _tell_until
@@ -198,10 +198,12 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
 class _Trusting(Gateway):
     """The pipeline without signatures: everybody is the owner."""
 
-    def _authenticate(self, request: S3Request, http: HttpRequest) -> Verified | Claim | None:
+    def _authenticate(
+        self, request: S3Request, http: HttpRequest
+    ) -> VerifiedSignature | SignatureClaim | None:
         http.access_key = OWNER.access_key
         request.principal = OWNER
-        return Verified(UNSIGNED_PAYLOAD)
+        return VerifiedSignature(UNSIGNED_PAYLOAD)
 
 
 class GatewayLife:

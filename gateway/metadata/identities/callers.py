@@ -12,7 +12,7 @@ from gateway.metadata import keys
 from gateway.metadata.identities.policies import stored_identity_policy
 from gateway.metadata.identities.records import IamRecord, SessionRecord
 from gateway.metadata.records import AccountRecord, decode
-from gateway.s3.message import Principal, Session
+from gateway.s3.message import Principal, PrincipalSession
 from placement.metastore.interface import Metastore
 
 _FORBIDS_ALL: Final = (DENY_ALL_OF_IDENTITY,)
@@ -54,7 +54,7 @@ async def entity_principal(
         user_path=record.path,
         policies=await _policies(metastore, account.account_id, record),
         # A role has no name of its own as a user: it is plain nowhere.
-        session=None if is_user else Session(_arn(account.account_id, record), 0, "-"),
+        session=None if is_user else PrincipalSession(_arn(account.account_id, record), 0, "-"),
         tags=record.tags,
         written_arn=record.written_arn,
     )
@@ -71,31 +71,33 @@ async def session_principal(
     expires_ms, times = session.expires_ms, (session.issued_ms, session.ends_ms)
     if not session.entity_id:
         root = root_principal(account, access_key)
-        return _with_session(root, Session(root.arn, expires_ms, "", None, *times))
+        return _with_session(root, PrincipalSession(root.arn, expires_ms, "", None, *times))
     found = await entity_principal(metastore, account, access_key, session.entity_id)
     if found is None:
         return None
     policy = stored_identity_policy(session.policy) if session.policy else None
     if found.user:
-        return _with_session(found, Session(found.arn, expires_ms, "", policy, *times))
+        return _with_session(found, PrincipalSession(found.arn, expires_ms, "", policy, *times))
     role_arn = found.arn
     name = role_arn.rpartition("/")[2]
     arn = iam.session_arn(account.account_id, name, session.name)
     return _with_session(
         found,
-        Session(arn, expires_ms, role_arn, policy, *times),
+        PrincipalSession(arn, expires_ms, role_arn, policy, *times),
         user_id=f"{session.entity_id}:{session.name}",
     )
 
 
-def _with_session(principal: Principal, session: Session, *, user_id: str = "") -> Principal:
+def _with_session(
+    principal: Principal, session: PrincipalSession, *, user_id: str = ""
+) -> Principal:
     """Who asks by that session. What only the root itself may do, its sessions may not."""
     return msgspec.structs.replace(
         principal,
         session=session,
         user_id=user_id or principal.user_id,
         is_root=False,
-        plain_account="",
+        fast_path_account="",
     )
 
 

@@ -12,7 +12,7 @@ from gateway.metadata.errors import SealBroken
 from gateway.metadata.identities.credentials import Credentials
 from gateway.metadata.identities.records import SessionRecord
 from gateway.metadata.records import RecordError, decode, encode
-from gateway.s3.authentication import TEMPORARY
+from gateway.s3.authentication import TEMPORARY_KEY_PREFIX
 
 TOKEN_LENGTH_MAX = 8192
 
@@ -47,7 +47,10 @@ class Sessions:
     ) -> NewSession:
         """Credentials for the root, a user or a role of an account. `policy` is packed; `ends_ms`, if not
         0, is when they end at the latest, and all that is got by them."""
-        access_key, secret = self._credentials.access_key(TEMPORARY), self._credentials.secret()
+        access_key, secret = (
+            self._credentials.access_key(TEMPORARY_KEY_PREFIX),
+            self._credentials.secret(),
+        )
         issued_ms = self._credentials.now_ms()
         expires_ms = issued_ms + lifetime_seconds * 1000
         expires_ms = min(expires_ms, ends_ms or expires_ms)

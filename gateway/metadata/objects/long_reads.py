@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord
-from gateway.s3.message import Buffer, Stream
+from gateway.s3.message import Buffer, ResponseStream
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn
 from placement.runtime.clock import Clock
@@ -49,7 +49,7 @@ class Reading:
 class HeldStream:
     """A stream of an object that is kept until it has ended."""
 
-    def __init__(self, stream: Stream, reading: Reading) -> None:
+    def __init__(self, stream: ResponseStream, reading: Reading) -> None:
         self.size_bytes = stream.size_bytes
         self._stream = stream
         self._reading = reading
@@ -78,15 +78,15 @@ class LongReads:
         self._task: asyncio.Task[None] | None = None
 
     async def held(
-        self, record: ObjectRecord, opening: Callable[[], Awaitable[bytes | Stream]]
-    ) -> bytes | Stream:
+        self, record: ObjectRecord, opening: Callable[[], Awaitable[bytes | ResponseStream]]
+    ) -> bytes | ResponseStream:
         """What `opening` answers with the bytes of a record that was just read; a stream is kept readable
         until its end."""
         reading = Reading(record.group, record.size_bytes, self._clock.monotonic())
         self._reads.append(weakref.ref(reading))
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._watch())
-        found: bytes | Stream = b""
+        found: bytes | ResponseStream = b""
         try:
             found = await opening()
         finally:

@@ -6,9 +6,9 @@ import msgspec
 
 from gateway.context import Context
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
-from gateway.s3.documents.fixed import SUSPENDED, asks_for_acceleration
+from gateway.s3.documents.fixed import SUSPENDED, enables_acceleration
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
@@ -24,7 +24,7 @@ class SetAcceleration:
 
 
 def _decode_put(request: S3Request) -> SetAcceleration:
-    return SetAcceleration(bucket_named(request), asks_for_acceleration(request.document))
+    return SetAcceleration(bucket_named(request), enables_acceleration(request.document))
 
 
 async def _set(context: Context, asked: SetAcceleration) -> None:
@@ -53,7 +53,7 @@ def _encode(suspended: bool) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketAccelerateConfiguration",
-        match=Match("PUT", Resource.BUCKET, ("accelerate",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("accelerate",)),
         permission="s3:PutAccelerateConfiguration",
         decode=_decode_put,
         handle=_set,
@@ -62,7 +62,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketAccelerateConfiguration",
-        match=Match("GET", Resource.BUCKET, ("accelerate",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("accelerate",)),
         permission="s3:GetAccelerateConfiguration",
         decode=bucket_named,
         handle=_get,

@@ -8,18 +8,18 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.context import Context
-from gateway.delivery_permissions import LOGGING, demand_target
+from gateway.delivery_permissions import LOGGING_SERVICE, require_delivery_permission
 from gateway.domain.bucket_logging import LoggingTarget
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
     find_bucket,
     set_in_bucket,
 )
-from gateway.s3.documents.logging import Fields, logging_elements, parse_logging
+from gateway.s3.documents.logging import LoggingFields, logging_elements, parse_logging
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
@@ -31,7 +31,7 @@ class SetLogging:
     """Input of put; `target` None switches it off."""
 
     named: BucketNamed
-    target: Fields | None
+    target: LoggingFields | None
 
 
 def _decode_put(request: S3Request) -> SetLogging:
@@ -43,7 +43,9 @@ async def _set(context: Context, asked: SetLogging) -> None:
     target = None if asked.target is None else LoggingTarget(**asked.target)
     if target is not None:
         there = await _target(context, entry.record.owner, target.bucket)
-        demand_target(asked.named.principal, LOGGING, entry, there, target.prefix)
+        require_delivery_permission(
+            asked.named.principal, LOGGING_SERVICE, entry, there, target.prefix
+        )
 
     await set_in_bucket(context, asked.named, logging=target)
 
@@ -79,7 +81,7 @@ def _encode(target: LoggingTarget | None) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketLogging",
-        match=Match("PUT", Resource.BUCKET, ("logging",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("logging",)),
         permission="s3:PutBucketLogging",
         decode=_decode_put,
         handle=_set,
@@ -88,7 +90,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketLogging",
-        match=Match("GET", Resource.BUCKET, ("logging",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("logging",)),
         permission="s3:GetBucketLogging",
         decode=bucket_named,
         handle=_get,

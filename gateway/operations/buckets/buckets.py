@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from gateway.authorization import demand_service_too
+from gateway.authorization import require_service_action
 from gateway.context import Context
 from gateway.domain.access import ENFORCED, OWNERSHIPS
 from gateway.domain.replication import REPLICA_HEADER
@@ -11,7 +11,7 @@ from gateway.domain.tags import BUCKET_TAGS_MAX, Tags, check_tags
 from gateway.metadata.buckets.buckets import OwnedBuckets
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketOwned
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import AclAsked, Person, acl_asked, person_element, resolve
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
 from gateway.operations.continuation_tokens import name_before, token_after
@@ -70,7 +70,7 @@ def _decode_list_buckets(request: S3Request) -> ListBucketsInput:
                 "max-buckets", text, "Argument max-buckets must be an integer between 1 and 10000"
             )
     return ListBucketsInput(
-        principal=principal_of(request),
+        principal=get_principal(request),
         prefix=query.get("prefix", ""),
         after=name_before(query.get("continuation-token", "")),
         region=query.get("bucket-region") or None,
@@ -146,13 +146,13 @@ def _decode_create_bucket(request: S3Request) -> CreateBucketInput:
     if ownership == ENFORCED and asked_acl is not None and asked_acl.canned != PRIVATE:
         raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
     configuration = parse_create_bucket(request.document)
-    if configuration.unoffered:
+    if configuration.unsupported:
         raise S3Error(
-            ErrorCode.NOT_IMPLEMENTED, details={"Element": ",".join(configuration.unoffered)}
+            ErrorCode.NOT_IMPLEMENTED, details={"Element": ",".join(configuration.unsupported)}
         )
     return CreateBucketInput(
         request.bucket,
-        principal_of(request),
+        get_principal(request),
         configuration.location_constraint,
         check_tags(configuration.tags, count_max=BUCKET_TAGS_MAX),
         request.headers.get(_OBJECT_LOCK, "").lower() == "true",
@@ -163,10 +163,10 @@ def _decode_create_bucket(request: S3Request) -> CreateBucketInput:
 
 
 async def _create_bucket(context: Context, asked: CreateBucketInput) -> str:
-    demand_service_too(asked.principal, _CREATE)
+    require_service_action(asked.principal, _CREATE)
     _check_location(asked.location, context.region)
     for action in _needed_besides(asked):
-        demand_service_too(asked.principal, action)
+        require_service_action(asked.principal, action)
     owner = asked.principal.account_id
     namespace = regional_namespace(asked.bucket)
     if namespace != (owner, context.region) and (asked.regional or namespace is not None):
@@ -271,7 +271,7 @@ def _encode_location(entry: BucketEntry) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="ListBuckets",
-        match=Match("GET", Resource.SERVICE),
+        match=RouteMatch("GET", ResourceKind.SERVICE),
         permission="s3:ListAllMyBuckets",
         decode=_decode_list_buckets,
         handle=_list_buckets,
@@ -279,17 +279,17 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="CreateBucket",
-        match=Match("PUT", Resource.BUCKET),
+        match=RouteMatch("PUT", ResourceKind.BUCKET),
         permission=_CREATE,
         decode=_decode_create_bucket,
         handle=_create_bucket,
         encode=_encode_created,
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
-        document_is_judged=True,
+        authorize_after_body=True,
     ),
     Operation(
         name="HeadBucket",
-        match=Match("HEAD", Resource.BUCKET),
+        match=RouteMatch("HEAD", ResourceKind.BUCKET),
         permission="s3:ListBucket",
         decode=bucket_named,
         handle=_head,
@@ -297,7 +297,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucket",
-        match=Match("DELETE", Resource.BUCKET),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET),
         permission="s3:DeleteBucket",
         decode=bucket_named,
         handle=_delete_bucket,
@@ -305,7 +305,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketLocation",
-        match=Match("GET", Resource.BUCKET, ("location",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("location",)),
         permission="s3:GetBucketLocation",
         decode=bucket_named,
         handle=find_bucket,

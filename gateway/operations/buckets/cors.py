@@ -15,7 +15,7 @@ from gateway.domain.cors import (
 )
 from gateway.metadata.buckets.cors import pack_cors
 from gateway.metadata.errors import MetadataError, NoSuchBucket
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -27,7 +27,7 @@ from gateway.s3.documents.cors import (
     CORS_DOCUMENT_LIMIT_BYTES,
     HEADER_NAME,
     METHODS,
-    WantedRule,
+    CorsRuleDocument,
     parse_cors,
     rule_element,
 )
@@ -69,7 +69,7 @@ async def _get(context: Context, asked: BucketNamed) -> CorsRules:
 
 
 def _encode(rules: CorsRules) -> S3Response:
-    shown = [rule_element(WantedRule(**msgspec.structs.asdict(rule))) for rule in rules]
+    shown = [rule_element(CorsRuleDocument(**msgspec.structs.asdict(rule))) for rule in rules]
     return xml_response("CORSConfiguration", shown)
 
 
@@ -143,7 +143,7 @@ async def headers_of_answer(
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketCors",
-        match=Match("PUT", Resource.BUCKET, ("cors",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("cors",)),
         permission="s3:PutBucketCORS",
         decode=_decode_put,
         handle=_set,
@@ -152,7 +152,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketCors",
-        match=Match("GET", Resource.BUCKET, ("cors",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("cors",)),
         permission="s3:GetBucketCORS",
         decode=bucket_named,
         handle=_get,
@@ -160,7 +160,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketCors",
-        match=Match("DELETE", Resource.BUCKET, ("cors",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("cors",)),
         permission="s3:PutBucketCORS",
         decode=lambda request: SetCors(bucket_named(request)),
         handle=_set,

@@ -7,7 +7,7 @@ Source: S3 API Reference, ListBucketMetricsConfigurations and the others.
 from typing import Final, NamedTuple
 
 from gateway.context import Context
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Response
@@ -47,7 +47,7 @@ def _operations_of(family: _Family) -> tuple[AnyOperation, ...]:
     return (
         Operation(
             name=f"ListBucket{name}Configurations",
-            match=Match("GET", Resource.BUCKET, (argument,)),
+            match=RouteMatch("GET", ResourceKind.BUCKET, (argument,)),
             permission=f"s3:Get{name}Configuration",
             decode=bucket_named,
             handle=find_bucket,
@@ -55,7 +55,7 @@ def _operations_of(family: _Family) -> tuple[AnyOperation, ...]:
         ),
         Operation(
             name=f"GetBucket{name}Configuration",
-            match=Match("GET", Resource.BUCKET, (argument, "id")),
+            match=RouteMatch("GET", ResourceKind.BUCKET, (argument, "id")),
             permission=f"s3:Get{name}Configuration",
             decode=bucket_named,
             handle=_find,
@@ -63,7 +63,7 @@ def _operations_of(family: _Family) -> tuple[AnyOperation, ...]:
         ),
         Operation(
             name=f"DeleteBucket{name}Configuration",
-            match=Match("DELETE", Resource.BUCKET, (argument,)),
+            match=RouteMatch("DELETE", ResourceKind.BUCKET, (argument,)),
             permission=f"s3:Put{name}Configuration",
             decode=bucket_named,
             handle=_find,

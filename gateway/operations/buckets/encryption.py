@@ -6,7 +6,7 @@ from gateway.context import Context
 from gateway.domain.encryption import default_rule
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketEncryption
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -14,7 +14,7 @@ from gateway.operations.bucket_settings import (
     set_in_bucket,
 )
 from gateway.operations.objects.encryption import rule_of
-from gateway.s3.documents.encryption import EncryptionRule, parse_encryption
+from gateway.s3.documents.encryption import EncryptionRuleDocument, parse_encryption
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
@@ -26,7 +26,7 @@ class PutEncryption:
     """Input of PutBucketEncryption."""
 
     named: BucketNamed
-    rule: EncryptionRule
+    rule: EncryptionRuleDocument
 
 
 def _decode_put(request: S3Request) -> PutEncryption:
@@ -88,7 +88,7 @@ def _gone(_: None) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketEncryption",
-        match=Match("PUT", Resource.BUCKET, query=("encryption",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, query=("encryption",)),
         permission="s3:PutEncryptionConfiguration",
         decode=_decode_put,
         handle=_put,
@@ -97,7 +97,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketEncryption",
-        match=Match("GET", Resource.BUCKET, query=("encryption",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, query=("encryption",)),
         permission="s3:GetEncryptionConfiguration",
         decode=bucket_named,
         handle=_get,
@@ -105,7 +105,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketEncryption",
-        match=Match("DELETE", Resource.BUCKET, query=("encryption",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, query=("encryption",)),
         permission="s3:PutEncryptionConfiguration",
         decode=bucket_named,
         handle=_delete,

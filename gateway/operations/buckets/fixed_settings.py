@@ -4,13 +4,13 @@ from dataclasses import dataclass
 
 from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
 from gateway.s3.documents.fixed import (
     BUCKET_OWNER,
     DISABLED,
-    asks_for_access_by_tags,
-    asks_for_requester_pays,
+    enables_abac,
+    enables_requester_pays,
 )
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
@@ -35,12 +35,12 @@ class SetFixed:
 
 
 def _decode_payer(request: S3Request) -> SetFixed:
-    asks = asks_for_requester_pays(request.document)
+    asks = enables_requester_pays(request.document)
     return SetFixed(bucket_named(request), "That requesters pay" if asks else "")
 
 
 def _decode_access_by_tags(request: S3Request) -> SetFixed:
-    asks = asks_for_access_by_tags(request.document)
+    asks = enables_abac(request.document)
     return SetFixed(bucket_named(request), "Access by a bucket's tags" if asks else "")
 
 
@@ -55,7 +55,7 @@ async def _set(context: Context, asked: SetFixed) -> None:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="GetBucketRequestPayment",
-        match=Match("GET", Resource.BUCKET, ("requestPayment",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("requestPayment",)),
         permission="s3:GetBucketRequestPayment",
         decode=bucket_named,
         handle=find_bucket,
@@ -63,7 +63,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutBucketRequestPayment",
-        match=Match("PUT", Resource.BUCKET, ("requestPayment",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("requestPayment",)),
         permission="s3:PutBucketRequestPayment",
         decode=_decode_payer,
         handle=_set,
@@ -72,7 +72,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketAbac",
-        match=Match("GET", Resource.BUCKET, ("abac",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("abac",)),
         permission="s3:GetBucketAbac",
         decode=bucket_named,
         handle=find_bucket,
@@ -80,7 +80,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutBucketAbac",
-        match=Match("PUT", Resource.BUCKET, ("abac",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("abac",)),
         permission="s3:PutBucketAbac",
         decode=_decode_access_by_tags,
         handle=_set,

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from gateway.context import Context
-from gateway.delivery_permissions import INVENTORY, demand_target
+from gateway.delivery_permissions import INVENTORY_SERVICE, require_delivery_permission
 from gateway.domain.bucket_inventory import (
     OPTIONAL_FIELDS,
     InventoryRule,
@@ -24,10 +24,10 @@ from gateway.metadata.buckets.inventories import (
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
 from gateway.operations.continuation_tokens import name_before, token_after
-from gateway.s3.documents.inventory import Fields, inventory_elements, parse_inventory
+from gateway.s3.documents.inventory import InventoryFields, inventory_elements, parse_inventory
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import S3Request, S3Response
@@ -43,7 +43,7 @@ class SetInventory:
     """Input of put."""
 
     named: BucketNamed
-    configuration: Fields
+    configuration: InventoryFields
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +89,7 @@ async def _put(context: Context, asked: SetInventory) -> None:
     rule = InventoryRule(**asked.configuration)
     there = await _destination(context, entry.record.owner, rule)
     key = f"{reports_prefix(rule, entry.name)}/"
-    demand_target(asked.named.principal, INVENTORY, entry, there, key)
+    require_delivery_permission(asked.named.principal, INVENTORY_SERVICE, entry, there, key)
 
     def change(record: BucketRecord) -> BucketRecord:
         rules = stored_inventories(record.inventories, entry.name)
@@ -177,17 +177,17 @@ def _encode_list(page: Inventories) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketInventoryConfiguration",
-        match=Match("PUT", Resource.BUCKET, ("inventory",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("inventory",)),
         permission="s3:PutInventoryConfiguration",
         decode=_decode_put,
         handle=_put,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
-        document_is_judged=True,
+        authorize_after_body=True,
     ),
     Operation(
         name="GetBucketInventoryConfiguration",
-        match=Match("GET", Resource.BUCKET, ("inventory", "id")),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("inventory", "id")),
         permission="s3:GetInventoryConfiguration",
         decode=_decode_named,
         handle=_get,
@@ -195,7 +195,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketInventoryConfiguration",
-        match=Match("DELETE", Resource.BUCKET, ("inventory",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("inventory",)),
         permission="s3:PutInventoryConfiguration",
         decode=_decode_named,
         handle=_delete,
@@ -203,7 +203,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="ListBucketInventoryConfigurations",
-        match=Match("GET", Resource.BUCKET, ("inventory",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("inventory",)),
         permission="s3:GetInventoryConfiguration",
         decode=_decode_list,
         handle=_list,

@@ -9,7 +9,7 @@ from gateway.domain.lifecycle import LifecycleRule, LifecycleRules, Transition
 from gateway.domain.storage_classes import WATERFALL, why_not_offered
 from gateway.domain.transitions import ALL_CLASSES, MINIMUMS, why_refused
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -19,11 +19,11 @@ from gateway.operations.bucket_settings import (
 )
 from gateway.s3.documents.lifecycle import (
     LIFECYCLE_DOCUMENT_LIMIT_BYTES,
-    Fields,
+    LifecycleFields,
     parse_lifecycle,
     rule_element,
 )
-from gateway.s3.elements import malformed
+from gateway.s3.elements import malformed_xml
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
@@ -41,7 +41,7 @@ class SetLifecycle:
     """Input of put, and of delete (no rules)."""
 
     named: BucketNamed
-    rules: list[Fields] = field(default_factory=list)
+    rules: list[LifecycleFields] = field(default_factory=list)
     minimum: str = ""
 
 
@@ -53,13 +53,13 @@ def _decode_put(request: S3Request) -> SetLifecycle:
     return SetLifecycle(bucket_named(request), parse_lifecycle(document), minimum)
 
 
-def lifecycle_rule(fields: Fields) -> LifecycleRule:
+def lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
     """The rule that a document's fields make."""
     moves = {name: tuple(Transition(**move) for move in fields.get(name, ())) for name in _MOVES}
     return LifecycleRule(**{**fields, **moves})
 
 
-def lifecycle_fields(rule: LifecycleRule) -> Fields:
+def lifecycle_fields(rule: LifecycleRule) -> LifecycleFields:
     """The same back: all fields, as `rule_element` takes them."""
     fields = msgspec.structs.asdict(rule)
     for name in _MOVES:
@@ -67,7 +67,7 @@ def lifecycle_fields(rule: LifecycleRule) -> Fields:
     return fields
 
 
-def _rule(context: Context, fields: Fields, minimum: str) -> LifecycleRule:
+def _rule(context: Context, fields: LifecycleFields, minimum: str) -> LifecycleRule:
     """A rule as it is kept. Raises InvalidArgument, MalformedXML, NotImplemented."""
     identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
     rule = lifecycle_rule({**fields, "id": identity, "transition_minimum": minimum})
@@ -85,7 +85,7 @@ def _demand_class(context: Context, name: str) -> None:
     if reason is not None:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.")
     if name not in WATERFALL and context.objects.schemes.of_class(name) is None:
-        raise malformed("StorageClass is one that objects can be moved to")
+        raise malformed_xml("StorageClass is one that objects can be moved to")
 
 
 async def _set(context: Context, asked: SetLifecycle) -> None:
@@ -128,7 +128,7 @@ def _encode_put(minimum: str) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketLifecycleConfiguration",
-        match=Match("PUT", Resource.BUCKET, ("lifecycle",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("lifecycle",)),
         permission="s3:PutLifecycleConfiguration",
         decode=_decode_put,
         handle=_put,
@@ -137,7 +137,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketLifecycleConfiguration",
-        match=Match("GET", Resource.BUCKET, ("lifecycle",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("lifecycle",)),
         permission="s3:GetLifecycleConfiguration",
         decode=bucket_named,
         handle=_get,
@@ -145,7 +145,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketLifecycle",
-        match=Match("DELETE", Resource.BUCKET, ("lifecycle",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("lifecycle",)),
         permission="s3:PutLifecycleConfiguration",
         decode=lambda request: SetLifecycle(bucket_named(request)),
         handle=_set,

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote_plus
 
-from gateway.authorization import as_now, demand_service_too
-from gateway.caller_identity import identify, session_token_of
+from gateway.authorization import refresh_principal, require_service_action
+from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.domain.notifications import EVENTS_OF_MINIO
 from gateway.domain.versions import version_text
@@ -21,7 +21,7 @@ from gateway.metadata.entries import BucketEntry, etag_text
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.object_changes import ObjectChange, TooManyFollowers
 from gateway.metadata.records import BucketRecord, decode
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_iso8601, parse_digits
 from gateway.s3.message import ENDLESS, Buffer, Principal, S3Request, S3Response
@@ -77,18 +77,18 @@ def _decode(request: S3Request) -> Listen:
     if ping_seconds is None or ping_seconds > _PING_SECONDS_MAX:
         raise invalid_argument("ping", ping, "ping is a number of seconds.")
     return Listen(
-        principal_of(request),
+        get_principal(request),
         request.bucket,
         events,
         request.query.get("prefix", ""),
         request.query.get("suffix", ""),
         ping_seconds,
-        session_token_of(request),
+        get_session_token(request),
     )
 
 
 class EventStream:
-    """Implements `gateway.s3.message.Stream`. It ends when its connection does, when the store cannot tell
+    """Implements `gateway.s3.message.ResponseStream`. It ends when its connection does, when the store cannot tell
     whether it missed something, and when the bucket is gone or closed to the caller: clients then ask again,
     and learn why."""
 
@@ -152,10 +152,10 @@ class EventStream:
         principal = asked.principal
         try:
             if principal.access_key:
-                known = await identify(metadata, principal.access_key, asked.token)
-                principal = as_now(principal, known.principal)
+                known = await look_up_identity(metadata, principal.access_key, asked.token)
+                principal = refresh_principal(principal, known.principal)
             if self._entry is None:
-                demand_service_too(principal, _PERMISSION)
+                require_service_action(principal, _PERMISSION)
                 return True
             entry = await metadata.bucket(self._entry.name, principal)
         except S3Error:
@@ -232,11 +232,11 @@ async def _listen(context: Context, asked: Listen) -> EventStream:
     return EventStream(context, asked, entry)
 
 
-def _operation(name: str, resource: Resource) -> AnyOperation:
+def _operation(name: str, resource: ResourceKind) -> AnyOperation:
     return Operation(
         name=name,
         # AWS passes over arguments that it does not know, and lists.
-        match=Match("GET", resource, ("events=s3:*",)),
+        match=RouteMatch("GET", resource, ("events=s3:*",)),
         permission=f"s3:{name}",
         decode=_decode,
         handle=_listen,
@@ -245,6 +245,6 @@ def _operation(name: str, resource: Resource) -> AnyOperation:
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
-    _operation("ListenNotification", Resource.SERVICE),
-    _operation("ListenBucketNotification", Resource.BUCKET),
+    _operation("ListenNotification", ResourceKind.SERVICE),
+    _operation("ListenBucketNotification", ResourceKind.BUCKET),
 )

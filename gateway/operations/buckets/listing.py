@@ -22,7 +22,7 @@ from gateway.domain.listing import (
 )
 from gateway.metadata.records import ListedChecksum, ListedObject
 from gateway.metadata.unreadable import listed_objects
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import owner_elements
 from gateway.operations.continuation_tokens import invalid_token
 from gateway.s3.errors import invalid_argument
@@ -113,7 +113,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
         after = position_of(marker.encode(), plain_prefix, plain_delimiter)
     return ListInput(
         bucket=request.bucket,
-        principal=principal_of(request),
+        principal=get_principal(request),
         prefix=prefix,
         delimiter=delimiter,
         marker=marker,
@@ -311,7 +311,7 @@ def _encode_v2(output: ListOutput) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="ListObjects",
-        match=Match("GET", Resource.BUCKET),
+        match=RouteMatch("GET", ResourceKind.BUCKET),
         permission="s3:ListBucket",
         decode=_decode_v1,
         handle=_list,
@@ -319,7 +319,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="ListObjectsV2",
-        match=Match("GET", Resource.BUCKET, ("list-type=2",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("list-type=2",)),
         permission="s3:ListBucket",
         decode=_decode_v2,
         handle=_list,

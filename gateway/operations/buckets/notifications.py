@@ -21,7 +21,7 @@ from gateway.domain.notifications import (
 from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.objects.event_queue import TEST_EVENT, tested
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -31,7 +31,7 @@ from gateway.operations.bucket_settings import (
 )
 from gateway.s3.documents.notification import (
     NOTIFICATION_DOCUMENT_LIMIT_BYTES,
-    Fields,
+    NotificationFields,
     parse_notifications,
     rule_element,
 )
@@ -52,7 +52,7 @@ class SetNotifications:
     """Input of put. `is_silent`: the destinations are told nothing of it."""
 
     named: BucketNamed
-    rules: list[Fields]
+    rules: list[NotificationFields]
     is_silent: bool
     cause: Cause
 
@@ -62,11 +62,11 @@ def _decode_put(request: S3Request) -> SetNotifications:
         bucket_named(request),
         parse_notifications(required_document(request)),
         request.headers.get(_SKIP, "").lower() == "true",
-        cause_of(request, TEST_EVENT),
+        change_cause(request, TEST_EVENT),
     )
 
 
-def _rule(context: Context, fields: Fields) -> NotificationRule:
+def _rule(context: Context, fields: NotificationFields) -> NotificationRule:
     identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
     rule = NotificationRule(**{**fields, "id": identity})
     for event in rule.events:
@@ -132,7 +132,7 @@ def _encode(rules: NotificationRules) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketNotificationConfiguration",
-        match=Match("PUT", Resource.BUCKET, ("notification",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("notification",)),
         permission="s3:PutBucketNotification",
         decode=_decode_put,
         handle=_set,
@@ -141,7 +141,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketNotificationConfiguration",
-        match=Match("GET", Resource.BUCKET, ("notification",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("notification",)),
         permission="s3:GetBucketNotification",
         decode=bucket_named,
         handle=_get,

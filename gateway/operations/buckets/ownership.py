@@ -9,7 +9,7 @@ from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED, OWNERSHIPS
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
 from gateway.s3.documents.access import parse_ownership
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -57,7 +57,7 @@ def _encode(ownership: str) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketOwnershipControls",
-        match=Match("PUT", Resource.BUCKET, ("ownershipControls",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:PutBucketOwnershipControls",
         decode=_decode_put,
         handle=_set,
@@ -66,7 +66,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketOwnershipControls",
-        match=Match("GET", Resource.BUCKET, ("ownershipControls",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:GetBucketOwnershipControls",
         decode=bucket_named,
         handle=_get,
@@ -74,7 +74,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketOwnershipControls",
-        match=Match("DELETE", Resource.BUCKET, ("ownershipControls",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:PutBucketOwnershipControls",
         decode=lambda request: SetOwnership(bucket_named(request), ""),
         handle=_set,

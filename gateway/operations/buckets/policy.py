@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.authorization import denied
+from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED
@@ -20,7 +20,7 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.policy_principals import bind_principals, policy_today
 from gateway.metadata.records import BucketRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -68,7 +68,7 @@ async def _put(context: Context, asked: PutPolicy) -> None:
         _demand_own(record, asked.named)
         block = record.public_access_block
         if public and block is not None and block[2]:
-            raise denied()
+            raise access_denied()
         return msgspec.structs.replace(record, policy=packed, policy_principals=principals)
 
     await metadata.change_bucket(asked.named.bucket, asked.named.principal, change)
@@ -115,7 +115,7 @@ def _encode_status(public: bool) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketPolicy",
-        match=Match("PUT", Resource.BUCKET, ("policy",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("policy",)),
         permission="s3:PutBucketPolicy",
         decode=_decode_put,
         handle=_put,
@@ -125,7 +125,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketPolicy",
-        match=Match("GET", Resource.BUCKET, ("policy",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("policy",)),
         permission="s3:GetBucketPolicy",
         decode=bucket_named,
         handle=_get,
@@ -133,7 +133,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketPolicy",
-        match=Match("DELETE", Resource.BUCKET, ("policy",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("policy",)),
         permission="s3:DeleteBucketPolicy",
         decode=bucket_named,
         handle=_delete,
@@ -141,7 +141,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketPolicyStatus",
-        match=Match("GET", Resource.BUCKET, ("policyStatus",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("policyStatus",)),
         permission="s3:GetBucketPolicyStatus",
         decode=bucket_named,
         handle=_status,

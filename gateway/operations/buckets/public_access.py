@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from gateway.context import Context
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -50,7 +50,7 @@ def _encode(block: Block) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutPublicAccessBlock",
-        match=Match("PUT", Resource.BUCKET, ("publicAccessBlock",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:PutBucketPublicAccessBlock",
         decode=_decode_put,
         handle=_set,
@@ -59,7 +59,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetPublicAccessBlock",
-        match=Match("GET", Resource.BUCKET, ("publicAccessBlock",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:GetBucketPublicAccessBlock",
         decode=bucket_named,
         handle=_get,
@@ -67,7 +67,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeletePublicAccessBlock",
-        match=Match("DELETE", Resource.BUCKET, ("publicAccessBlock",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:PutBucketPublicAccessBlock",
         decode=lambda request: SetBlock(bucket_named(request), None),
         handle=_set,

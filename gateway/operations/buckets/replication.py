@@ -23,7 +23,7 @@ from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import ExistingRecord, pack_replication
 from gateway.metadata.records import BucketRecord, encode
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -32,10 +32,10 @@ from gateway.operations.bucket_settings import (
     required_document,
     set_in_bucket,
 )
-from gateway.s3.addressing import was_ever_bucket_name
+from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.documents.replication import (
     REPLICATION_DOCUMENT_LIMIT_BYTES,
-    Fields,
+    ReplicationFields,
     parse_replication,
     rule_element,
 )
@@ -55,14 +55,14 @@ class SetReplication:
 
     named: BucketNamed
     role: str
-    rules: list[Fields]
+    rules: list[ReplicationFields]
 
 
 def _decode_put(request: S3Request) -> SetReplication:
     return SetReplication(bucket_named(request), *parse_replication(required_document(request)))
 
 
-def _rule(context: Context, fields: Fields) -> ReplicationRule:
+def _rule(context: Context, fields: ReplicationFields) -> ReplicationRule:
     """A rule as it is kept. Raises TagRefused."""
     check_tags(fields["tags"], count_max=OBJECT_TAGS_MAX)
     identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
@@ -96,7 +96,7 @@ async def _demand_destinations(
 def _target(arn: str) -> Target:
     """Raises InvalidArgument, NotImplemented."""
     target = target_of(arn)
-    if target is None or not was_ever_bucket_name(target.bucket):
+    if target is None or not is_legacy_bucket_name(target.bucket):
         raise invalid_argument("Bucket", arn, "Invalid bucket ARN")
     if not target.remote:
         raise S3Error(
@@ -155,7 +155,7 @@ def _encode(found: Replication) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketReplication",
-        match=Match("PUT", Resource.BUCKET, ("replication",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("replication",)),
         permission="s3:PutReplicationConfiguration",
         decode=_decode_put,
         handle=_put,
@@ -164,7 +164,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketReplication",
-        match=Match("GET", Resource.BUCKET, ("replication",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("replication",)),
         permission="s3:GetReplicationConfiguration",
         decode=bucket_named,
         handle=_get,
@@ -172,7 +172,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketReplication",
-        match=Match("DELETE", Resource.BUCKET, ("replication",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("replication",)),
         permission="s3:PutReplicationConfiguration",
         decode=bucket_named,
         handle=_delete,

@@ -17,7 +17,7 @@ from gateway.domain.version_listing import (
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, order_of, version_text
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ListedVersion
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import owner_elements
 from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
 from gateway.operations.buckets.listing import (
@@ -121,7 +121,7 @@ def _decode_list(request: S3Request) -> ListVersions:
         )
     return ListVersions(
         bucket=request.bucket,
-        principal=principal_of(request),
+        principal=get_principal(request),
         prefix=query.get("prefix", ""),
         delimiter=query.get("delimiter", ""),
         key_marker=key_marker,
@@ -221,7 +221,7 @@ def _element(name: str, item: Item[ListedVersion], owner: str) -> str:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketVersioning",
-        match=Match("PUT", Resource.BUCKET, ("versioning",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("versioning",)),
         permission="s3:PutBucketVersioning",
         decode=_decode_set,
         handle=_set,
@@ -230,7 +230,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketVersioning",
-        match=Match("GET", Resource.BUCKET, ("versioning",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("versioning",)),
         permission="s3:GetBucketVersioning",
         decode=bucket_named,
         handle=find_bucket,
@@ -238,7 +238,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="ListObjectVersions",
-        match=Match("GET", Resource.BUCKET, ("versions",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("versions",)),
         permission="s3:ListBucketVersions",
         decode=_decode_list,
         handle=_list,

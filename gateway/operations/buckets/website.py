@@ -7,7 +7,7 @@ import msgspec
 from gateway.context import Context
 from gateway.domain.website import Redirect, RoutingRule, Website
 from gateway.metadata.buckets.website import pack_website, stored_website
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -17,7 +17,7 @@ from gateway.operations.bucket_settings import (
 )
 from gateway.s3.documents.website import (
     WEBSITE_DOCUMENT_LIMIT_BYTES,
-    Fields,
+    WebsiteFields,
     parse_website,
     website_elements,
 )
@@ -38,7 +38,7 @@ def _decode_put(request: S3Request) -> SetWebsite:
     return SetWebsite(bucket_named(request), website_of(parse_website(required_document(request))))
 
 
-def website_of(fields: Fields) -> Website:
+def website_of(fields: WebsiteFields) -> Website:
     """The value of a document's fields."""
     everything = fields.get("redirect_all")
     return Website(
@@ -52,7 +52,7 @@ def website_of(fields: Fields) -> Website:
     )
 
 
-def website_fields(website: Website) -> Fields:
+def website_fields(website: Website) -> WebsiteFields:
     """The fields of a value."""
     fields = msgspec.structs.asdict(website)
     if website.redirect_all is not None:
@@ -85,7 +85,7 @@ def _encode(website: Website) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketWebsite",
-        match=Match("PUT", Resource.BUCKET, ("website",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("website",)),
         permission="s3:PutBucketWebsite",
         decode=_decode_put,
         handle=_set,
@@ -94,7 +94,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketWebsite",
-        match=Match("GET", Resource.BUCKET, ("website",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("website",)),
         permission="s3:GetBucketWebsite",
         decode=bucket_named,
         handle=_get,
@@ -102,7 +102,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketWebsite",
-        match=Match("DELETE", Resource.BUCKET, ("website",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("website",)),
         permission="s3:DeleteBucketWebsite",
         decode=lambda request: SetWebsite(bucket_named(request)),
         handle=_set,

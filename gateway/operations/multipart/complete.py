@@ -39,11 +39,11 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.transactions.stored_blob import Stored
-from gateway.minio_replication import named_anew
+from gateway.minio_replication import with_source_version
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import encode_parts
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.multipart.parts import (
     UploadNamed,
     algorithm_of,
@@ -68,11 +68,11 @@ from gateway.s3.checksums import (
     ALGORITHM_BY_ELEMENT,
     ChecksumAlgorithm,
     ChecksumType,
-    checksum_type,
-    composite,
+    composite_checksum,
     decode_base64,
-    full_object,
+    full_object_checksum,
     header_checksum,
+    parse_checksum_type,
 )
 from gateway.s3.documents.requests import (
     COMPLETE_DOCUMENT_LIMIT_BYTES,
@@ -152,12 +152,12 @@ def _decode(request: S3Request) -> Complete:
         parts=parts,
         token=completion_token(listed),
         checksum=header_checksum(request.headers),
-        checksum_type=checksum_type(request.headers.get("x-amz-checksum-type")),
+        checksum_type=parse_checksum_type(request.headers.get("x-amz-checksum-type")),
         size_bytes=_object_size(request.headers),
         conditions=write_conditions(request.headers),
         location=object_url(request),
         encryption=encryption_asked(request),
-        cause=cause_of(request, "ObjectCreated:CompleteMultipartUpload"),
+        cause=change_cause(request, "ObjectCreated:CompleteMultipartUpload"),
     )
 
 
@@ -254,9 +254,9 @@ def _invalid_part(asked: Complete, part: ListedPart) -> S3Error:
 def _checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Checksum:
     algorithm, kind = algorithm_of(upload), checksum_type_of(upload)
     if kind is ChecksumType.COMPOSITE:
-        value = composite(algorithm, [entry.record.checksum for entry in chosen])
+        value = composite_checksum(algorithm, [entry.record.checksum for entry in chosen])
     else:
-        value = full_object(
+        value = full_object_checksum(
             algorithm,
             [(entry.record.checksum, entry.record.size_bytes) for entry in chosen],
         )
@@ -468,7 +468,7 @@ async def _finish(
             unused=assembly.unused,
             narrow=assembly.narrow,
             now_ms=now_ms,
-            cause=named_anew(asked.cause, upload.record.source_version),
+            cause=with_source_version(asked.cause, upload.record.source_version),
         )
 
     if inline:
@@ -505,7 +505,7 @@ def _encode(completed: Completed) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="CompleteMultipartUpload",
-        match=Match("POST", Resource.OBJECT, query=("uploadId",)),
+        match=RouteMatch("POST", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:PutObject",
         decode=_decode,
         handle=_complete,

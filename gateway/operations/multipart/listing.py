@@ -15,7 +15,7 @@ from gateway.domain.multipart_listing import (
 from gateway.metadata.multipart import uploads
 from gateway.metadata.multipart.uploads import Parts
 from gateway.metadata.records import UploadRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import Person, people, person_element
 from gateway.operations.buckets.listing import asked_element, prefix_elements, wants_urls
 from gateway.operations.multipart.parts import (
@@ -176,7 +176,7 @@ def _decode_uploads(request: S3Request) -> ListUploads:
     uploads_max = min(_number(request, "max-uploads", UPLOADS_MAX), UPLOADS_MAX)
     return ListUploads(
         bucket=request.bucket,
-        principal=principal_of(request),
+        principal=get_principal(request),
         prefix=prefix,
         delimiter=delimiter,
         key_marker=key_marker,
@@ -243,7 +243,7 @@ def _encode_uploads(listed: ListedUploads) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="ListParts",
-        match=Match("GET", Resource.OBJECT, query=("uploadId",)),
+        match=RouteMatch("GET", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:ListMultipartUploadParts",
         decode=_decode_parts,
         handle=_list_parts,
@@ -251,7 +251,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="ListMultipartUploads",
-        match=Match("GET", Resource.BUCKET, query=("uploads",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, query=("uploads",)),
         permission="s3:ListBucketMultipartUploads",
         decode=_decode_uploads,
         handle=_list_uploads,

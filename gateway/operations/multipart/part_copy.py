@@ -8,7 +8,7 @@ from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.metadata.entries import ObjectEntry
 from gateway.objects.bodies import StreamBody
 from gateway.objects.errors import BlobDamaged
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.keepalive_responses import Announce, Headers, encode_in_time, in_time
 from gateway.operations.multipart.parts import (
     NewPart,
@@ -37,7 +37,7 @@ from gateway.operations.objects.headers import read_part_number
 from gateway.operations.objects.ranges import stream_range
 from gateway.operations.objects.versions import made_version
 from gateway.s3.checksums import Digests, encode_base64
-from gateway.s3.errors import BODY_REFUSED, ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import ByteRange, format_modified, parse_copy_range, quote_etag
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
@@ -59,7 +59,7 @@ class CopyPart:
 
 def _decode(request: S3Request) -> CopyPart:
     if request.body.size_bytes:
-        raise S3Error(ErrorCode.INVALID_REQUEST, BODY_REFUSED)
+        raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
     text = request.headers.get(_COPY_RANGE)
     return CopyPart(
         upload_named(request),
@@ -162,8 +162,8 @@ def _encode(copied: CopiedPart) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="UploadPartCopy",
-        match=Match(
-            "PUT", Resource.OBJECT, query=("partNumber", "uploadId"), headers=(COPY_SOURCE,)
+        match=RouteMatch(
+            "PUT", ResourceKind.OBJECT, query=("partNumber", "uploadId"), headers=(COPY_SOURCE,)
         ),
         permission="s3:PutObject",
         decode=_decode,

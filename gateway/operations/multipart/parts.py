@@ -18,7 +18,7 @@ from gateway.metadata.records import BlobRef, PartRecord, UploadRecord, decode, 
 from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import SALT_SIZE_BYTES, BlobCipher, stage_body
-from gateway.operation import principal_of
+from gateway.operation import get_principal
 from gateway.operations.objects.encryption import (
     EncryptionAsked,
     envelope_of,
@@ -29,7 +29,7 @@ from gateway.operations.objects.encryption import (
 )
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Body, Principal, S3Request
+from gateway.s3.message import Principal, RequestBody, S3Request
 from placement.ids import GroupId, UploadId
 
 DEFAULT_ALGORITHM = ChecksumAlgorithm.CRC64NVME
@@ -61,7 +61,7 @@ def upload_named(request: S3Request) -> UploadNamed:
     assert request.bucket is not None
     assert request.key is not None
     return UploadNamed(
-        request.bucket, request.key, request.query["uploadId"], principal_of(request)
+        request.bucket, request.key, request.query["uploadId"], get_principal(request)
     )
 
 
@@ -204,7 +204,7 @@ async def store_part(
     named: UploadNamed,
     found: tuple[BucketEntry, UploadEntry],
     number: int,
-    body: Body,
+    body: RequestBody,
     asked: Digests,
     verify: Callable[[], None],
     data_key: bytes | None,

@@ -3,7 +3,7 @@ multipart operations."""
 
 from dataclasses import dataclass
 
-from gateway.condition_keys import begun_with
+from gateway.condition_keys import upload_condition_headers
 from gateway.context import Context
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.domain.object_lock import Lock
@@ -12,7 +12,7 @@ from gateway.metadata.errors import Contended
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
 from gateway.minio_replication import source_version
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import AclAsked, access_of_new, acl_asked
 from gateway.operations.multipart import complete as multipart_complete
 from gateway.operations.multipart import listing as multipart_listing
@@ -105,7 +105,7 @@ def _decode_create(request: S3Request) -> Create:
     return Create(
         request.bucket,
         request.key,
-        principal_of(request),
+        get_principal(request),
         object_headers(request.headers),
         upload_checksum(request.headers),
         request_tags(request),
@@ -113,7 +113,7 @@ def _decode_create(request: S3Request) -> Create:
         acl_asked(request.headers, request.query),
         encryption_asked(request),
         class_asked(request.headers),
-        begun_with(request),
+        upload_condition_headers(request),
         source_version(request),
     )
 
@@ -288,7 +288,7 @@ def _encode_abort(_: None) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="CreateMultipartUpload",
-        match=Match("POST", Resource.OBJECT, query=("uploads",)),
+        match=RouteMatch("POST", ResourceKind.OBJECT, query=("uploads",)),
         permission="s3:PutObject",
         decode=_decode_create,
         handle=_create,
@@ -296,7 +296,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="UploadPart",
-        match=Match("PUT", Resource.OBJECT, query=("partNumber", "uploadId")),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, query=("partNumber", "uploadId")),
         permission="s3:PutObject",
         decode=_decode_part,
         handle=_upload_part,
@@ -305,7 +305,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="AbortMultipartUpload",
-        match=Match("DELETE", Resource.OBJECT, query=("uploadId",)),
+        match=RouteMatch("DELETE", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:AbortMultipartUpload",
         decode=upload_named,
         handle=_abort,

@@ -4,14 +4,14 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.authorization import denied
+from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED
 from gateway.domain.notifications import Cause
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.acl_grants import (
     CANNED_HEADER,
     AclAsked,
@@ -95,7 +95,7 @@ def _decode_put_bucket(request: S3Request) -> PutBucketAcl:
 
 
 def _decode_put_object(request: S3Request) -> PutObjectAcl:
-    cause = cause_of(request, "ObjectAcl:Put")
+    cause = change_cause(request, "ObjectAcl:Put")
     return PutObjectAcl(object_named(request), _new_acl(request), cause)
 
 
@@ -109,7 +109,7 @@ async def _grants(
     if new.owner is not None:
         named = await context.metadata.accounts.by_canonical_id(new.owner)
         if named is not None and named != owner:
-            raise denied()  # a list cannot give away what it is about
+            raise access_denied()  # a list cannot give away what it is about
     grants = await resolve(
         context,
         new.asked,
@@ -203,7 +203,7 @@ def _encode_object_done(told: str) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="GetBucketAcl",
-        match=Match("GET", Resource.BUCKET, ("acl",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("acl",)),
         permission="s3:GetBucketAcl",
         decode=bucket_named,
         handle=_get_bucket,
@@ -211,7 +211,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutBucketAcl",
-        match=Match("PUT", Resource.BUCKET, ("acl",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("acl",)),
         permission="s3:PutBucketAcl",
         decode=_decode_put_bucket,
         handle=_put_bucket,
@@ -220,7 +220,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetObjectAcl",
-        match=Match("GET", Resource.OBJECT, ("acl",)),
+        match=RouteMatch("GET", ResourceKind.OBJECT, ("acl",)),
         permission="s3:GetObjectAcl",
         decode=object_named,
         handle=_get_object,
@@ -228,7 +228,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutObjectAcl",
-        match=Match("PUT", Resource.OBJECT, ("acl",)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, ("acl",)),
         permission="s3:PutObjectAcl",
         decode=_decode_put_object,
         handle=_put_object,

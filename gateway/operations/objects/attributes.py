@@ -5,14 +5,14 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.authorization import admission_of
+from gateway.authorization import get_authorizer
 from gateway.context import Context
 from gateway.domain.versions import version_text
 from gateway.metadata.access_check import admit_to_object
 from gateway.metadata.entries import etag_text
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.manifest import shown_parts
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     EncryptionAsked,
     demand_key_to_read,
@@ -72,7 +72,7 @@ def _decode(request: S3Request) -> Ask:
     return Ask(
         request.bucket,
         request.key,
-        principal_of(request),
+        get_principal(request),
         attributes,
         _number(request, "x-amz-part-number-marker", 0),
         _parts_max(request),
@@ -103,7 +103,7 @@ async def _handle(context: Context, asked: Ask) -> Attributes:
     entry, current = await find_version(
         context, asked.bucket, asked.key, asked.principal, asked.version
     )
-    admission = admission_of(asked.principal)
+    admission = get_authorizer(asked.principal)
     if admission is not None:
         version_id = None if asked.version is None else version_text(asked.version)
         reader = admission.for_key(asked.key, "s3:GetObject", version_id)
@@ -168,7 +168,7 @@ def _parts(found: Attributes) -> str:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="GetObjectAttributes",
-        match=Match("GET", Resource.OBJECT, query=("attributes",)),
+        match=RouteMatch("GET", ResourceKind.OBJECT, query=("attributes",)),
         permission="s3:GetObjectAttributes",
         decode=_decode,
         handle=_handle,

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from gateway.authorization import admission_of, denied
+from gateway.authorization import access_denied, get_authorizer
 from gateway.context import Context
 from gateway.domain.conditions import (
     ReadConditions,
@@ -26,7 +26,14 @@ from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.metadata.transactions.blob_groups import group_owner_of_copy
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import body_blobs
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of, principal_of
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    change_cause,
+    get_principal,
+)
 from gateway.operations.acl_grants import AclAsked, access_of_new, acl_asked
 from gateway.operations.keepalive_responses import Announce, Headers, encode_in_time, in_time
 from gateway.operations.objects.copy_digests import copy_digests
@@ -65,8 +72,8 @@ from gateway.operations.objects.versions import (
 )
 from gateway.operations.storage_class import STORAGE_CLASS, class_asked, kept_in
 from gateway.s3.addressing import decode_escapes, is_bucket_name
-from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, algorithm_named
-from gateway.s3.errors import BODY_REFUSED, ErrorCode, S3Error, invalid_argument
+from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, parse_algorithm
+from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_modified
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import element, xml_response
@@ -149,7 +156,7 @@ async def find_source(
     """The source as it is now, its conditions judged. Raises NoSuchBucket, NoSuchKey,
     NoSuchVersion, NotBucketOwner, AccessDenied, PreconditionFailed; InvalidRequest for a delete
     marker."""
-    admission = admission_of(principal)
+    admission = get_authorizer(principal)
     if admission is not None:
         version_id = None if source.version is None else version_text(source.version)
         principal = admission.for_source(source.bucket, source.key, version_id)
@@ -181,7 +188,7 @@ def _decode(request: S3Request) -> Copy:
     assert request.key is not None
     headers = request.headers
     if request.body.size_bytes:
-        raise S3Error(ErrorCode.INVALID_REQUEST, BODY_REFUSED)
+        raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
     if "range" in headers:
         raise invalid_argument("Range", headers["range"], "RANGE is not supported in Copy!")
     source = copy_source(headers)
@@ -197,11 +204,11 @@ def _decode(request: S3Request) -> Copy:
     return Copy(
         request.bucket,
         request.key,
-        principal_of(request),
-        cause_of(request, "ObjectCreated:Copy"),
+        get_principal(request),
+        change_cause(request, "ObjectCreated:Copy"),
         source,
         object_headers(headers) if replaces else None,
-        None if name is None else algorithm_named(name),
+        None if name is None else parse_algorithm(name),
         write_conditions(headers),
         copy_tags(request),
         asked_lock(headers),
@@ -283,11 +290,11 @@ def _copied(copy: Copy, entry: BucketEntry, source: ObjectEntry, record: ObjectR
 
 def _demand_tags(copy: Copy, there: BucketEntry, source: ObjectEntry, entry: BucketEntry) -> None:
     """AccessDenied for who may not take the source's tags along."""
-    admission, by_version = admission_of(copy.principal), copy.source.version is not None
+    admission, by_version = get_authorizer(copy.principal), copy.source.version is not None
     if admission is not None and not admission.may_copy_tags(
         there, source, entry, by_version=by_version
     ):
-        raise denied()
+        raise access_denied()
 
 
 def _demand_change(context: Context, copy: Copy, entry: BucketEntry) -> None:
@@ -387,7 +394,7 @@ def _headers(copied: Copied) -> Headers:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="CopyObject",
-        match=Match("PUT", Resource.OBJECT, headers=(COPY_SOURCE,)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE,)),
         permission="s3:PutObject",
         decode=_decode,
         handle=in_time(_handle),

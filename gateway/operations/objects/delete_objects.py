@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from gateway.authorization import admission_of, may
+from gateway.authorization import get_authorizer, is_action_allowed
 from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
 from gateway.domain.notifications import Cause
@@ -13,12 +13,19 @@ from gateway.domain.versions import VersionAsked, version_asked, version_text
 from gateway.metadata.entries import BucketEntry, Deleted, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.commits import Deletion
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of, principal_of
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    change_cause,
+    get_principal,
+)
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.objects.headers import named_version, version_argument
 from gateway.operations.objects.lock_headers import bypasses_governance
 from gateway.operations.objects.versions import DELETE_MARKER, version_headers
-from gateway.s3.addressing import demand_key_length
+from gateway.s3.addressing import check_key_length
 from gateway.s3.documents.requests import (
     DELETE_DOCUMENT_LIMIT_BYTES,
     ObjectIdentifier,
@@ -28,7 +35,7 @@ from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_digits, parse_etags, parse_http_date, parse_iso8601
 from gateway.s3.message import ObjectAccess, Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
-from gateway.s3.unrepresentable import representable
+from gateway.s3.unrepresentable import replace_forbidden_characters
 from gateway.s3.xml import escape, xml_response
 from placement.errors import PlacementError
 
@@ -100,7 +107,7 @@ def _decode_one(request: S3Request) -> Delete:
         _conditions(request.headers),
         bypasses_governance(request.headers),
     )
-    return Delete(request.bucket, principal_of(request), cause_of(request, REMOVED), wanted)
+    return Delete(request.bucket, get_principal(request), change_cause(request, REMOVED), wanted)
 
 
 def _conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
@@ -132,7 +139,9 @@ async def _delete_one(context: Context, delete: Delete) -> Removed:
         if cause.replica is None or removed.was_there or not entry.record.versioning:
             return removed
         # MinIO names the delete marker that it brings as it does one that it removes.
-        if not all(may(delete.principal, entry, each, wanted.key) for each in _OF_REPLICAS):
+        if not all(
+            is_action_allowed(delete.principal, entry, each, wanted.key) for each in _OF_REPLICAS
+        ):
             raise S3Error(ErrorCode.ACCESS_DENIED)
     deleted = await context.metadata.commits.delete(
         entry,
@@ -201,8 +210,8 @@ def _decode_many(request: S3Request) -> DeleteMany:
     parsed = parse_delete(request.document)
     return DeleteMany(
         request.bucket,
-        principal_of(request),
-        cause_of(request, REMOVED),
+        get_principal(request),
+        change_cause(request, REMOVED),
         parsed.objects,
         parsed.quiet,
         bypasses_governance(request.headers),
@@ -231,7 +240,7 @@ async def _demand(
     context: Context, entry: BucketEntry, principal: Principal, wanted: Wanted
 ) -> None:
     """The permission to delete one of many keys. Raises AccessDenied."""
-    admission = admission_of(principal)
+    admission = get_authorizer(principal)
     if admission is None:
         return
     version_id = None if wanted.version is None else version_text(wanted.version)
@@ -244,7 +253,7 @@ async def _demand(
 
 def _demand_bypass(entry: BucketEntry, principal: Principal, wanted: Wanted) -> None:
     """Passing over governance mode is a permission of its own."""
-    if wanted.bypass and not may(principal, entry, _BYPASS_PERMISSION, wanted.key):
+    if wanted.bypass and not is_action_allowed(principal, entry, _BYPASS_PERMISSION, wanted.key):
         raise S3Error(ErrorCode.ACCESS_DENIED)
 
 
@@ -306,7 +315,7 @@ async def _delete_wanted(
 
 
 def _wanted(asked: ObjectIdentifier, *, bypass: bool) -> Wanted:
-    demand_key_length(asked.key)
+    check_key_length(asked.key)
     if version_asked(asked.version_id) is VersionAsked.MALFORMED:
         raise S3Error(ErrorCode.NO_SUCH_VERSION)
     version = named_version(asked.version_id)
@@ -351,7 +360,7 @@ def _logged(each: ObjectIdentifier, outcome: Removed | S3Error) -> ObjectAccess:
 def _encode_many(deleted: DeletedMany) -> S3Response:
     parts: list[str] = []
     for each, outcome in zip(deleted.asked.objects, deleted.outcomes, strict=True):
-        key, version = escape(representable(each.key)), ""
+        key, version = escape(replace_forbidden_characters(each.key)), ""
         if each.version_id is not None:
             version = f"<VersionId>{escape(each.version_id)}</VersionId>"
         if isinstance(outcome, S3Error):
@@ -375,7 +384,7 @@ def _encode_many(deleted: DeletedMany) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="DeleteObject",
-        match=Match("DELETE", Resource.OBJECT),
+        match=RouteMatch("DELETE", ResourceKind.OBJECT),
         permission=_PERMISSION,
         decode=_decode_one,
         handle=_delete_one,
@@ -383,7 +392,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteObjects",
-        match=Match("POST", Resource.BUCKET, query=("delete",)),
+        match=RouteMatch("POST", ResourceKind.BUCKET, query=("delete",)),
         permission=_PERMISSION,
         decode=_decode_many,
         handle=_delete_many,

@@ -49,7 +49,7 @@ from gateway.metadata.records import (
 from gateway.objects.encrypted import BlobCipher, EncryptedPiece, read_encrypted
 from gateway.objects.manifest import parts_of
 from gateway.operations.objects.headers import Headers
-from gateway.s3.message import S3Request, Stream
+from gateway.s3.message import ResponseStream, S3Request
 
 _KEEPING_MD5 = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
 
@@ -287,7 +287,7 @@ async def open_key(
 
 async def read_opened(
     context: Context, record: ObjectRecord, data_key: bytes, offset: int, length: int
-) -> bytes | Stream:
+) -> bytes | ResponseStream:
     """A range of an encrypted object's plain bytes: at once when they are at hand, else a stream
     whose start is verified."""
     if record.data is not None:

@@ -12,7 +12,7 @@ from gateway.context import Context
 from gateway.domain.encryption import Wanted, demand_updatable, updated_encryption
 from gateway.domain.object_lock import Lock, is_locked
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, encode
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.objects.encryption import envelope_of, open_key
 from gateway.operations.objects.metadata_update import change_object
 from gateway.operations.objects.versions import ObjectNamed, find_version, object_named
@@ -88,12 +88,12 @@ def _demand_unlocked(context: Context, record: ObjectRecord) -> None:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="UpdateObjectEncryption",
-        match=Match("PUT", Resource.OBJECT, ("encryption",)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, ("encryption",)),
         permission="s3:UpdateObjectEncryption",
         decode=_decode,
         handle=_update,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
-        document_is_judged=True,
+        authorize_after_body=True,
     ),
 )

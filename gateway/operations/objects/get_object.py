@@ -10,7 +10,7 @@ from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
 from gateway.metadata.unreadable import demand_readable
 from gateway.objects.errors import BlobDamaged, BlobOutOfReach
 from gateway.objects.manifest import shown_parts
-from gateway.operation import AnyOperation, Match, Operation, Resource, principal_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     EncryptionAsked,
     demand_key_to_read,
@@ -38,7 +38,7 @@ from gateway.operations.objects.versions import (
 )
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import ByteRange, parse_range, range_applies, response_overrides
-from gateway.s3.message import Principal, S3Request, S3Response, Stream
+from gateway.s3.message import Principal, ResponseStream, S3Request, S3Response
 
 _READS_MAX = 3
 """Times a record is read again when its blob turned out to be replaced or unreadable."""
@@ -77,7 +77,7 @@ class Found(msgspec.Struct, frozen=True, gc=False):
     asked: Read
     window: Window | None
     version: str
-    body: bytes | Stream = b""
+    body: bytes | ResponseStream = b""
     expiration: str = ""
 
 
@@ -103,7 +103,7 @@ def _decode(request: S3Request) -> Read:
     return Read(
         request.bucket,
         request.key,
-        principal_of(request),
+        get_principal(request),
         read_conditions(headers),
         byte_range,
         part_number,
@@ -269,7 +269,7 @@ def _no_such_part(number: int, count: int) -> S3Error:
 
 async def _body(
     context: Context, record: ObjectRecord, window: Window, data_key: bytes | None
-) -> bytes | Stream:
+) -> bytes | ResponseStream:
     """The window's bytes: at once when they are at hand, else a stream whose start is verified."""
     if data_key is not None:
         return await read_range(context, record, data_key, window.offset, window.length)
@@ -351,7 +351,7 @@ def _encode_head(found: Found) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="GetObject",
-        match=Match("GET", Resource.OBJECT),
+        match=RouteMatch("GET", ResourceKind.OBJECT),
         permission="s3:GetObject",
         decode=_decode,
         handle=_get,
@@ -360,7 +360,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="HeadObject",
-        match=Match("HEAD", Resource.OBJECT),
+        match=RouteMatch("HEAD", ResourceKind.OBJECT),
         permission="s3:GetObject",
         decode=_decode,
         handle=_head,

@@ -20,7 +20,7 @@ from gateway.s3.headers import (
     METADATA_PREFIX,
     ETags,
     content_headers,
-    encoded_words,
+    encode_rfc2047,
     format_http_date,
     parse_digits,
     parse_etags,
@@ -201,7 +201,7 @@ def describing_headers(record: ObjectRecord, overrides: Mapping[str, str] | None
         answer.append(("x-amz-storage-class", record.storage_class))
     if record.metadata:
         answer += (
-            (METADATA_PREFIX + name, value if value.isascii() else encoded_words(value))
+            (METADATA_PREFIX + name, value if value.isascii() else encode_rfc2047(value))
             for name, value in record.metadata
         )
     return answer

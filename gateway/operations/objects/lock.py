@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from gateway.authorization import may
+from gateway.authorization import is_action_allowed
 from gateway.context import Context
 from gateway.domain.object_lock import (
     PERIOD_MAX,
@@ -15,7 +15,7 @@ from gateway.domain.object_lock import (
 from gateway.domain.versions import ENABLED
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -114,7 +114,9 @@ def _decode_retention(request: S3Request) -> SetRetention:
 async def _set_retention(context: Context, asked: SetRetention) -> None:
     named = asked.named
     entry = await _demand_lock(context, named)
-    bypass = asked.bypass and may(named.principal, entry, "s3:BypassGovernanceRetention", named.key)
+    bypass = asked.bypass and is_action_allowed(
+        named.principal, entry, "s3:BypassGovernanceRetention", named.key
+    )
     now_ms = context.clock.now_ms()
     if asked.retention is not None:
         demand_future(asked.retention[1], now_ms)
@@ -181,7 +183,7 @@ def _encode_hold(record: ObjectRecord) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutObjectLockConfiguration",
-        match=Match("PUT", Resource.BUCKET, ("object-lock",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("object-lock",)),
         permission="s3:PutBucketObjectLockConfiguration",
         decode=_decode_configure,
         handle=_configure,
@@ -190,7 +192,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetObjectLockConfiguration",
-        match=Match("GET", Resource.BUCKET, ("object-lock",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("object-lock",)),
         permission="s3:GetBucketObjectLockConfiguration",
         decode=bucket_named,
         handle=_configuration,
@@ -198,17 +200,17 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutObjectRetention",
-        match=Match("PUT", Resource.OBJECT, ("retention",)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, ("retention",)),
         permission="s3:PutObjectRetention",
         decode=_decode_retention,
         handle=_set_retention,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
-        document_is_judged=True,
+        authorize_after_body=True,
     ),
     Operation(
         name="GetObjectRetention",
-        match=Match("GET", Resource.OBJECT, ("retention",)),
+        match=RouteMatch("GET", ResourceKind.OBJECT, ("retention",)),
         permission="s3:GetObjectRetention",
         decode=object_named,
         handle=_find,
@@ -216,17 +218,17 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutObjectLegalHold",
-        match=Match("PUT", Resource.OBJECT, ("legal-hold",)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, ("legal-hold",)),
         permission="s3:PutObjectLegalHold",
         decode=lambda request: SetHold(object_named(request), parse_legal_hold(request.document)),
         handle=_set_hold,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
-        document_is_judged=True,
+        authorize_after_body=True,
     ),
     Operation(
         name="GetObjectLegalHold",
-        match=Match("GET", Resource.OBJECT, ("legal-hold",)),
+        match=RouteMatch("GET", ResourceKind.OBJECT, ("legal-hold",)),
         permission="s3:GetObjectLegalHold",
         decode=object_named,
         handle=_find,

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote, urlencode, urlsplit
 
-from gateway.authorization import ANONYMOUS, EXPECTED_OWNER, PUT_OBJECT, admit
-from gateway.caller_identity import identify
+from gateway.authorization import ANONYMOUS, EXPECTED_OWNER, PUT_OBJECT, attach_authorizer
+from gateway.caller_identity import look_up_identity
 from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.objects.encrypted import stage_encrypted_to_end
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.acl_grants import access_of_new, acl_asked
 from gateway.operations.objects.encryption import (
     encryption_asked,
@@ -37,28 +37,28 @@ from gateway.operations.objects.put_object import (
 from gateway.operations.objects.tag_headers import TAGGING
 from gateway.operations.objects.versions import version_headers
 from gateway.operations.storage_class import class_asked, kept_in
-from gateway.s3.addressing import demand_key_length, object_url
+from gateway.s3.addressing import check_key_length, object_url
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
 from gateway.s3.documents.requests import parse_tagging
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
-from gateway.s3.form import FormFile, boundary_of, is_form, read_form
+from gateway.s3.form import FormFile, is_form, parse_boundary, read_form
 from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import (
     Payload,
-    announced_checksum,
-    announced_md5,
     compare_checksum,
     compare_md5,
+    declared_checksum,
+    declared_md5,
 )
 from gateway.s3.post_policy import BUCKET_FIELD, parse_policy
 from gateway.s3.post_signature import (
     AUTHENTICATION_FIELDS,
+    form_session_token,
     missing_field,
     parse_post_claim,
-    session_token_in,
 )
-from gateway.s3.unsupported_headers import refuse_unoffered
+from gateway.s3.unsupported_headers import reject_unsupported_headers
 from gateway.s3.xml import DECLARATION, element
 
 _NAME: Final = "PostObject"
@@ -105,7 +105,7 @@ def _decode(request: S3Request) -> Post:
             ErrorCode.PRECONDITION_FAILED,
             details={"Condition": "Bucket POST must be of the enclosure-type multipart/form-data"},
         )
-    return Post(request, request.bucket, payload_of(request), boundary_of(content_type))
+    return Post(request, request.bucket, payload_of(request), parse_boundary(content_type))
 
 
 async def _handle(context: Context, post: Post) -> Posted:
@@ -118,7 +118,7 @@ async def _handle(context: Context, post: Post) -> Posted:
     if policy_text is not None:
         policy = parse_policy(policy_text)
         now_ms = context.clock.now_ms()
-        policy.demand({**fields, BUCKET_FIELD: post.bucket}, now_ms)
+        policy.check({**fields, BUCKET_FIELD: post.bucket}, now_ms)
         size_range = policy.size_range
     key = _key(fields)
     request.key = key
@@ -130,8 +130,8 @@ async def _handle(context: Context, post: Post) -> Posted:
         request.headers[TAGGING] = urlencode(tags)
     if (signed_at := fields.get("x-amz-date")) is not None:
         request.headers["x-amz-date"] = signed_at
-    request.principal = principal = admit(context, request, principal, PUT_OBJECT)
-    refuse_unoffered(_NAME, headers, {})
+    request.principal = principal = attach_authorizer(context, request, principal, PUT_OBJECT)
+    reject_unsupported_headers(_NAME, headers, {})
     least, most = size_range or (0, OBJECT_SIZE_BYTES_MAX)
     file.bounds = (least, min(most, OBJECT_SIZE_BYTES_MAX))
 
@@ -140,7 +140,7 @@ async def _handle(context: Context, post: Post) -> Posted:
         entry,
         previous,
         key,
-        cause_of(request, "ObjectCreated:Post"),
+        change_cause(request, "ObjectCreated:Post"),
         await access_of_new(context, entry, principal, acl_asked(headers)),
         object_headers(headers),
         write_conditions(headers),
@@ -150,7 +150,7 @@ async def _handle(context: Context, post: Post) -> Posted:
         kept=kept_in(context, entry, class_asked(headers)),
     )
     demand_write(upload.conditions, key, previous)
-    is_checked = announced_md5(headers) is not None or announced_checksum(headers) is not None
+    is_checked = declared_md5(headers) is not None or declared_checksum(headers) is not None
     demand_checksum(upload.lock, "Put Object", is_there=is_checked)
     published = await _store(context, upload, file, headers)
     return Posted(
@@ -223,8 +223,8 @@ async def _authenticate(
     claim = parse_post_claim(fields, context.region)
     if claim is None:
         return ANONYMOUS, None
-    token = session_token_in(fields, claim.access_key)
-    principal, secret = await identify(context.metadata, claim.access_key, token)
+    token = form_session_token(fields, claim.access_key)
+    principal, secret = await look_up_identity(context.metadata, claim.access_key, token)
     claim.verify(secret, context.clock.now_ns() / _NANOSECONDS_A_SECOND)
     return principal, claim.policy
 
@@ -235,7 +235,7 @@ def _key(fields: Mapping[str, str]) -> str:
         raise missing_field("key")
     if not key:
         raise invalid_argument("key", "", "User key must have a length greater than 0.")
-    demand_key_length(key)
+    check_key_length(key)
     return key
 
 
@@ -251,8 +251,8 @@ async def _store(
     context: Context, upload: Upload, file: FormFile, headers: Mapping[str, str]
 ) -> Published:
     """Receive the file and make it the object."""
-    md5 = announced_md5(headers)
-    checksum = announced_checksum(headers)
+    md5 = declared_md5(headers)
+    checksum = declared_checksum(headers)
     algorithm = ChecksumAlgorithm.CRC64NVME if checksum is None else checksum[0]
     sealed = upload.sealed
     digests = Digests(algorithm, md5=sealed is None or sealed.keeps_md5 or md5 is not None)
@@ -336,7 +336,7 @@ def _encode(posted: Posted) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name=_NAME,
-        match=Match("POST", Resource.BUCKET),
+        match=RouteMatch("POST", ResourceKind.BUCKET),
         permission="s3:PutObject",
         decode=_decode,
         handle=_handle,

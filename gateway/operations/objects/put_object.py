@@ -29,7 +29,14 @@ from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
 from gateway.objects.interface import Staged
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of, principal_of
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    change_cause,
+    get_principal,
+)
 from gateway.operations.acl_grants import (
     AclAsked,
     ObjectAccess,
@@ -153,8 +160,8 @@ def _decode(request: S3Request) -> Put:
     assert request.key is not None
     payload = payload_of(request)
     demand_size(payload)
-    principal = principal_of(request)
-    cause = cause_of(request, CREATED)
+    principal = get_principal(request)
+    cause = change_cause(request, CREATED)
     if not request.query and request.headers.keys() <= _TELLS_NOTHING:
         plain = _plain_headers(request.headers.get("content-type", ""))
         return Put(
@@ -379,7 +386,7 @@ def _encode(published: Published) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutObject",
-        match=Match("PUT", Resource.OBJECT),
+        match=RouteMatch("PUT", ResourceKind.OBJECT),
         permission="s3:PutObject",
         decode=_decode,
         handle=_handle,

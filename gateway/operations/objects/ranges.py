@@ -6,12 +6,12 @@ from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.objects.manifest import parts_of
 from gateway.objects.reader import BlobStream
 from gateway.operations.objects.encryption import read_opened
-from gateway.s3.message import Stream
+from gateway.s3.message import ResponseStream
 
 
 async def read_range(
     context: Context, record: ObjectRecord, data_key: bytes | None, offset: int, length: int
-) -> bytes | Stream:
+) -> bytes | ResponseStream:
     """A range of an object as plain bytes, which are there to its end whatever becomes of the object.
     `data_key` when it is encrypted."""
     if not length:
@@ -23,7 +23,7 @@ async def read_range(
             # Read at once, before its stream begins.
             return await context.objects.read([(data, offset, length)])
 
-    async def opening() -> bytes | Stream:
+    async def opening() -> bytes | ResponseStream:
         if data_key is not None:
             return await read_opened(context, record, data_key, offset, length)
         return await context.objects.read(await _pieces_within(context, record, offset, length))
@@ -48,7 +48,7 @@ async def _pieces_within(
 
 async def stream_range(
     context: Context, record: ObjectRecord, offset: int, length: int, data_key: bytes | None
-) -> Stream:
+) -> ResponseStream:
     """The same as a stream in any case."""
     found = await read_range(context, record, data_key, offset, length)
     return BlobStream.of(found) if isinstance(found, bytes) else found

@@ -12,7 +12,7 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import unquote
 
-from gateway.authorization import admission_of
+from gateway.authorization import get_authorizer
 from gateway.context import Context
 from gateway.domain.conditions import ReadConditions, Verdict, WriteConditions, judge_read
 from gateway.domain.notifications import Cause
@@ -21,11 +21,18 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
 from gateway.metadata.objects.renames import Rename
 from gateway.metadata.records import ObjectRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of, principal_of
+from gateway.operation import (
+    AnyOperation,
+    Operation,
+    ResourceKind,
+    RouteMatch,
+    change_cause,
+    get_principal,
+)
 from gateway.operations.objects.headers import DATE_CONDITIONS, read_conditions, tag_conditions
 from gateway.operations.objects.put_object import demand_write
 from gateway.operations.objects.versions import made_version, version_headers
-from gateway.s3.errors import BODY_REFUSED, ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import Principal, S3Request, S3Response
 
 RENAME_SOURCE: Final = "x-amz-rename-source"
@@ -56,7 +63,7 @@ def _decode(request: S3Request) -> RenameAsked:
     assert request.key is not None
     headers = request.headers
     if request.body.size_bytes:
-        raise S3Error(ErrorCode.INVALID_REQUEST, BODY_REFUSED)
+        raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
     source = _source(headers.get(RENAME_SOURCE))
     if source == request.key:
         raise S3Error(ErrorCode.INVALID_REQUEST, "An object cannot be renamed to its own key.")
@@ -72,8 +79,8 @@ def _decode(request: S3Request) -> RenameAsked:
         request.bucket,
         source,
         request.key,
-        principal_of(request),
-        cause_of(request, "ObjectCreated:Copy"),
+        get_principal(request),
+        change_cause(request, "ObjectCreated:Copy"),
         read_conditions(headers, f"{RENAME_SOURCE}-"),
         tag_conditions(headers),
         read_conditions(dated),
@@ -123,7 +130,7 @@ def _admit(
 ) -> None:
     """Raises AccessDenied."""
     admit_to_object(entry, existing, asked.principal)
-    admission = admission_of(asked.principal)
+    admission = get_authorizer(asked.principal)
     for action in _OF_SOURCE:
         principal = asked.principal
         if admission is not None:
@@ -161,7 +168,7 @@ def _encode(record: ObjectRecord) -> S3Response:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="RenameObject",
-        match=Match("PUT", Resource.OBJECT, ("renameObject",)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, ("renameObject",)),
         permission="s3:PutObject",
         decode=_decode,
         handle=_handle,

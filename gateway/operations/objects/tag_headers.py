@@ -15,7 +15,7 @@ _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")
 
 def request_tags(request: S3Request) -> Tags:
     """The tags a request gives its object. Raises InvalidArgument, TagRefused."""
-    text = request.told(TAGGING)
+    text = request.get_header(TAGGING)
     return check_tags(_parsed(text), count_max=OBJECT_TAGS_MAX) if text else ()
 
 
@@ -54,7 +54,7 @@ def _misspelt(text: str) -> S3Error:
 
 def copy_tags(request: S3Request) -> Tags | None:
     """The tags of a copy; None when the source's are copied. Raises InvalidArgument, TagRefused."""
-    directive = request.told(_DIRECTIVE)
+    directive = request.get_header(_DIRECTIVE)
     if directive is None or directive == "COPY":
         return None
     if directive != "REPLACE":

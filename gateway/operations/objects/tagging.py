@@ -8,7 +8,7 @@ from gateway.context import Context
 from gateway.domain.notifications import Cause
 from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.metadata.records import ObjectRecord
-from gateway.operation import AnyOperation, Match, Operation, Resource, cause_of
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.bucket_settings import (
     BucketNamed,
     bucket_named,
@@ -55,7 +55,7 @@ class Tagged:
 
 
 def _object(request: S3Request, tags: Tags = ()) -> ObjectTags:
-    return ObjectTags(object_named(request), cause_of(request, "ObjectTagging"), tags)
+    return ObjectTags(object_named(request), change_cause(request, "ObjectTagging"), tags)
 
 
 def _put_object(request: S3Request) -> ObjectTags:
@@ -125,17 +125,17 @@ async def _get_bucket(context: Context, asked: BucketNamed) -> Tags:
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutObjectTagging",
-        match=Match("PUT", Resource.OBJECT, ("tagging",)),
+        match=RouteMatch("PUT", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:PutObjectTagging",
         decode=_put_object,
         handle=_set_object,
         encode=lambda tagged: _answer(S3Response(200), tagged),
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
-        document_is_judged=True,
+        authorize_after_body=True,
     ),
     Operation(
         name="GetObjectTagging",
-        match=Match("GET", Resource.OBJECT, ("tagging",)),
+        match=RouteMatch("GET", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:GetObjectTagging",
         decode=_object,
         handle=_get_object,
@@ -143,7 +143,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteObjectTagging",
-        match=Match("DELETE", Resource.OBJECT, ("tagging",)),
+        match=RouteMatch("DELETE", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:DeleteObjectTagging",
         decode=_object,
         handle=_delete_object,
@@ -151,7 +151,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="PutBucketTagging",
-        match=Match("PUT", Resource.BUCKET, ("tagging",)),
+        match=RouteMatch("PUT", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:PutBucketTagging",
         decode=_put_bucket,
         handle=_set_bucket,
@@ -160,7 +160,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="GetBucketTagging",
-        match=Match("GET", Resource.BUCKET, ("tagging",)),
+        match=RouteMatch("GET", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:GetBucketTagging",
         decode=bucket_named,
         handle=_get_bucket,
@@ -168,7 +168,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     ),
     Operation(
         name="DeleteBucketTagging",
-        match=Match("DELETE", Resource.BUCKET, ("tagging",)),
+        match=RouteMatch("DELETE", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:PutBucketTagging",
         decode=lambda request: BucketTags(bucket_named(request), ()),
         handle=_set_bucket,

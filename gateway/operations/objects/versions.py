@@ -12,7 +12,7 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NoSuchKey
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.unreadable import demand_readable
-from gateway.operation import principal_of
+from gateway.operation import get_principal
 from gateway.operations.objects.headers import Headers, http_date, version_argument
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
@@ -37,7 +37,7 @@ def object_named(request: S3Request) -> ObjectNamed:
     assert request.bucket is not None
     assert request.key is not None
     return ObjectNamed(
-        request.bucket, request.key, principal_of(request), version_argument(request)
+        request.bucket, request.key, get_principal(request), version_argument(request)
     )
 
 

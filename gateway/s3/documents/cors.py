@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from lxml import etree
 
-from gateway.s3.elements import malformed, name_of, parse, text_of
+from gateway.s3.elements import malformed_xml, name_of, parse_document, text_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element
 
@@ -21,7 +21,7 @@ _SECONDS: Final = re.compile(r"-?[0-9]{1,10}")
 _SECONDS_MAX: Final = 2**31 - 1
 
 
-class WantedRule(NamedTuple):
+class CorsRuleDocument(NamedTuple):
     """One CORSRule element of a CORS configuration."""
 
     origins: tuple[str, ...]
@@ -32,23 +32,23 @@ class WantedRule(NamedTuple):
     id: str
 
 
-def _refused(message: str) -> S3Error:
+def _invalid_request(message: str) -> S3Error:
     return S3Error(ErrorCode.INVALID_REQUEST, message)
 
 
-def parse_cors(text: bytes) -> tuple[WantedRule, ...]:
+def parse_cors(text: bytes) -> tuple[CorsRuleDocument, ...]:
     """Parse the rules of a CORSConfiguration. Raises MalformedXML or InvalidRequest."""
-    nodes = list(parse(text, "CORSConfiguration"))
+    nodes = list(parse_document(text, "CORSConfiguration"))
     if not nodes or any(name_of(node) != "CORSRule" for node in nodes):
-        raise malformed("a CORSConfiguration must contain at least one CORSRule")
+        raise malformed_xml("a CORSConfiguration must contain at least one CORSRule")
     if len(nodes) > RULES_MAX:
-        raise _refused(
+        raise _invalid_request(
             f"The number of CORS rules should not exceed allowed limit of {RULES_MAX} rules."
         )
-    return tuple(_rule(node) for node in nodes)
+    return tuple(_parse_rule(node) for node in nodes)
 
 
-def _rule(node: "etree._Element") -> WantedRule:
+def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
     lists: dict[str, list[str]] = {name: [] for name in _LISTS}
     singles: dict[str, str] = {}
     for child in node:
@@ -59,54 +59,54 @@ def _rule(node: "etree._Element") -> WantedRule:
         elif name in _SINGLES and name not in singles:
             singles[name] = value
         else:
-            raise malformed(f"{name} is not expected here")
+            raise malformed_xml(f"{name} is not expected here")
     if not lists["AllowedOrigin"] or not lists["AllowedMethod"]:
-        raise malformed("a CORSRule must contain AllowedOrigin and AllowedMethod")
-    _check(lists)
+        raise malformed_xml("a CORSRule must contain AllowedOrigin and AllowedMethod")
+    _validate_lists(lists)
     if len(singles.get("ID", "")) > ID_LENGTH_MAX:
-        raise _refused(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
-    return WantedRule(
+        raise _invalid_request(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
+    return CorsRuleDocument(
         tuple(lists["AllowedOrigin"]),
         tuple(lists["AllowedMethod"]),
         tuple(lists["AllowedHeader"]),
         tuple(lists["ExposeHeader"]),
-        _seconds(singles.get("MaxAgeSeconds")),
+        _parse_max_age(singles.get("MaxAgeSeconds")),
         singles.get("ID", ""),
     )
 
 
-def _check(lists: dict[str, list[str]]) -> None:
+def _validate_lists(lists: dict[str, list[str]]) -> None:
     for method in lists["AllowedMethod"]:
         if method not in METHODS:
-            raise _refused(
+            raise _invalid_request(
                 f"Found unsupported HTTP method in CORS config. Unsupported method is {method}"
             )
     for name in ("AllowedOrigin", "AllowedHeader"):
         for value in lists[name]:
             if value.count("*") > 1:
-                raise _refused(f'{name} "{value}" can not have more than one wildcard.')
+                raise _invalid_request(f'{name} "{value}" can not have more than one wildcard.')
     for value in lists["AllowedHeader"]:
         if HEADER_NAME.fullmatch(value) is None:
-            raise _refused(f'AllowedHeader "{value}" contains invalid character.')
+            raise _invalid_request(f'AllowedHeader "{value}" contains invalid character.')
     for value in lists["ExposeHeader"]:
         if "*" in value:
-            raise _refused(
+            raise _invalid_request(
                 f'ExposeHeader "{value}" contains wildcard. '
                 "We currently do not support wildcard for ExposeHeader."
             )
         if HEADER_NAME.fullmatch(value) is None:  # the value is sent in a response header
-            raise _refused(f'ExposeHeader "{value}" contains invalid character.')
+            raise _invalid_request(f'ExposeHeader "{value}" contains invalid character.')
 
 
-def _seconds(text: str | None) -> int | None:
+def _parse_max_age(text: str | None) -> int | None:
     if text is None:
         return None
     if _SECONDS.fullmatch(text) is None or abs(int(text)) > _SECONDS_MAX:
-        raise malformed("MaxAgeSeconds must be an integer")
+        raise malformed_xml("MaxAgeSeconds must be an integer")
     return int(text)
 
 
-def rule_element(rule: WantedRule) -> str:
+def rule_element(rule: CorsRuleDocument) -> str:
     """Render a rule as a CORSRule element."""
     parts = [element("ID", rule.id)] if rule.id else []
     parts += [element("AllowedHeader", value) for value in rule.headers]

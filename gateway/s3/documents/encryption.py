@@ -4,7 +4,15 @@ from typing import Final, NamedTuple
 
 from lxml import etree
 
-from gateway.s3.elements import boolean, children_of, malformed, name_of, parse, text_of, texts_of
+from gateway.s3.elements import (
+    children_of,
+    malformed_xml,
+    name_of,
+    parse_boolean,
+    parse_document,
+    text_of,
+    texts_of,
+)
 
 _BY_DEFAULT: Final = "ApplyServerSideEncryptionByDefault"
 _BUCKET_KEY: Final = "BucketKeyEnabled"
@@ -14,7 +22,7 @@ _BLOCKED: Final = frozenset({"NONE", "SSE-C"})
 _KMS: Final = "SSE-KMS"
 
 
-class EncryptionRule(NamedTuple):
+class EncryptionRuleDocument(NamedTuple):
     """The rule in a PutBucketEncryption body. Omitted fields are empty."""
 
     algorithm: str = ""
@@ -33,45 +41,45 @@ class EncryptionUpdate(NamedTuple):
 
 def parse_encryption_update(text: bytes) -> EncryptionUpdate:
     """Parse an ObjectEncryption document. Only SSE-KMS settings are read. Raises MalformedXML."""
-    forms = list(parse(text, "ObjectEncryption"))
+    forms = list(parse_document(text, "ObjectEncryption"))
     if len(forms) != 1:
-        raise malformed("an ObjectEncryption must specify exactly one type")
+        raise malformed_xml("an ObjectEncryption must specify exactly one type")
     if name_of(forms[0]) != _KMS:
         return EncryptionUpdate(name_of(forms[0]))
-    found = texts_of(forms[0], ("KMSKeyArn", "BucketKeyEnabled"))
-    arn, bucket_key = found.get("KMSKeyArn", ""), found.get("BucketKeyEnabled", "")
+    texts = texts_of(forms[0], ("KMSKeyArn", "BucketKeyEnabled"))
+    arn, bucket_key = texts.get("KMSKeyArn", ""), texts.get("BucketKeyEnabled", "")
     return EncryptionUpdate(_KMS, arn.strip(), bucket_key.strip())
 
 
-def parse_encryption(text: bytes) -> EncryptionRule:
+def parse_encryption(text: bytes) -> EncryptionRuleDocument:
     """Parse a ServerSideEncryptionConfiguration, which must have exactly one nonempty rule."""
-    rules = list(parse(text, "ServerSideEncryptionConfiguration"))
+    rules = list(parse_document(text, "ServerSideEncryptionConfiguration"))
     if len(rules) != 1 or name_of(rules[0]) != "Rule" or not len(rules[0]):
-        raise malformed("a ServerSideEncryptionConfiguration must contain one nonempty Rule")
+        raise malformed_xml("a ServerSideEncryptionConfiguration must contain one nonempty Rule")
     parts = children_of(rules[0], _PARTS)
-    rule = EncryptionRule()
+    rule = EncryptionRuleDocument()
     if _BY_DEFAULT in parts:
-        algorithm, key_id = _by_default(parts[_BY_DEFAULT])
+        algorithm, key_id = _parse_default_encryption(parts[_BY_DEFAULT])
         rule = rule._replace(algorithm=algorithm, key_id=key_id)
     if _BUCKET_KEY in parts:
-        rule = rule._replace(bucket_key=boolean(text_of(parts[_BUCKET_KEY])))
+        rule = rule._replace(bucket_key=parse_boolean(text_of(parts[_BUCKET_KEY])))
     if _BLOCKED_TYPES in parts:
-        rule = rule._replace(blocked=_blocked(parts[_BLOCKED_TYPES]))
+        rule = rule._replace(blocked=_parse_blocked_types(parts[_BLOCKED_TYPES]))
     return rule
 
 
-def _by_default(parent: "etree._Element") -> tuple[str, str]:
-    found = texts_of(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
-    algorithm = found.get("SSEAlgorithm", "").strip()
+def _parse_default_encryption(parent: "etree._Element") -> tuple[str, str]:
+    texts = texts_of(parent, ("SSEAlgorithm", "KMSMasterKeyID"))
+    algorithm = texts.get("SSEAlgorithm", "").strip()
     if not algorithm:
-        raise malformed(f"{_BY_DEFAULT} must contain an SSEAlgorithm")
-    return algorithm, found.get("KMSMasterKeyID", "").strip()
+        raise malformed_xml(f"{_BY_DEFAULT} must contain an SSEAlgorithm")
+    return algorithm, texts.get("KMSMasterKeyID", "").strip()
 
 
-def _blocked(parent: "etree._Element") -> tuple[str, ...]:
+def _parse_blocked_types(parent: "etree._Element") -> tuple[str, ...]:
     if any(name_of(child) != "EncryptionType" for child in parent):
-        raise malformed(f"{_BLOCKED_TYPES} may contain only EncryptionType elements")
+        raise malformed_xml(f"{_BLOCKED_TYPES} may contain only EncryptionType elements")
     types = {text_of(child).strip() for child in parent}
     if len(types) != 1 or not types <= _BLOCKED:
-        raise malformed(f"EncryptionType must be one of {', '.join(sorted(_BLOCKED))}")
+        raise malformed_xml(f"EncryptionType must be one of {', '.join(sorted(_BLOCKED))}")
     return tuple(types - {"NONE"})

@@ -5,12 +5,22 @@ from typing import Any, Final
 
 from lxml import etree
 
-from gateway.s3.elements import boolean, children_of, malformed, name_of, parse, text_of, texts_of
+from gateway.s3.elements import (
+    children_of,
+    malformed_xml,
+    name_of,
+    parse_boolean,
+    parse_document,
+    text_of,
+    texts_of,
+)
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import boolean_element, element
 
-_PARTS: Final = frozenset({"Destination", "IsEnabled", "Id", "IncludedObjectVersions", "Schedule"})
-_MORE: Final = frozenset({"Filter", "OptionalFields"})
+_REQUIRED_ELEMENTS: Final = frozenset(
+    {"Destination", "IsEnabled", "Id", "IncludedObjectVersions", "Schedule"}
+)
+_OPTIONAL_ELEMENTS: Final = frozenset({"Filter", "OptionalFields"})
 _ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _BUCKET_ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::([a-z0-9][a-z0-9.-]{1,61}[a-z0-9])")
 _PREFIX_SIZE_BYTES_MAX: Final = 512
@@ -21,96 +31,112 @@ _KEY_ID_SIZE_BYTES_MAX: Final = 2048
 _FORMATS: Final = ("CSV", "ORC", "Parquet")
 _KMS: Final = "aws:kms"
 
-Fields = dict[str, Any]
+InventoryFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.bucket_inventory.InventoryRule`."""
 
 
-def parse_inventory(text: bytes, identity: str, known_fields: frozenset[str]) -> Fields:
-    """Parse an InventoryConfiguration whose Id must equal `identity`.
+def parse_inventory(
+    text: bytes, configuration_id: str, known_fields: frozenset[str]
+) -> InventoryFields:
+    """Parse an InventoryConfiguration whose Id must equal `configuration_id`.
 
     Raises MalformedXML, IdMismatch, InvalidArgument, InvalidS3DestinationBucket or NotImplemented.
     """
-    parts = children_of(parse(text, "InventoryConfiguration"), _PARTS | _MORE)
-    if not parts.keys() >= _PARTS:
-        raise malformed(f"an InventoryConfiguration must contain {', '.join(sorted(_PARTS))}")
-    versions = _one_of(text_of(parts["IncludedObjectVersions"]), ("All", "Current"))
+    parts = children_of(
+        parse_document(text, "InventoryConfiguration"), _REQUIRED_ELEMENTS | _OPTIONAL_ELEMENTS
+    )
+    if not parts.keys() >= _REQUIRED_ELEMENTS:
+        raise malformed_xml(
+            f"an InventoryConfiguration must contain {', '.join(sorted(_REQUIRED_ELEMENTS))}"
+        )
+    versions = _parse_choice(text_of(parts["IncludedObjectVersions"]), ("All", "Current"))
     schedule = texts_of(parts["Schedule"], ("Frequency",)).get("Frequency", "")
-    frequency = _one_of(schedule, ("Daily", "Weekly"))
-    listed = texts_of(parts["Filter"], ("Prefix",)).get("Prefix") if "Filter" in parts else None
-    fields = _fields(parts["OptionalFields"], known_fields) if "OptionalFields" in parts else ()
-    destination = _destination(parts["Destination"])
-    if text_of(parts["Id"]) != identity:
+    frequency = _parse_choice(schedule, ("Daily", "Weekly"))
+    filter_prefix = (
+        texts_of(parts["Filter"], ("Prefix",)).get("Prefix") if "Filter" in parts else None
+    )
+    fields = (
+        _parse_optional_fields(parts["OptionalFields"], known_fields)
+        if "OptionalFields" in parts
+        else ()
+    )
+    destination = _parse_destination(parts["Destination"])
+    if text_of(parts["Id"]) != configuration_id:
         raise S3Error(ErrorCode.ID_MISMATCH)
-    if not _ID.fullmatch(identity):
+    if not _ID.fullmatch(configuration_id):
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "The configuration ID is invalid.")
     return {
-        "id": identity,
-        "is_enabled": boolean(text_of(parts["IsEnabled"])),
+        "id": configuration_id,
+        "is_enabled": parse_boolean(text_of(parts["IsEnabled"])),
         "all_versions": versions == "All",
         "weekly": frequency == "Weekly",
-        "filter": None if listed is None else _bounded(listed, _FILTER_SIZE_BYTES_MAX),
+        "filter": None
+        if filter_prefix is None
+        else _check_size(filter_prefix, _FILTER_SIZE_BYTES_MAX),
         "fields": fields,
         **destination,
     }
 
 
-def _one_of(text: str, known: tuple[str, ...]) -> str:
+def _parse_choice(text: str, known: tuple[str, ...]) -> str:
     if text.strip() not in known:
-        raise malformed(f"expected one of {', '.join(known)}")
+        raise malformed_xml(f"expected one of {', '.join(known)}")
     return text.strip()
 
 
-def _bounded(text: str, size_bytes_max: int) -> str:
+def _check_size(text: str, size_bytes_max: int) -> str:
     if len(text.encode()) > size_bytes_max:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, f"{text[:20]}… is too long.")
     return text
 
 
-def _fields(node: "etree._Element", known: frozenset[str]) -> tuple[str, ...]:
-    found = []
+def _parse_optional_fields(node: "etree._Element", known: frozenset[str]) -> tuple[str, ...]:
+    names = []
     for child in node:
         if name_of(child) != "Field" or text_of(child).strip() not in known:
-            raise malformed("OptionalFields may contain only Field elements with known names")
-        found.append(text_of(child).strip())
-    return tuple(dict.fromkeys(found))
+            raise malformed_xml("OptionalFields may contain only Field elements with known names")
+        names.append(text_of(child).strip())
+    return tuple(dict.fromkeys(names))
 
 
-def _destination(node: "etree._Element") -> Fields:
+def _parse_destination(node: "etree._Element") -> InventoryFields:
     inside = children_of(node, ("S3BucketDestination",))
     if not inside:
-        raise malformed("a Destination must contain an S3BucketDestination")
+        raise malformed_xml("a Destination must contain an S3BucketDestination")
     parts = children_of(
         inside["S3BucketDestination"], ("AccountId", "Bucket", "Encryption", "Format", "Prefix")
     )
     if not parts.keys() >= {"Bucket", "Format"}:
-        raise malformed("an S3BucketDestination must contain a Bucket and a Format")
-    if _one_of(text_of(parts["Format"]), _FORMATS) != "CSV":
+        raise malformed_xml("an S3BucketDestination must contain a Bucket and a Format")
+    if _parse_choice(text_of(parts["Format"]), _FORMATS) != "CSV":
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED, "Only the CSV format is supported for inventory reports."
         )
     bucket = _BUCKET_ARN.fullmatch(text_of(parts["Bucket"]).strip())
     if bucket is None:
         raise S3Error(ErrorCode.INVALID_INVENTORY_DESTINATION)
-    prefix = _bounded(text_of(parts["Prefix"]), _PREFIX_SIZE_BYTES_MAX) if "Prefix" in parts else ""
+    prefix = (
+        _check_size(text_of(parts["Prefix"]), _PREFIX_SIZE_BYTES_MAX) if "Prefix" in parts else ""
+    )
     account = text_of(parts["AccountId"]).strip() if "AccountId" in parts else ""
-    encryption = _encryption(parts["Encryption"]) if "Encryption" in parts else {}
+    encryption = _parse_encryption(parts["Encryption"]) if "Encryption" in parts else {}
     return {"bucket": bucket[1], "prefix": prefix, "account": account, **encryption}
 
 
-def _encryption(node: "etree._Element") -> Fields:
+def _parse_encryption(node: "etree._Element") -> InventoryFields:
     forms = children_of(node, ("SSE-S3", "SSE-KMS"))
     if len(forms) != 1:
-        raise malformed("Encryption must be SSE-S3 or SSE-KMS")
+        raise malformed_xml("Encryption must be SSE-S3 or SSE-KMS")
     if "SSE-S3" in forms:
         children_of(forms["SSE-S3"], ())
         return {"encryption": "AES256"}
     key_id = texts_of(forms["SSE-KMS"], ("KeyId",)).get("KeyId", "").strip()
     if not key_id:
-        raise malformed("SSE-KMS must contain a KeyId")
-    return {"encryption": _KMS, "key_id": _bounded(key_id, _KEY_ID_SIZE_BYTES_MAX)}
+        raise malformed_xml("SSE-KMS must contain a KeyId")
+    return {"encryption": _KMS, "key_id": _check_size(key_id, _KEY_ID_SIZE_BYTES_MAX)}
 
 
-def inventory_elements(fields: Fields) -> list[str]:
+def inventory_elements(fields: InventoryFields) -> list[str]:
     """Render the child elements of an InventoryConfiguration."""
     encryption = ""
     if fields["encryption"]:
@@ -127,7 +153,7 @@ def inventory_elements(fields: Fields) -> list[str]:
             element("Prefix", fields["prefix"]) if fields["prefix"] else "",
         )
     )
-    shown = [
+    elements = [
         f"<Destination><S3BucketDestination>{destination}</S3BucketDestination></Destination>",
         boolean_element("IsEnabled", fields["is_enabled"]),
         element("Id", fields["id"]),
@@ -135,8 +161,8 @@ def inventory_elements(fields: Fields) -> list[str]:
         f"<Schedule>{element('Frequency', 'Weekly' if fields['weekly'] else 'Daily')}</Schedule>",
     ]
     if fields["filter"] is not None:
-        shown.insert(2, f"<Filter>{element('Prefix', fields['filter'])}</Filter>")
+        elements.insert(2, f"<Filter>{element('Prefix', fields['filter'])}</Filter>")
     if fields["fields"]:
         names = "".join(element("Field", name) for name in fields["fields"])
-        shown.insert(-1, f"<OptionalFields>{names}</OptionalFields>")
-    return shown
+        elements.insert(-1, f"<OptionalFields>{names}</OptionalFields>")
+    return elements

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from gateway.s3.elements import children_of, malformed, parse, texts_of
+from gateway.s3.elements import children_of, malformed_xml, parse_document, texts_of
 from gateway.s3.headers import parse_iso8601
 
 _MODES: Final = ("GOVERNANCE", "COMPLIANCE")
@@ -12,24 +12,26 @@ def parse_lock(text: bytes) -> tuple[str, int, str] | None:
     """Parse an ObjectLockConfiguration into (mode, count, "Days" or "Years"), or None if no
     rule.
     """
-    found = children_of(parse(text, "ObjectLockConfiguration"), ("ObjectLockEnabled", "Rule"))
-    enabled = found.get("ObjectLockEnabled")
+    children = children_of(
+        parse_document(text, "ObjectLockConfiguration"), ("ObjectLockEnabled", "Rule")
+    )
+    enabled = children.get("ObjectLockEnabled")
     if enabled is None or len(enabled) or enabled.text != "Enabled":
-        raise malformed("ObjectLockEnabled must be Enabled")
-    rule = found.get("Rule")
+        raise malformed_xml("ObjectLockEnabled must be Enabled")
+    rule = children.get("Rule")
     if rule is None:
         return None
     inner = children_of(rule, ("DefaultRetention",))
     if not inner:
-        raise malformed("a Rule must contain a DefaultRetention")
+        raise malformed_xml("a Rule must contain a DefaultRetention")
     fields = texts_of(inner["DefaultRetention"], ("Mode", "Days", "Years"))
     units = fields.keys() & {"Days", "Years"}
     if len(units) != 1 or fields.get("Mode") not in _MODES:
-        raise malformed("a DefaultRetention must contain a Mode and either Days or Years")
+        raise malformed_xml("a DefaultRetention must contain a Mode and either Days or Years")
     (unit,) = units
     number = fields[unit].strip()
     if not number.removeprefix("-").isdigit() or not number.isascii() or len(number) > 9:
-        raise malformed(f"{unit} is not a number")
+        raise malformed_xml(f"{unit} is not a number")
     return fields["Mode"], int(number), unit
 
 
@@ -38,18 +40,18 @@ def parse_retention(text: bytes) -> tuple[str, int] | None:
 
     Return None for an empty document, which removes the retention.
     """
-    fields = texts_of(parse(text, "Retention"), ("Mode", "RetainUntilDate"))
+    fields = texts_of(parse_document(text, "Retention"), ("Mode", "RetainUntilDate"))
     if not fields:
         return None
     until_ms = parse_iso8601(fields.get("RetainUntilDate", ""))
     if fields.get("Mode") not in _MODES or until_ms is None:
-        raise malformed("a Retention must contain a valid Mode and RetainUntilDate")
+        raise malformed_xml("a Retention must contain a valid Mode and RetainUntilDate")
     return fields["Mode"], until_ms
 
 
 def parse_legal_hold(text: bytes) -> bool:
     """Return whether a LegalHold document sets the status to ON."""
-    fields = texts_of(parse(text, "LegalHold"), ("Status",))
+    fields = texts_of(parse_document(text, "LegalHold"), ("Status",))
     if fields.get("Status") not in ("ON", "OFF"):
-        raise malformed("Status must be ON or OFF")
+        raise malformed_xml("Status must be ON or OFF")
     return fields["Status"] == "ON"

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from gateway.s3.elements import children_of, malformed, parse, text_of, texts_of
+from gateway.s3.elements import children_of, malformed_xml, parse_document, text_of, texts_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element
 
@@ -12,16 +12,16 @@ _PARTITIONED: Final = "PartitionedPrefix"
 _SOURCE: Final = "PartitionDateSource"
 _TIMES: Final = ("EventTime", "DeliveryTime")
 
-Fields = dict[str, Any]
+LoggingFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.bucket_logging.LoggingTarget`."""
 
 
-def parse_logging(text: bytes) -> Fields | None:
+def parse_logging(text: bytes) -> LoggingFields | None:
     """Parse a BucketLoggingStatus. Return None if it disables logging.
 
     Raises MalformedXML, InvalidArgument or NotImplemented.
     """
-    enabled = children_of(parse(text, "BucketLoggingStatus"), ("LoggingEnabled",))
+    enabled = children_of(parse_document(text, "BucketLoggingStatus"), ("LoggingEnabled",))
     if not enabled:
         return None
     parts = children_of(
@@ -29,7 +29,7 @@ def parse_logging(text: bytes) -> Fields | None:
         ("TargetBucket", "TargetPrefix", "TargetGrants", "TargetObjectKeyFormat"),
     )
     if "TargetBucket" not in parts or "TargetPrefix" not in parts:
-        raise malformed("LoggingEnabled must contain a TargetBucket and a TargetPrefix")
+        raise malformed_xml("LoggingEnabled must contain a TargetBucket and a TargetPrefix")
     if "TargetGrants" in parts and len(parts["TargetGrants"]):
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED,
@@ -39,21 +39,21 @@ def parse_logging(text: bytes) -> Fields | None:
     prefix = text_of(parts["TargetPrefix"])
     if len(prefix.encode()) > _PREFIX_LENGTH_MAX:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, "The TargetPrefix is too long.")
-    found = {"bucket": text_of(parts["TargetBucket"]).strip(), "prefix": prefix}
+    fields = {"bucket": text_of(parts["TargetBucket"]).strip(), "prefix": prefix}
     if "TargetObjectKeyFormat" not in parts:
-        return found
+        return fields
     formats = children_of(parts["TargetObjectKeyFormat"], ("SimplePrefix", _PARTITIONED))
     if len(formats) != 1:
-        raise malformed(f"TargetObjectKeyFormat must be SimplePrefix or {_PARTITIONED}")
+        raise malformed_xml(f"TargetObjectKeyFormat must be SimplePrefix or {_PARTITIONED}")
     if _PARTITIONED in formats:
         partition = texts_of(formats[_PARTITIONED], (_SOURCE,)).get(_SOURCE, _TIMES[1]).strip()
         if partition not in _TIMES:
-            raise malformed(f"{_SOURCE} must be one of {', '.join(_TIMES)}")
-        found["partition"] = partition
-    return found
+            raise malformed_xml(f"{_SOURCE} must be one of {', '.join(_TIMES)}")
+        fields["partition"] = partition
+    return fields
 
 
-def logging_elements(fields: Fields) -> list[str]:
+def logging_elements(fields: LoggingFields) -> list[str]:
     """Render the child elements of a BucketLoggingStatus."""
     partition = fields["partition"]
     keys = ""

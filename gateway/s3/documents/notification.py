@@ -7,7 +7,14 @@ from typing import Any, Final
 
 from lxml import etree
 
-from gateway.s3.elements import children_of, malformed, name_of, parse, text_of, texts_of
+from gateway.s3.elements import (
+    children_of,
+    malformed_xml,
+    name_of,
+    parse_document,
+    text_of,
+    texts_of,
+)
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element
 
@@ -19,17 +26,17 @@ _VALUE_LENGTH_MAX: Final = 1024
 _KINDS: Final = ("Topic", "Queue", "CloudFunction")
 _BRIDGE: Final = "EventBridgeConfiguration"
 
-Fields = dict[str, Any]
+NotificationFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.notifications.NotificationRule`. A missing ID is ""."""
 
 
-def parse_notifications(text: bytes) -> list[Fields]:
+def parse_notifications(text: bytes) -> list[NotificationFields]:
     """Parse the rules of a NotificationConfiguration, which may be empty.
 
     Raises MalformedXML, InvalidArgument or NotImplemented.
     """
-    rules: list[Fields] = []
-    for node in parse(text, "NotificationConfiguration"):
+    rules: list[NotificationFields] = []
+    for node in parse_document(text, "NotificationConfiguration"):
         name = name_of(node)
         if name == _BRIDGE:
             raise S3Error(
@@ -37,57 +44,59 @@ def parse_notifications(text: bytes) -> list[Fields]:
             )
         kind = name.removesuffix("Configuration")
         if kind not in _KINDS or kind == name:
-            raise malformed(
+            raise malformed_xml(
                 "a NotificationConfiguration may contain only destination configurations"
             )
-        rules.append(_rule(node, kind))
+        rules.append(_parse_rule(node, kind))
     if len(rules) > RULES_MAX:
-        raise malformed(f"a NotificationConfiguration may contain at most {RULES_MAX} rules")
+        raise malformed_xml(f"a NotificationConfiguration may contain at most {RULES_MAX} rules")
     ids = [rule["id"] for rule in rules if rule["id"]]
     if len(set(ids)) != len(ids):
-        raise _argument("Same ID used for multiple configurations. IDs must be unique")
+        raise _invalid_argument("Same ID used for multiple configurations. IDs must be unique")
     return rules
 
 
-def _rule(node: "etree._Element", kind: str) -> Fields:
+def _parse_rule(node: "etree._Element", kind: str) -> NotificationFields:
     events = [text_of(child).strip() for child in node if name_of(child) == "Event"]
     parts = {name_of(child): child for child in node if name_of(child) != "Event"}
     if len(parts) + len(events) != len(node) or not parts.keys() <= {"Id", "Filter", kind}:
-        raise malformed(
+        raise malformed_xml(
             f"a {kind}Configuration may contain only an Id, a {kind}, events and a Filter"
         )
     if kind not in parts or not events:
-        raise malformed(f"a {kind}Configuration must contain a {kind} and at least one Event")
-    identity = text_of(parts["Id"]) if "Id" in parts else ""
-    if len(identity) > _ID_LENGTH_MAX:
-        raise _argument(f"ID length should not exceed allowed limit of {_ID_LENGTH_MAX}")
-    found = {"id": identity, "kind": kind, "arn": text_of(parts[kind]).strip()}
-    filters = _filters(parts["Filter"]) if "Filter" in parts else {}
-    return {**found, "events": tuple(dict.fromkeys(events)), **filters}
+        raise malformed_xml(f"a {kind}Configuration must contain a {kind} and at least one Event")
+    rule_id = text_of(parts["Id"]) if "Id" in parts else ""
+    if len(rule_id) > _ID_LENGTH_MAX:
+        raise _invalid_argument(f"ID length should not exceed allowed limit of {_ID_LENGTH_MAX}")
+    fields = {"id": rule_id, "kind": kind, "arn": text_of(parts[kind]).strip()}
+    filters = _parse_filters(parts["Filter"]) if "Filter" in parts else {}
+    return {**fields, "events": tuple(dict.fromkeys(events)), **filters}
 
 
-def _filters(node: "etree._Element") -> dict[str, str]:
-    found: dict[str, str] = {}
+def _parse_filters(node: "etree._Element") -> dict[str, str]:
+    fields: dict[str, str] = {}
     for rule in children_of(node, {"S3Key"}).get("S3Key", ()):
         if name_of(rule) != "FilterRule":
-            raise malformed("an S3Key may contain only FilterRule elements")
-        said = texts_of(rule, {"Name", "Value"})
-        name = said.get("Name", "").strip().lower()
+            raise malformed_xml("an S3Key may contain only FilterRule elements")
+        texts = texts_of(rule, {"Name", "Value"})
+        name = texts.get("Name", "").strip().lower()
         if name not in ("prefix", "suffix"):
-            raise _argument("filter rule name must be either prefix or suffix")
-        if name in found:
-            raise _argument(f"Cannot specify more than one {name} rule in a filter.")
-        found[name] = said.get("Value", "")
-        if len(found[name]) > _VALUE_LENGTH_MAX:
-            raise _argument(f"Size of filter rule value cannot exceed {_VALUE_LENGTH_MAX} bytes")
-    return found
+            raise _invalid_argument("filter rule name must be either prefix or suffix")
+        if name in fields:
+            raise _invalid_argument(f"Cannot specify more than one {name} rule in a filter.")
+        fields[name] = texts.get("Value", "")
+        if len(fields[name]) > _VALUE_LENGTH_MAX:
+            raise _invalid_argument(
+                f"Size of filter rule value cannot exceed {_VALUE_LENGTH_MAX} bytes"
+            )
+    return fields
 
 
-def _argument(message: str) -> S3Error:
+def _invalid_argument(message: str) -> S3Error:
     return S3Error(ErrorCode.INVALID_ARGUMENT, message)
 
 
-def rule_element(fields: Fields) -> str:
+def rule_element(fields: NotificationFields) -> str:
     """Render a notification rule as a Topic, Queue or CloudFunction configuration element."""
     kind = fields["kind"]
     filters = "".join(

@@ -12,9 +12,9 @@ from lxml import etree
 from gateway.s3.elements import (
     children_of,
     conditions_of,
-    malformed,
+    malformed_xml,
     name_of,
-    parse,
+    parse_document,
     text_of,
     texts_of,
 )
@@ -29,7 +29,7 @@ _PREFIX_LENGTH_MAX: Final = 1024
 _ROLE_LENGTH_MAX: Final = 2048
 _PRIORITY_MAX: Final = 2**31 - 1
 _PRIORITY: Final = re.compile(r"[0-9]{1,10}")
-_WORD: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 """Matches an account or storage class. The destination store may use names that S3 does not."""
 _REQUIRED: Final = frozenset({"Status", "Destination"})
 _FILTERS: Final = ("Prefix", "Tag")
@@ -39,28 +39,30 @@ _RULE: Final = _REQUIRED | {
     *("ID", "Priority", "Prefix", "Filter", "DeleteMarkerReplication"),
     *("SourceSelectionCriteria", _EXISTING),
 }
-_UNOFFERED: Final = ("AccessControlTranslation", "EncryptionConfiguration")
-_TIMED: Final = {"ReplicationTime": "Time", "Metrics": "EventThreshold"}
+_UNSUPPORTED: Final = ("AccessControlTranslation", "EncryptionConfiguration")
+_MINUTES_ELEMENTS: Final = {"ReplicationTime": "Time", "Metrics": "EventThreshold"}
 """Maps a setting to its child element that holds Minutes. The only valid value is 15."""
-_DESTINATION: Final = frozenset({"Bucket", "Account", "StorageClass", *_UNOFFERED, *_TIMED})
+_DESTINATION: Final = frozenset(
+    {"Bucket", "Account", "StorageClass", *_UNSUPPORTED, *_MINUTES_ELEMENTS}
+)
 
-Fields = dict[str, Any]
+ReplicationFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.replication.ReplicationRule`. A missing ID is ""."""
 
 
-def parse_replication(text: bytes) -> tuple[str, list[Fields]]:
+def parse_replication(text: bytes) -> tuple[str, list[ReplicationFields]]:
     """Parse a ReplicationConfiguration into its role and its rules.
 
     Raises MalformedXML, InvalidArgument, InvalidRequest or NotImplemented.
     """
-    nodes = list(parse(text, "ReplicationConfiguration"))
+    nodes = list(parse_document(text, "ReplicationConfiguration"))
     roles = [text_of(node).strip() for node in nodes if name_of(node) == "Role"]
     others = [node for node in nodes if name_of(node) != "Role"]
     if len(roles) != 1 or not 1 <= len(others) <= RULES_MAX:
-        raise malformed(
+        raise malformed_xml(
             f"a ReplicationConfiguration must contain a Role and 1 to {RULES_MAX} rules"
         )
-    rules = [_rule(node) for node in others]
+    rules = [_parse_rule(node) for node in others]
     if not 1 <= len(roles[0]) <= _ROLE_LENGTH_MAX:
         raise invalid_argument(
             "Role",
@@ -73,84 +75,84 @@ def parse_replication(text: bytes) -> tuple[str, list[Fields]]:
         if rule["id"] in ids:
             raise invalid_argument("ID", rule["id"], "Rule Id must be unique")
         if rule["priority"] in priorities:
-            raise _request(f"Found duplicate priority {rule['priority']}.")
+            raise _invalid_request(f"Found duplicate priority {rule['priority']}.")
         ids |= {rule["id"]} - {""}
         priorities |= {rule["priority"]} - {None}
     return roles[0], rules
 
 
-def _request(message: str) -> S3Error:
+def _invalid_request(message: str) -> S3Error:
     return S3Error(ErrorCode.INVALID_REQUEST, message)
 
 
-def _rule(node: "etree._Element") -> Fields:
+def _parse_rule(node: "etree._Element") -> ReplicationFields:
     if name_of(node) != "Rule":
-        raise malformed("a ReplicationConfiguration may contain only a Role and rules")
+        raise malformed_xml("a ReplicationConfiguration may contain only a Role and rules")
     parts = children_of(node, _RULE)
     if not parts.keys() >= _REQUIRED or ("Filter" in parts) == ("Prefix" in parts):
-        raise malformed(
+        raise malformed_xml(
             "a Rule must contain a Status, a Destination, and either a Filter or a Prefix"
         )
-    identity = text_of(parts["ID"]) if "ID" in parts else ""
-    if len(identity) > _ID_LENGTH_MAX:
-        raise invalid_argument("ID", identity, f"Rule Id cannot be greater than {_ID_LENGTH_MAX}")
+    rule_id = text_of(parts["ID"]) if "ID" in parts else ""
+    if len(rule_id) > _ID_LENGTH_MAX:
+        raise invalid_argument("ID", rule_id, f"Rule Id cannot be greater than {_ID_LENGTH_MAX}")
     has_filter = "Filter" in parts
     conditions = conditions_of(parts["Filter"], _FILTERS) if has_filter else [parts["Prefix"]]
-    chosen = _conditions(conditions)
+    chosen = _parse_conditions(conditions)
     return {
-        "id": identity,
+        "id": rule_id,
         "is_enabled": _is_enabled(parts["Status"]),
         **chosen,
-        **_newer(parts, tagged=bool(chosen["tags"])),
-        **_destination(parts["Destination"]),
-        "disabled": _disabled(parts),
-        "existing": _existing(parts),
+        **_parse_v2_elements(parts, tagged=bool(chosen["tags"])),
+        **_parse_destination(parts["Destination"]),
+        "disabled": _parse_disabled_settings(parts),
+        "existing": _parse_existing_objects(parts),
     }
 
 
 def _is_enabled(node: "etree._Element") -> bool:
     text = text_of(node).strip()
     if text not in ("Enabled", "Disabled"):
-        raise malformed("Status must be Enabled or Disabled")
+        raise malformed_xml("Status must be Enabled or Disabled")
     return text == "Enabled"
 
 
-def _newer(parts: dict[str, "etree._Element"], *, tagged: bool) -> Fields:
+def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> ReplicationFields:
     """Parse the elements that a V2 rule (with a Filter) requires and a V1 rule forbids."""
-    is_newer = "Filter" in parts
+    is_v2 = "Filter" in parts
     for name in ("Priority", "DeleteMarkerReplication"):
-        if (name in parts) != is_newer:
-            raise _request(
-                f"{name} {'must be specified' if is_newer else 'cannot be used'} for this version of "
+        if (name in parts) != is_v2:
+            raise _invalid_request(
+                f"{name} {'must be specified' if is_v2 else 'cannot be used'} for this version of "
                 "Cross Region Replication configuration schema. Please refer to S3 Developer Guide "
                 "for more information."
             )
-    if not is_newer:
+    if not is_v2:
         return {"priority": None, "replicates_markers": None}
     priority = text_of(parts["Priority"]).strip()
     if _PRIORITY.fullmatch(priority) is None or int(priority) > _PRIORITY_MAX:
-        raise malformed(f"Priority must be an integer from 0 to {_PRIORITY_MAX}")
+        raise malformed_xml(f"Priority must be an integer from 0 to {_PRIORITY_MAX}")
     markers = children_of(parts["DeleteMarkerReplication"], ("Status",))
     if not markers:
-        raise malformed("DeleteMarkerReplication must contain a Status")
+        raise malformed_xml("DeleteMarkerReplication must contain a Status")
     replicates_markers = _is_enabled(markers["Status"])
     if replicates_markers and tagged:
-        raise _request(
+        raise _invalid_request(
             "Delete marker replication is not supported if any Tag filter is specified. Please refer "
             "to S3 Developer Guide for more information."
         )
     return {"priority": int(priority), "replicates_markers": replicates_markers}
 
 
-def _conditions(nodes: list["etree._Element"]) -> Fields:
+def _parse_conditions(nodes: list["etree._Element"]) -> ReplicationFields:
     prefixes = [text_of(node) for node in nodes if name_of(node) == "Prefix"]
     tags = [texts_of(node, ("Key", "Value")) for node in nodes if name_of(node) == "Tag"]
     if len(prefixes) > 1 or len(prefixes) + len(tags) != len(nodes):
-        raise malformed("a Filter may contain only one Prefix and tags")
+        raise malformed_xml("a Filter may contain only one Prefix and tags")
     if any(len(tag) != 2 for tag in tags):
-        raise malformed("a Tag must contain a Key and a Value")
+        raise malformed_xml("a Tag must contain a Key and a Value")
     if len({tag["Key"] for tag in tags}) != len(tags):
-        raise _request("Duplicate Tag Keys are not allowed.")
+        raise _invalid_request("Duplicate Tag Keys are not allowed.")
     prefix = prefixes[0] if prefixes else None
     if prefix is not None and len(prefix) > _PREFIX_LENGTH_MAX:
         raise invalid_argument(
@@ -161,98 +163,104 @@ def _conditions(nodes: list["etree._Element"]) -> Fields:
     return {"prefix": prefix, "tags": tuple((tag["Key"], tag["Value"]) for tag in tags)}
 
 
-def _destination(node: "etree._Element") -> Fields:
+def _parse_destination(node: "etree._Element") -> ReplicationFields:
     parts = children_of(node, _DESTINATION)
     if "Bucket" not in parts:
-        raise malformed("a Destination must contain a Bucket")
-    for name in _UNOFFERED:
+        raise malformed_xml("a Destination must contain a Bucket")
+    for name in _UNSUPPORTED:
         if name in parts:
-            raise _unoffered(name)
+            raise _not_implemented(name)
     return {
         "arn": text_of(parts["Bucket"]).strip(),
-        "account": _word(parts["Account"]) if "Account" in parts else "",
-        "storage_class": _word(parts["StorageClass"]) if "StorageClass" in parts else "",
+        "account": _parse_name(parts["Account"]) if "Account" in parts else "",
+        "storage_class": _parse_name(parts["StorageClass"]) if "StorageClass" in parts else "",
     }
 
 
-def _word(node: "etree._Element") -> str:
+def _parse_name(node: "etree._Element") -> str:
     text = text_of(node).strip()
-    if _WORD.fullmatch(text) is None:
-        raise malformed(f"{name_of(node)} must be 1 to 64 letters, digits, hyphens or underscores")
+    if _NAME.fullmatch(text) is None:
+        raise malformed_xml(
+            f"{name_of(node)} must be 1 to 64 letters, digits, hyphens or underscores"
+        )
     return text
 
 
-def _unoffered(name: str) -> S3Error:
+def _not_implemented(name: str) -> S3Error:
     return S3Error(ErrorCode.NOT_IMPLEMENTED, f"Replication with {name} is not implemented.")
 
 
-def _existing(parts: dict[str, "etree._Element"]) -> bool | None:
+def _parse_existing_objects(parts: dict[str, "etree._Element"]) -> bool | None:
     if _EXISTING not in parts:
         return None
-    said = children_of(parts[_EXISTING], ("Status",))
-    if not said:
-        raise malformed(f"{_EXISTING} must contain a Status")
-    return _is_enabled(said["Status"])
+    children = children_of(parts[_EXISTING], ("Status",))
+    if not children:
+        raise malformed_xml(f"{_EXISTING} must contain a Status")
+    return _is_enabled(children["Status"])
 
 
-def _disabled(parts: dict[str, "etree._Element"]) -> tuple[str, ...]:
+def _parse_disabled_settings(parts: dict[str, "etree._Element"]) -> tuple[str, ...]:
     """Return the names of the unsupported settings that a rule mentions but disables.
 
     Raises NotImplemented if one of the settings is enabled.
     """
-    asked: list[etree._Element] = []
+    settings: list[etree._Element] = []
     if "SourceSelectionCriteria" in parts:
         criteria = children_of(parts["SourceSelectionCriteria"], _CRITERIA)
         if not criteria:
-            raise _request("SourceSelectionCriteria cannot be empty.")
-        asked += criteria.values()
-    asked += [node for node in parts["Destination"] if name_of(node) in _TIMED]
-    found: list[str] = []
-    for node in asked:
+            raise _invalid_request("SourceSelectionCriteria cannot be empty.")
+        settings += criteria.values()
+    settings += [node for node in parts["Destination"] if name_of(node) in _MINUTES_ELEMENTS]
+    names: list[str] = []
+    for node in settings:
         name = name_of(node)
-        timed = _TIMED.get(name, "")
-        said = children_of(node, ("Status", timed))
-        if "Status" not in said:
-            raise malformed(f"{name} must contain a Status")
-        if _is_enabled(said["Status"]):
-            raise _unoffered(name)
-        found.append(name)
-        if timed in said:
-            if texts_of(said[timed], ("Minutes",)) != {"Minutes": "15"}:
-                raise malformed(f"the {timed} of {name} must be 15 minutes")
-            found.append(timed)
-    return tuple(found)
+        timed = _MINUTES_ELEMENTS.get(name, "")
+        children = children_of(node, ("Status", timed))
+        if "Status" not in children:
+            raise malformed_xml(f"{name} must contain a Status")
+        if _is_enabled(children["Status"]):
+            raise _not_implemented(name)
+        names.append(name)
+        if timed in children:
+            if texts_of(children[timed], ("Minutes",)) != {"Minutes": "15"}:
+                raise malformed_xml(f"the {timed} of {name} must be 15 minutes")
+            names.append(timed)
+    return tuple(names)
 
 
-def rule_element(fields: Fields) -> str:
+def rule_element(fields: ReplicationFields) -> str:
     """Render a replication Rule element. `fields` must have all fields."""
-    shown = [element("ID", fields["id"])]
+    elements = [element("ID", fields["id"])]
     if fields["priority"] is None:
-        shown.append(element("Prefix", fields["prefix"]))
+        elements.append(element("Prefix", fields["prefix"]))
     else:
-        shown.append(element("Priority", str(fields["priority"])))
-        shown.append(f"<Filter>{_filter_text(fields)}</Filter>")
-    shown.append(_status(is_enabled=fields["is_enabled"]))
+        elements.append(element("Priority", str(fields["priority"])))
+        elements.append(f"<Filter>{_filter_text(fields)}</Filter>")
+    elements.append(_status_element(is_enabled=fields["is_enabled"]))
     criteria = _disabled_text(_CRITERIA, fields)
     if criteria:
-        shown.append(f"<SourceSelectionCriteria>{criteria}</SourceSelectionCriteria>")
+        elements.append(f"<SourceSelectionCriteria>{criteria}</SourceSelectionCriteria>")
     if fields["existing"] is not None:
-        shown.append(f"<{_EXISTING}>{_status(is_enabled=fields['existing'])}</{_EXISTING}>")
+        elements.append(
+            f"<{_EXISTING}>{_status_element(is_enabled=fields['existing'])}</{_EXISTING}>"
+        )
     destination = element("Bucket", fields["arn"])
     for name, field in (("Account", "account"), ("StorageClass", "storage_class")):
         destination += element(name, fields[field]) if fields[field] else ""
-    shown.append(f"<Destination>{destination}{_disabled_text(_TIMED, fields)}</Destination>")
+    elements.append(
+        f"<Destination>{destination}{_disabled_text(_MINUTES_ELEMENTS, fields)}</Destination>"
+    )
     if fields["replicates_markers"] is not None:
-        markers = _status(is_enabled=fields["replicates_markers"])
-        shown.append(f"<DeleteMarkerReplication>{markers}</DeleteMarkerReplication>")
-    return f"<Rule>{''.join(shown)}</Rule>"
+        markers = _status_element(is_enabled=fields["replicates_markers"])
+        elements.append(f"<DeleteMarkerReplication>{markers}</DeleteMarkerReplication>")
+    return f"<Rule>{''.join(elements)}</Rule>"
 
 
-def _status(*, is_enabled: bool) -> str:
+def _status_element(*, is_enabled: bool) -> str:
     return element("Status", "Enabled" if is_enabled else "Disabled")
 
 
-def _filter_text(fields: Fields) -> str:
+def _filter_text(fields: ReplicationFields) -> str:
     conditions = [] if fields["prefix"] is None else [element("Prefix", fields["prefix"])]
     conditions += [
         f"<Tag>{element('Key', key)}{element('Value', value)}</Tag>"
@@ -262,12 +270,12 @@ def _filter_text(fields: Fields) -> str:
     return f"<And>{text}</And>" if len(conditions) > 1 else text
 
 
-def _disabled_text(names: Iterable[str], fields: Fields) -> str:
+def _disabled_text(names: Iterable[str], fields: ReplicationFields) -> str:
     text = ""
     for name in names:
         if name in fields["disabled"]:
-            timed = _TIMED.get(name, "")
+            timed = _MINUTES_ELEMENTS.get(name, "")
             minutes = f"<{timed}>{element('Minutes', '15')}</{timed}>"
-            shown = minutes if timed in fields["disabled"] else ""
-            text += f"<{name}>{_status(is_enabled=False)}{shown}</{name}>"
+            threshold = minutes if timed in fields["disabled"] else ""
+            text += f"<{name}>{_status_element(is_enabled=False)}{threshold}</{name}>"
     return text

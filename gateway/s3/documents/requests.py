@@ -9,10 +9,17 @@ from typing import Final
 from lxml import etree
 
 from gateway.s3.checksums import ALGORITHM_BY_ELEMENT
-from gateway.s3.elements import boolean, malformed, name_of, parse, text_of, texts_of
+from gateway.s3.elements import (
+    malformed_xml,
+    name_of,
+    parse_boolean,
+    parse_document,
+    text_of,
+    texts_of,
+)
 from gateway.s3.errors import S3Error
 from gateway.s3.headers import parse_digits
-from gateway.s3.unrepresentable import with_stand_ins, without_stand_ins
+from gateway.s3.unrepresentable import insert_placeholders, restore_placeholders
 
 DELETE_DOCUMENT_LIMIT_BYTES: Final = 2 * 1024 * 1024
 """Maximum size of a DeleteObjects body, enough for 1,000 escaped keys of 1,024 bytes."""
@@ -60,12 +67,12 @@ class CompletedPart:
 class BucketConfiguration:
     """The body of CreateBucket.
 
-    `unoffered` lists the elements that request unsupported features. `tags` are not validated.
+    `unsupported` lists the elements that request unsupported features. `tags` are not validated.
     """
 
     location_constraint: str | None = None
     tags: tuple[tuple[str, str], ...] = ()
-    unoffered: tuple[str, ...] = ()
+    unsupported: tuple[str, ...] = ()
 
 
 _MAX_DELETED_KEYS: Final = 1000
@@ -81,12 +88,12 @@ def parse_delete(text: bytes) -> DeleteDocument:
     quiet = False
     key_of: Callable[[str], str] = str
     try:
-        root = parse(text, "Delete")
+        root = parse_document(text, "Delete")
     except S3Error:
-        replaced = with_stand_ins(text)
+        replaced = insert_placeholders(text)
         if replaced is None:
             raise
-        root, key_of = parse(replaced, "Delete"), without_stand_ins
+        root, key_of = parse_document(replaced, "Delete"), restore_placeholders
         if (root.getroottree().docinfo.encoding or "utf-8").lower() != "utf-8":
             raise
     for child in root:
@@ -94,9 +101,9 @@ def parse_delete(text: bytes) -> DeleteDocument:
         if name == "Object":
             fields = texts_of(child, _OBJECT_FIELDS)
             if "Key" not in fields or not fields["Key"]:
-                raise malformed("an Object must contain a Key")
+                raise malformed_xml("an Object must contain a Key")
             if len(objects) == _MAX_DELETED_KEYS:
-                raise malformed("more than 1,000 keys")
+                raise malformed_xml("more than 1,000 keys")
             objects.append(
                 ObjectIdentifier(
                     key=key_of(fields["Key"]),
@@ -109,9 +116,9 @@ def parse_delete(text: bytes) -> DeleteDocument:
         elif name == "Quiet":
             quiet = _is_quiet(text_of(child).strip())
         else:
-            raise malformed(f"unknown element {name}")
+            raise malformed_xml(f"unknown element {name}")
     if not objects:
-        raise malformed("no keys")
+        raise malformed_xml("no keys")
     return DeleteDocument(objects=tuple(objects), quiet=quiet)
 
 
@@ -119,7 +126,7 @@ def _is_quiet(text: str) -> bool:
     """Parse the Quiet element, also accepting the XML Schema forms 1 and 0 that some clients
     send.
     """
-    return text == "1" or (text != "0" and boolean(text))
+    return text == "1" or (text != "0" and parse_boolean(text))
 
 
 _OBJECT_FIELDS: Final = frozenset({"Key", "VersionId", "ETag", "LastModifiedTime", "Size"})
@@ -137,16 +144,16 @@ def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
     Older SDKs name the root element MultipartUpload.
     """
     parts: list[CompletedPart] = []
-    for child in parse(text, "CompleteMultipartUpload", "MultipartUpload"):
+    for child in parse_document(text, "CompleteMultipartUpload", "MultipartUpload"):
         if name_of(child) != "Part":
-            raise malformed("only Part elements are allowed")
+            raise malformed_xml("only Part elements are allowed")
         fields = texts_of(child, _PART_FIELDS)
         number = parse_digits(fields.get("PartNumber", "").strip(), 9)
         etag = fields.get("ETag")
         if etag is None or number is None:
-            raise malformed("a Part must contain a PartNumber and an ETag")
+            raise malformed_xml("a Part must contain a PartNumber and an ETag")
         if len(parts) == _MAX_PARTS:
-            raise malformed("more than 10,000 parts")
+            raise malformed_xml("more than 10,000 parts")
         parts.append(
             CompletedPart(
                 part_number=number,
@@ -159,7 +166,7 @@ def parse_complete(text: bytes) -> tuple[CompletedPart, ...]:
             )
         )
     if not parts:
-        raise malformed("no parts")
+        raise malformed_xml("no parts")
     return tuple(parts)
 
 
@@ -169,32 +176,34 @@ def parse_create_bucket(text: bytes) -> BucketConfiguration:
         return BucketConfiguration()
     location: str | None = None
     tags: tuple[tuple[str, str], ...] | None = None
-    unoffered: list[str] = []
-    for child in parse(text, "CreateBucketConfiguration"):
+    unsupported: list[str] = []
+    for child in parse_document(text, "CreateBucketConfiguration"):
         name = name_of(child)
         if name == "LocationConstraint":
             if location is not None:
-                raise malformed("LocationConstraint given twice")
+                raise malformed_xml("LocationConstraint given twice")
             location = text_of(child).strip()
         elif name == "Tags":
             if tags is not None:
-                raise malformed("Tags given twice")
-            tags = _tags(child)
+                raise malformed_xml("Tags given twice")
+            tags = _parse_tags(child)
         elif name in ("Location", "Bucket"):
-            unoffered.append(name)
+            unsupported.append(name)
         else:
-            raise malformed(f"unknown element {name}")
+            raise malformed_xml(f"unknown element {name}")
     return BucketConfiguration(
-        location_constraint=location, tags=tags or (), unoffered=tuple(unoffered)
+        location_constraint=location, tags=tags or (), unsupported=tuple(unsupported)
     )
 
 
 def parse_versioning(text: bytes) -> dict[str, str]:
     """Parse the Status and MfaDelete of a VersioningConfiguration. Raises MalformedXML."""
-    fields = texts_of(parse(text, "VersioningConfiguration"), frozenset(_VERSIONING_VALUES))
+    fields = texts_of(
+        parse_document(text, "VersioningConfiguration"), frozenset(_VERSIONING_VALUES)
+    )
     for name, value in fields.items():
         if value not in _VERSIONING_VALUES[name]:
-            raise malformed(f"{name} must be one of {', '.join(_VERSIONING_VALUES[name])}")
+            raise malformed_xml(f"{name} must be one of {', '.join(_VERSIONING_VALUES[name])}")
     return fields
 
 
@@ -203,21 +212,21 @@ def parse_tagging(text: bytes) -> tuple[tuple[str, str], ...]:
 
     As in S3, a document without a TagSet has no tags.
     """
-    sets = list(parse(text, "Tagging"))
+    sets = list(parse_document(text, "Tagging"))
     if not sets:
         return ()
     if len(sets) != 1 or name_of(sets[0]) != "TagSet":
-        raise malformed("a Tagging document must contain one TagSet")
-    return _tags(sets[0])
+        raise malformed_xml("a Tagging document must contain one TagSet")
+    return _parse_tags(sets[0])
 
 
-def _tags(parent: "etree._Element") -> tuple[tuple[str, str], ...]:
+def _parse_tags(parent: "etree._Element") -> tuple[tuple[str, str], ...]:
     tags: list[tuple[str, str]] = []
     for child in parent:
         if name_of(child) != "Tag":
-            raise malformed("only Tag elements are allowed")
+            raise malformed_xml("only Tag elements are allowed")
         fields = texts_of(child, _TAG_FIELDS)
         if len(fields) != len(_TAG_FIELDS):
-            raise malformed("a Tag must contain a Key and a Value")
+            raise malformed_xml("a Tag must contain a Key and a Value")
         tags.append((fields["Key"], fields["Value"]))
     return tuple(tags)

@@ -5,7 +5,7 @@ from typing import Any, Final, NamedTuple
 
 from lxml import etree
 
-from gateway.s3.elements import children_of, malformed, name_of, parse, texts_of
+from gateway.s3.elements import children_of, malformed_xml, name_of, parse_document, texts_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.xml import element, optional_element
 
@@ -16,84 +16,88 @@ _TEXT_LENGTH_MAX: Final = 1024
 _CODE: Final = re.compile(r"[0-9]{3}")
 _CONTROLS: Final = re.compile(r"[\x00-\x20\x7f]")
 
-Fields = dict[str, Any]
+WebsiteFields = dict[str, Any]
 """Keyword arguments for `gateway.domain.website.Website`, with nested rules and redirects."""
 
 
-def parse_website(text: bytes) -> Fields:
+def parse_website(text: bytes) -> WebsiteFields:
     """Parse a WebsiteConfiguration. Raises MalformedXML, InvalidArgument or InvalidRequest."""
     parts = children_of(
-        parse(text, "WebsiteConfiguration"),
+        parse_document(text, "WebsiteConfiguration"),
         {"RedirectAllRequestsTo", "IndexDocument", "ErrorDocument", "RoutingRules"},
     )
     if "RedirectAllRequestsTo" in parts:
         if len(parts) > 1:
-            raise _argument("RedirectAllRequestsTo cannot be provided in conjunction with others.")
-        said = _texts(parts["RedirectAllRequestsTo"], {"HostName", "Protocol"})
-        if not said.get("HostName"):
-            raise malformed("RedirectAllRequestsTo must contain a HostName")
-        return {"redirect_all": _target(said)}
+            raise _invalid_argument(
+                "RedirectAllRequestsTo cannot be provided in conjunction with others."
+            )
+        texts = _bounded_texts(parts["RedirectAllRequestsTo"], {"HostName", "Protocol"})
+        if not texts.get("HostName"):
+            raise malformed_xml("RedirectAllRequestsTo must contain a HostName")
+        return {"redirect_all": _parse_target(texts)}
     if "IndexDocument" not in parts:
-        raise _argument(
+        raise _invalid_argument(
             "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty"
         )
-    suffix = _texts(parts["IndexDocument"], {"Suffix"}).get("Suffix", "")
+    suffix = _bounded_texts(parts["IndexDocument"], {"Suffix"}).get("Suffix", "")
     if not suffix or "/" in suffix:
-        raise _argument("The IndexDocument Suffix is not well formed")
-    website: Fields = {"index_suffix": suffix}
+        raise _invalid_argument("The IndexDocument Suffix is not well formed")
+    website: WebsiteFields = {"index_suffix": suffix}
     if "ErrorDocument" in parts:
-        website["error_key"] = _texts(parts["ErrorDocument"], {"Key"}).get("Key", "")
+        website["error_key"] = _bounded_texts(parts["ErrorDocument"], {"Key"}).get("Key", "")
         if not website["error_key"]:
-            raise _argument("The ErrorDocument Key is not well formed")
+            raise _invalid_argument("The ErrorDocument Key is not well formed")
     if "RoutingRules" in parts:
         rules = list(parts["RoutingRules"])
         if any(name_of(rule) != "RoutingRule" for rule in rules):
-            raise malformed("RoutingRules may contain only RoutingRule elements")
+            raise malformed_xml("RoutingRules may contain only RoutingRule elements")
         if len(rules) > RULES_MAX:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
                 f"{len(rules)} routing rules provided, the number of routing rules in a website "
                 f"configuration is limited to {RULES_MAX}.",
             )
-        website["rules"] = [_rule(rule) for rule in rules]
+        website["rules"] = [_parse_rule(rule) for rule in rules]
     return website
 
 
-def _rule(node: "etree._Element") -> Fields:
+def _parse_rule(node: "etree._Element") -> WebsiteFields:
     parts = children_of(node, {"Condition", "Redirect"})
     if "Redirect" not in parts:
-        raise malformed("a RoutingRule must contain a Redirect")
-    rule: Fields = {}
+        raise malformed_xml("a RoutingRule must contain a Redirect")
+    rule: WebsiteFields = {}
     if "Condition" in parts:
-        condition = _texts(parts["Condition"], {"KeyPrefixEquals", "HttpErrorCodeReturnedEquals"})
+        condition = _bounded_texts(
+            parts["Condition"], {"KeyPrefixEquals", "HttpErrorCodeReturnedEquals"}
+        )
         if not condition:
-            raise malformed("a Condition must not be empty")
+            raise malformed_xml("a Condition must not be empty")
         rule["prefix"] = condition.get("KeyPrefixEquals")
         code = condition.get("HttpErrorCodeReturnedEquals")
-        rule["status"] = None if code is None else _status(code, _ERROR_CODES)
-    said = _texts(
+        rule["status"] = None if code is None else _parse_status(code, _ERROR_CODES)
+    texts = _bounded_texts(
         parts["Redirect"],
         {"HostName", "Protocol", "HttpRedirectCode", "ReplaceKeyPrefixWith", "ReplaceKeyWith"},
     )
-    if not said:
-        raise malformed("a Redirect must not be empty")
-    if "ReplaceKeyPrefixWith" in said and "ReplaceKeyWith" in said:
+    if not texts:
+        raise malformed_xml("a Redirect must not be empty")
+    if "ReplaceKeyPrefixWith" in texts and "ReplaceKeyWith" in texts:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             "You can only define ReplaceKeyPrefix or ReplaceKey but not both.",
         )
-    redirect = _target(said)
-    if "HttpRedirectCode" in said:
-        redirect["code"] = _status(said["HttpRedirectCode"], _REDIRECT_CODES)
-    redirect["code_implied"] = "HttpRedirectCode" not in said
-    redirect["prefix"] = said.get("ReplaceKeyPrefixWith")
-    redirect["key"] = said.get("ReplaceKeyWith")
+    redirect = _parse_target(texts)
+    if "HttpRedirectCode" in texts:
+        redirect["code"] = _parse_status(texts["HttpRedirectCode"], _REDIRECT_CODES)
+    redirect["code_implied"] = "HttpRedirectCode" not in texts
+    redirect["prefix"] = texts.get("ReplaceKeyPrefixWith")
+    redirect["key"] = texts.get("ReplaceKeyWith")
     rule["redirect"] = redirect
     return rule
 
 
-def _target(said: dict[str, str]) -> Fields:
-    protocol, host = said.get("Protocol", ""), said.get("HostName", "")
+def _parse_target(texts: dict[str, str]) -> WebsiteFields:
+    protocol, host = texts.get("Protocol", ""), texts.get("HostName", "")
     if protocol not in ("", "http", "https"):
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -101,47 +105,49 @@ def _target(said: dict[str, str]) -> Fields:
             "automatically.",
         )
     if _CONTROLS.search(host) or not host.isascii():
-        raise malformed("HostName is not a valid host name")
+        raise malformed_xml("HostName is not a valid host name")
     return {"host": host, "protocol": protocol}
 
 
-class _Codes(NamedTuple):
+class _StatusCodes(NamedTuple):
     """The HTTP status codes that a routing rule may specify, and S3's description of them."""
 
     kind: str
     valid: frozenset[int]
-    said: str
+    description: str
 
 
-_REDIRECT_CODES: Final = _Codes(
+_REDIRECT_CODES: Final = _StatusCodes(
     "redirect", frozenset({301, 302, 303, 304, 305, 307, 308}), "3XX except 300"
 )
-_ERROR_CODES: Final = _Codes("error", frozenset({*range(400, 418), *range(500, 506)}), "4XX or 5XX")
+_ERROR_CODES: Final = _StatusCodes(
+    "error", frozenset({*range(400, 418), *range(500, 506)}), "4XX or 5XX"
+)
 
 
-def _status(text: str, codes: _Codes) -> int:
+def _parse_status(text: str, codes: _StatusCodes) -> int:
     if _CODE.fullmatch(text) is None or int(text) not in codes.valid:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             f"The provided HTTP {codes.kind} code ({text}) is not valid. Valid codes are "
-            f"{codes.said}.",
+            f"{codes.description}.",
         )
     return int(text)
 
 
-def _argument(message: str) -> S3Error:
+def _invalid_argument(message: str) -> S3Error:
     return S3Error(ErrorCode.INVALID_ARGUMENT, message)
 
 
-def _texts(node: "etree._Element", known: set[str]) -> dict[str, str]:
-    found = texts_of(node, known)
-    for name, text in found.items():
+def _bounded_texts(node: "etree._Element", known: set[str]) -> dict[str, str]:
+    texts = texts_of(node, known)
+    for name, text in texts.items():
         if len(text) > _TEXT_LENGTH_MAX:
-            raise malformed(f"{name} must not exceed {_TEXT_LENGTH_MAX} characters")
-    return found
+            raise malformed_xml(f"{name} must not exceed {_TEXT_LENGTH_MAX} characters")
+    return texts
 
 
-def website_elements(website: Fields) -> list[str]:
+def website_elements(website: WebsiteFields) -> list[str]:
     """Render the child elements of a WebsiteConfiguration. `website` must have all fields."""
     if website["redirect_all"] is not None:
         return [
@@ -157,21 +163,21 @@ def website_elements(website: Fields) -> list[str]:
     return parts
 
 
-def _rule_text(rule: Fields) -> str:
+def _rule_text(rule: WebsiteFields) -> str:
     status = None if rule["status"] is None else str(rule["status"])
     condition = optional_element("HttpErrorCodeReturnedEquals", status)
     condition += optional_element("KeyPrefixEquals", rule["prefix"])
     redirect = rule["redirect"]
-    said = _target_text(redirect)
-    said += optional_element(
+    redirect_text = _target_text(redirect)
+    redirect_text += optional_element(
         "HttpRedirectCode", None if redirect["code_implied"] else str(redirect["code"])
     )
-    said += optional_element("ReplaceKeyPrefixWith", redirect["prefix"])
-    said += optional_element("ReplaceKeyWith", redirect["key"])
+    redirect_text += optional_element("ReplaceKeyPrefixWith", redirect["prefix"])
+    redirect_text += optional_element("ReplaceKeyWith", redirect["key"])
     text = f"<Condition>{condition}</Condition>" if condition else ""
-    return f"<RoutingRule>{text}<Redirect>{said}</Redirect></RoutingRule>"
+    return f"<RoutingRule>{text}<Redirect>{redirect_text}</Redirect></RoutingRule>"
 
 
-def _target_text(redirect: Fields) -> str:
+def _target_text(redirect: WebsiteFields) -> str:
     host = optional_element("HostName", redirect["host"] or None)
     return host + optional_element("Protocol", redirect["protocol"] or None)

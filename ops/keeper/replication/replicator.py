@@ -46,7 +46,7 @@ from gateway.metadata.settings.remotes import RemoteRecord
 from gateway.metadata.unreadable import demand_readable
 from gateway.objects.errors import BlobDamaged, BlobOutOfReach, ObjectsError
 from gateway.s3.errors import S3Error
-from gateway.s3.signing import Signatory
+from gateway.s3.signing import SigningCredentials
 from ops.keeper.replication.backfill import queue_existing
 from ops.keeper.replication.queues import (
     Waiting,
@@ -116,7 +116,9 @@ def dialler(clock: Clock) -> Dial:
     """What makes clients that speak HTTP."""
 
     def dial(remote: RemoteRecord, secret_key: str) -> S3Client:
-        return S3Client(remote.url, Signatory(remote.access_key, secret_key, remote.region), clock)
+        return S3Client(
+            remote.url, SigningCredentials(remote.access_key, secret_key, remote.region), clock
+        )
 
     return dial
 

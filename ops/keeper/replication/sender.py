@@ -19,7 +19,7 @@ from gateway.objects.manifest import parts_of
 from gateway.operations.objects.encryption import source_key
 from gateway.operations.objects.lock_headers import BYPASS
 from gateway.operations.objects.ranges import stream_range
-from gateway.s3.elements import name_of, parse
+from gateway.s3.elements import name_of, parse_document
 from gateway.s3.errors import S3Error
 from gateway.s3.message import Buffer
 from ops.keeper.replication import requests as says
@@ -326,7 +326,7 @@ def _text_in(answer: RemoteAnswer, root: str, name: str) -> str:
     """The text of an element in the answer. One of success may hold an error after all (S3 API
     Reference, CompleteMultipartUpload)."""
     try:
-        tree = parse(answer.body, root)
+        tree = parse_document(answer.body, root)
     except S3Error as error:
         code = _code_of(answer.body)
         if not code:
@@ -344,7 +344,12 @@ def _code_of(body: bytes) -> str:
     """The code of an S3 error, for the log."""
     try:
         return next(
-            (child.text or "" for child in parse(body, "Error") if name_of(child) == "Code"), ""
+            (
+                child.text or ""
+                for child in parse_document(body, "Error")
+                if name_of(child) == "Code"
+            ),
+            "",
         )
     except S3Error:
         return ""

@@ -26,7 +26,7 @@ from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import S3Error
 from gateway.s3.message import S3Response
 from gateway.s3.payload import BytesBody, make_payload
-from gateway.s3.signature import UNSIGNED_PAYLOAD, Verified
+from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot, UploadId
 from placement.metastore.interface import Put, Range, Txn, prefix_end
@@ -86,7 +86,7 @@ class Service:
         payload = make_payload(
             {"content-length": str(len(body)), **request.headers},
             BytesBody(body),
-            Verified(UNSIGNED_PAYLOAD),
+            VerifiedSignature(UNSIGNED_PAYLOAD),
             length_required=row.length_required,
             body_checksums=row.body_checksums,
         )

@@ -3,7 +3,7 @@
 from typing import ClassVar
 from urllib.parse import urlsplit
 
-from gateway.s3.addressing import locate, parse_query
+from gateway.s3.addressing import parse_address, parse_query
 from gateway.s3.message import S3Request
 
 
@@ -25,7 +25,7 @@ def request_of(
     lower = {name.lower(): value for name, value in headers.items()}
     lower.setdefault("host", parts.netloc)
     raw_path = parts.path.encode("latin-1") or b"/"
-    address = locate(raw_path, lower["host"], domains)
+    address = parse_address(raw_path, lower["host"], domains)
     return S3Request(
         method=method,
         bucket=address.bucket,

@@ -15,11 +15,11 @@ import pytest
 from gateway.app import Gateway
 from gateway.authorization import (
     ANONYMOUS,
-    admission_of,
-    admit,
-    demand_admission,
-    is_plain,
-    may,
+    attach_authorizer,
+    authorize_before_body,
+    can_use_owner_fast_path,
+    get_authorizer,
+    is_action_allowed,
 )
 from gateway.http.message import HttpRequest
 from gateway.iam.operator_actions import act
@@ -29,10 +29,10 @@ from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.metrics import RequestCounts
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import NOT_PLAIN, Principal, S3Response
+from gateway.s3.message import NO_FAST_PATH, Principal, S3Response
 from gateway.s3.payload import BytesBody
 from gateway.s3.signature import UNSIGNED_PAYLOAD
-from gateway.s3.signing import Signatory, authorization, signed_target
+from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
 from tests.support.doubles.gateway_app import asked, context_of
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.multipart_service import Service, text_of
@@ -102,14 +102,14 @@ def test_the_owners_root_in_a_plain_bucket_needs_no_admission() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "k")
         context = context_of(rig)
-        assert is_plain(context, asked(), OWNER)
-        assert not is_plain(context, asked(), OTHER)
-        assert not is_plain(context, asked(x_amz_expected_bucket_owner="1"), OWNER)
-        user = msgspec.structs.replace(OWNER, user="u", plain_account="")
-        assert user.plain_account == NOT_PLAIN
-        assert not is_plain(context, asked(), user)
+        assert can_use_owner_fast_path(context, asked(), OWNER)
+        assert not can_use_owner_fast_path(context, asked(), OTHER)
+        assert not can_use_owner_fast_path(context, asked(x_amz_expected_bucket_owner="1"), OWNER)
+        user = msgspec.structs.replace(OWNER, user="u", fast_path_account="")
+        assert user.fast_path_account == NO_FAST_PATH
+        assert not can_use_owner_fast_path(context, asked(), user)
         await open_up(rig)
-        assert not is_plain(context, asked(), OWNER)
+        assert not can_use_owner_fast_path(context, asked(), OWNER)
 
     run(scenario)
 
@@ -134,11 +134,11 @@ def test_anothers_object_in_ones_own_bucket_needs_an_admission() -> None:
         with pytest.raises(NotBucketOwner):
             await rig.metadata.lookup("bucket", "theirs", OWNER)
         context = context_of(rig)
-        reading = admit(context, asked(key="theirs"), OWNER, "s3:GetObject")
+        reading = attach_authorizer(context, asked(key="theirs"), OWNER, "s3:GetObject")
         with pytest.raises(S3Error) as caught:
             await rig.metadata.lookup("bucket", "theirs", reading)
         assert caught.value.code is ErrorCode.ACCESS_DENIED
-        deleting = admit(context, asked(key="theirs"), OWNER, "s3:DeleteObject")
+        deleting = attach_authorizer(context, asked(key="theirs"), OWNER, "s3:DeleteObject")
         assert (await rig.metadata.lookup("bucket", "theirs", deleting))[1] is not None
 
     run(scenario)
@@ -153,9 +153,9 @@ def test_a_version_is_judged_by_whose_it_is_before_its_new_list_is_read() -> Non
             for version in ({}, {"versionId": "null"}):
                 request = asked("PUT", key)
                 request.query = {"acl": "", **version}
-                principal = admit(context, request, OTHER, "s3:PutObjectAcl")
+                principal = attach_authorizer(context, request, OTHER, "s3:PutObjectAcl")
                 with nullcontext() if is_let else pytest.raises(S3Error):
-                    await demand_admission(context, request, principal)
+                    await authorize_before_body(context, request, principal)
 
     run(scenario)
 
@@ -286,12 +286,12 @@ def test_what_nobody_uploaded_before_it_became_the_bucket_owners_is_judged_as_th
         await open_up(rig)
         context = context_of(rig)
         for principal in (ANONYMOUS, OTHER, OWNER):
-            reading = admit(context, asked(key="pub/k"), principal, "s3:GetObject")
+            reading = attach_authorizer(context, asked(key="pub/k"), principal, "s3:GetObject")
             assert (await rig.metadata.lookup("bucket", "pub/k", reading))[1] is not None
-        reading = admit(context, asked(key="k"), OWNER, "s3:GetObject")
+        reading = attach_authorizer(context, asked(key="k"), OWNER, "s3:GetObject")
         assert (await rig.metadata.lookup("bucket", "k", reading))[1] is not None
         for principal in (ANONYMOUS, OTHER):
-            reading = admit(context, asked(key="k"), principal, "s3:GetObject")
+            reading = attach_authorizer(context, asked(key="k"), principal, "s3:GetObject")
             with pytest.raises(S3Error):
                 await rig.metadata.lookup("bucket", "k", reading)
 
@@ -302,9 +302,9 @@ def test_what_is_missing_is_told_to_those_who_may_list() -> None:
     async def scenario(rig: Rig) -> None:
         await open_up(rig)
         context = context_of(rig)
-        owner = admit(context, asked(key="pub/k"), OWNER, "s3:GetObject")
+        owner = attach_authorizer(context, asked(key="pub/k"), OWNER, "s3:GetObject")
         assert (await rig.metadata.lookup("bucket", "pub/k", owner))[1] is None
-        nobody = admit(context, asked(key="pub/k"), ANONYMOUS, "s3:GetObject")
+        nobody = attach_authorizer(context, asked(key="pub/k"), ANONYMOUS, "s3:GetObject")
         with pytest.raises(S3Error):
             await rig.metadata.lookup("bucket", "pub/k", nobody)
 
@@ -317,8 +317,8 @@ def test_a_copy_and_each_key_are_asked_apart() -> None:
         await put(rig, "k")
         await open_up(rig)
         context = context_of(rig)
-        principal = admit(context, asked("PUT", "pub/new"), OTHER, "s3:PutObject")
-        admission = admission_of(principal)
+        principal = attach_authorizer(context, asked("PUT", "pub/new"), OTHER, "s3:PutObject")
+        admission = get_authorizer(principal)
         assert admission is not None
         await rig.metadata.lookup("bucket", "pub/new", principal)
         await rig.metadata.lookup("bucket", "pub/k", admission.for_source("bucket", "pub/k"))
@@ -328,8 +328,8 @@ def test_a_copy_and_each_key_are_asked_apart() -> None:
         with pytest.raises(S3Error):
             await rig.metadata.lookup("bucket", "pub/k", deleting)
         entry = await rig.metadata.buckets.guess("bucket")
-        assert may(OWNER, entry, "s3:BypassGovernanceRetention", "k")
-        assert not may(principal, entry, "s3:BypassGovernanceRetention", "pub/k")
+        assert is_action_allowed(OWNER, entry, "s3:BypassGovernanceRetention", "k")
+        assert not is_action_allowed(principal, entry, "s3:BypassGovernanceRetention", "pub/k")
 
     run(scenario)
 
@@ -388,8 +388,8 @@ def signed(
         "x-amz-date": now.strftime("%Y%m%dT%H%M%SZ"),
         "x-amz-content-sha256": UNSIGNED_PAYLOAD,
     }
-    signatory = Signatory(access_key, secret, "us-east-1")
-    headers["authorization"] = authorization(signatory, method, target, headers)
+    signatory = SigningCredentials(access_key, secret, "us-east-1")
+    headers["authorization"] = authorization_header(signatory, method, target, headers)
     headers["content-length"] = str(len(body))
     once: Any = BytesBody(body)
     return HttpRequest(method, target.encode(), headers, once, False, "", 0.0, "id")
@@ -403,8 +403,8 @@ def test_presigned_urls_carry_headers_of_the_new_object(tmp_path: Path) -> None:
         await service.start()
         gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
         now = datetime.fromtimestamp(service.rig.clock.now_ns() / 1e9, UTC)
-        target = signed_target(
-            Signatory(OWNER.access_key, "root-secret", "us-east-1"),
+        target = presign_target(
+            SigningCredentials(OWNER.access_key, "root-secret", "us-east-1"),
             "PUT",
             "/bucket/key?x-amz-website-redirect-location=%2Fthere",
             "h",

@@ -7,14 +7,19 @@ import pytest
 
 from gateway.authorization import ANONYMOUS
 from gateway.condition_keys import RequestConditionKeys
-from gateway.s3.message import Principal, S3Request, Session
+from gateway.s3.message import Principal, PrincipalSession, S3Request
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 NOW_NS = int(NOW.timestamp()) * 1_000_000_000
 ROOT = Principal("1" * 12, "a" * 64, "root", "", "AKIA")
 ISSUED_MS = NOW_NS // 1_000_000 - 500
 OF_SESSION = Principal(
-    "1" * 12, "a" * 64, "root", "", "ASIA", session=Session(ROOT.arn, 0, issued_ms=ISSUED_MS)
+    "1" * 12,
+    "a" * 64,
+    "root",
+    "",
+    "ASIA",
+    session=PrincipalSession(ROOT.arn, 0, issued_ms=ISSUED_MS),
 )
 
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from gateway.context import Context
-from gateway.failures import refusal_of
+from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
 from gateway.iam.service import QueryService
 from gateway.metadata.errors import MetadataError, NoSuchBucket, NoSuchKey
@@ -57,7 +57,7 @@ def test_data_that_cannot_be_read_are_no_bug(
     error: Exception, code: ErrorCode, caplog: pytest.LogCaptureFixture
 ) -> None:
     http = HttpRequest("GET", b"/b/k", {}, b"", False, "", 0.0, "id")  # type: ignore[arg-type]
-    answer = refusal_of(http, error)
+    answer = classify_failure(http, error)
     assert answer.code is code
     assert answer.message != code.message  # it says what to do
     assert (http.met_bug, http.met_unreadable) == (False, True)

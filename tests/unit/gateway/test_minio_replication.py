@@ -4,7 +4,7 @@ import pytest
 
 from gateway.domain.replication import REPLICA_HEADER, parse_replica
 from gateway.domain.versions import order_of
-from gateway.minio_replication import SENT_BY_MINIO, translate_request
+from gateway.minio_replication import MINIO_REPLICATION_HEADER, translate_request
 from gateway.s3.errors import S3Error
 from tests.support.doubles.s3_requests import request_of
 
@@ -12,7 +12,7 @@ VERSION = "00000000-0000-4000-8000-000000001267"
 
 
 def order_told(time: str) -> int:
-    headers = {SENT_BY_MINIO: "true", "x-minio-source-mtime": time}
+    headers = {MINIO_REPLICATION_HEADER: "true", "x-minio-source-mtime": time}
     request = request_of("PUT", f"http://localhost/bucket/key?versionId={VERSION}", headers)
     translate_request(request)
     replica = parse_replica(request.headers[REPLICA_HEADER])

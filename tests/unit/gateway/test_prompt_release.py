@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import pytest
 
 from gateway.app import Gateway
-from gateway.authorization import RequestAdmission
+from gateway.authorization import RequestAuthorizer
 from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
 from gateway.objects.reader import BlobReader
@@ -93,7 +93,7 @@ def test_a_request_that_needed_an_admission() -> None:
             )
             return (await admission.answer_of(gateway, http)).status
 
-        with left_of(RequestAdmission, S3Request) as left:
+        with left_of(RequestAuthorizer, S3Request) as left:
             assert await ask("GET", b"/bucket/pub/missing") == 403
             assert await ask("PUT", b"/bucket/k") == 403
         assert left.count == 0

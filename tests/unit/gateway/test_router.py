@@ -4,20 +4,20 @@ from typing import Any
 
 import pytest
 
-from gateway.operation import AnyOperation, Match, Operation, Resource
+from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.router import Router
 from gateway.s3.errors import ErrorCode, S3Error
 
 
 def operation(
-    name: str, method: str, resource: Resource, *query: str, headers: tuple[str, ...] = ()
+    name: str, method: str, resource: ResourceKind, *query: str, headers: tuple[str, ...] = ()
 ) -> AnyOperation:
     def never(*_: Any) -> Any:
         raise AssertionError
 
     return Operation(
         name=name,
-        match=Match(method, resource, query, headers),
+        match=RouteMatch(method, resource, query, headers),
         permission="s3:X",
         decode=never,
         handle=never,
@@ -25,7 +25,7 @@ def operation(
     )
 
 
-SERVICE, BUCKET, OBJECT = Resource.SERVICE, Resource.BUCKET, Resource.OBJECT
+SERVICE, BUCKET, OBJECT = ResourceKind.SERVICE, ResourceKind.BUCKET, ResourceKind.OBJECT
 OPERATIONS = [
     operation("ListBuckets", "GET", SERVICE),
     operation("CreateBucket", "PUT", BUCKET),

@@ -7,7 +7,7 @@ import pytest
 from gateway.http.body import NoBody
 from gateway.http.message import HttpRequest
 from gateway.s3.message import S3Response
-from gateway.website import WebsitePort
+from gateway.website import WebsiteEndpoint
 from tests.support.doubles.multipart_service import Run, Service, runner_in
 
 WEBSITE = (
@@ -32,7 +32,7 @@ async def ask(service: Service, path: str, method: str = "GET", **headers: str) 
         method, path.encode(), {"host": "bucket", **named}, NoBody(),
         secure=False, remote="192.0.2.7", received_monotonic=0.0, request_id="ID1",
     )  # fmt: skip
-    return await WebsitePort(service.context, domains=())(request)
+    return await WebsiteEndpoint(service.context, domains=())(request)
 
 
 async def publish(service: Service) -> None:

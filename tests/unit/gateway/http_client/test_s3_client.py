@@ -15,7 +15,7 @@ import uvloop
 
 from gateway.http_client import s3_client
 from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed, S3Client
-from gateway.s3.signing import Signatory
+from gateway.s3.signing import SigningCredentials
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.certificates import certificate_for_loopback
 
@@ -23,7 +23,7 @@ OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 NO = b"HTTP/1.1 403 Forbidden\r\nContent-Length: 2\r\n\r\nno"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 PIECE = b"p" * (1 << 20)
-SIGNATORY = Signatory("AKIA", "olive-secret", "us-east-1")
+SIGNATORY = SigningCredentials("AKIA", "olive-secret", "us-east-1")
 
 Script = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -112,7 +112,7 @@ async def asking(
     store: Store,
     stall_seconds: float = 5.0,
     context: ssl.SSLContext | None = None,
-    signatory: Signatory = SIGNATORY,
+    signatory: SigningCredentials = SIGNATORY,
 ) -> AsyncIterator[S3Client]:
     scheme = "http" if context is None else "https"
     listening = await asyncio.start_server(store.serve, "127.0.0.1", 0, limit=1 << 22, ssl=context)
@@ -468,7 +468,7 @@ def test_headers_that_would_be_others_are_refused() -> None:
             assert "olive" not in repr(vars(client))
         store = Store(answering(OK))
         for who in (("AK\r\nc: d", "s", "r"), ("AK", "s", "r", "t\r\nc: d")):
-            async with asking(store, signatory=Signatory(*who)) as client:
+            async with asking(store, signatory=SigningCredentials(*who)) as client:
                 with pytest.raises(RemoteFailed, match="cannot be sent"):
                     await client.ask("GET", "b")
 

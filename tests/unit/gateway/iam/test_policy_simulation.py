@@ -81,7 +81,7 @@ def test_policies_that_nobody_has_yet_are_not_tried_as_who_asks(kind: str, is_le
             "ResourceArns.member.2": "arn:aws:s3:::b/tried/k",
             "ResourceArns.member.3": "arn:aws:s3:::b/admin/k",
         }
-        admin = msgspec.structs.replace(OWNER, user="admin", plain_account="")
+        admin = msgspec.structs.replace(OWNER, user="admin", fast_path_account="")
         call = Call(rig.metadata, admin, Form(form), Wire(context_of(rig), asked(), nothing))
         answer: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]

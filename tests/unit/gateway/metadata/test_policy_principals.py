@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import pytest
 
-from gateway.authorization import caller_of
+from gateway.authorization import to_policy_caller
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER
 from gateway.domain.policy.document import Policy, read_policy
@@ -64,7 +64,7 @@ class World(Rig):
         principals = policy.statements[0].principals
         assert principals is not None
         await grants.delete_access_key(self.identities, self.account, user, key.record.access_key)
-        return principals.match(caller_of(identity.principal))
+        return principals.match(to_policy_caller(identity.principal))
 
 
 def run(test: Callable[[World], Awaitable[None]]) -> None:

@@ -25,7 +25,7 @@ from gateway.objects.encrypted import (
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.reader import BlobStream
 from gateway.s3.checksums import Digests
-from gateway.s3.message import Buffer, Stream
+from gateway.s3.message import Buffer, ResponseStream
 
 P, S = BLOCK_PLAIN_SIZE_BYTES, BLOCK_STORED_SIZE_BYTES
 EDGES = [0, 1, P - 1, P, P + 1, 2 * P, 16 * P - 1, 16 * P, 16 * P + 1, 33 * P + 5]
@@ -74,7 +74,7 @@ class Blobs:
     def __init__(self, stored: bytes, step: int) -> None:
         self._stored, self._step = stored, step
 
-    async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> Stream:
+    async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
         return BlobStream(0, (), self._groups(pieces))
 
     async def _groups(
@@ -151,7 +151,7 @@ def test_parts_follow_each_other() -> None:
         half = len(stored) // 2
 
         class Two(Blobs):
-            async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> Stream:
+            async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
                 shifted = [
                     (which, offset + (half if which.blob == b"2" * 16 else 0), length)
                     for which, offset, length in pieces

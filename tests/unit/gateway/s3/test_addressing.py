@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.s3.addressing import (
-    Address,
+    ObjectAddress,
     bucket_of_host,
     is_bucket_name,
-    locate,
+    parse_address,
     parse_query,
     split_target,
 )
@@ -39,22 +39,22 @@ HOST = "localhost:9000"
     ],
 )
 def test_path_style(path: bytes, bucket: str | None, key: str | None) -> None:
-    assert locate(path, HOST) == Address(bucket, key)
+    assert parse_address(path, HOST) == ObjectAddress(bucket, key)
 
 
 @pytest.mark.parametrize("path", [b"b/k", b"", b"/b/%", b"/b/%4", b"/b/%zz", b"/b/%ff", b"//k"])
 def test_what_is_no_address(path: bytes) -> None:
     with pytest.raises(S3Error) as caught:
-        locate(path, HOST)
+        parse_address(path, HOST)
     assert caught.value.code is ErrorCode.INVALID_URI
 
 
 def test_keys_end_at_1024_bytes() -> None:
-    assert locate(b"/b/" + b"k" * 1024, HOST).key == "k" * 1024
-    assert locate(b"/b/" + b"%C3%A9" * 512, HOST).key == "é" * 512
+    assert parse_address(b"/b/" + b"k" * 1024, HOST).key == "k" * 1024
+    assert parse_address(b"/b/" + b"%C3%A9" * 512, HOST).key == "é" * 512
     for path in (b"k" * 1025, b"%C3%A9" * 513):
         with pytest.raises(S3Error) as caught:
-            locate(b"/b/" + path, HOST)
+            parse_address(b"/b/" + path, HOST)
         assert caught.value.code is ErrorCode.KEY_TOO_LONG
 
 
@@ -87,21 +87,23 @@ def test_of_domains_one_below_the_other_the_longer_one_counts(order: int) -> Non
 def test_virtual_hosts(host: str, bucket: str | None) -> None:
     assert bucket_of_host(host, DOMAINS) == bucket
     if bucket is not None:
-        assert locate(b"/k/l", host, DOMAINS) == Address(bucket, "k/l", virtual_host=True)
-        assert locate(b"/", host, DOMAINS) == Address(bucket, None, virtual_host=True)
-        assert locate(b"//k", host, DOMAINS).key == "/k"
+        assert parse_address(b"/k/l", host, DOMAINS) == ObjectAddress(
+            bucket, "k/l", virtual_host=True
+        )
+        assert parse_address(b"/", host, DOMAINS) == ObjectAddress(bucket, None, virtual_host=True)
+        assert parse_address(b"//k", host, DOMAINS).key == "/k"
 
 
 @given(st.text(min_size=1, max_size=300))
 def test_any_encoded_key_comes_back(key: str) -> None:
     key = key.encode("utf-8", "replace").decode()
-    assert locate(b"/b/" + quote(key, safe="").encode(), HOST).key == key
+    assert parse_address(b"/b/" + quote(key, safe="").encode(), HOST).key == key
 
 
 @given(st.binary(max_size=60))
 def test_random_paths_never_crash(path: bytes) -> None:
     expected = (ErrorCode.INVALID_URI, ErrorCode.KEY_TOO_LONG, None)
-    assert code_of(lambda: locate(b"/" + path, HOST)) in expected
+    assert code_of(lambda: parse_address(b"/" + path, HOST)) in expected
     assert code_of(lambda: parse_query(path)) in expected
 
 

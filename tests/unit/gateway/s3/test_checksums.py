@@ -13,15 +13,15 @@ from gateway.s3.checksums import (
     ChecksumAlgorithm,
     ChecksumType,
     Digests,
-    checksum_of,
-    composite,
+    composite_checksum,
+    compute_checksum,
     format_checksum,
-    full_object,
+    full_object_checksum,
     upload_checksum,
 )
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.payload import BytesBody, gather_unsized, make_payload
-from gateway.s3.signature import STREAMING_SIGNED, Verified
+from gateway.s3.payload import BytesBody, buffer_unsized_body, make_payload
+from gateway.s3.signature import STREAMING_SIGNED, VerifiedSignature
 
 CHECK = b"123456789"
 KNOWN = {
@@ -41,7 +41,7 @@ CRCS = [algorithm for algorithm in ChecksumAlgorithm if algorithm.is_crc]
 
 @pytest.mark.parametrize("algorithm", list(ChecksumAlgorithm))
 def test_check_values(algorithm: ChecksumAlgorithm) -> None:
-    value = checksum_of(algorithm, CHECK)
+    value = compute_checksum(algorithm, CHECK)
     assert value.hex() == KNOWN[algorithm]
     assert algorithm.decode(format_checksum(value)) == value
     for text in ("", "!", format_checksum(value[1:]), format_checksum(value) + "=", "é"):
@@ -58,19 +58,19 @@ def test_both_halves_see_everything(pieces: list[bytes], algorithm: ChecksumAlgo
     whole = b"".join(pieces)
     assert digests.md5 == hashlib.md5(whole).digest()
     assert digests.payload_sha256 == hashlib.sha256(whole).digest()
-    assert digests.checksum == checksum_of(algorithm, whole)
+    assert digests.checksum == compute_checksum(algorithm, whole)
 
 
 @given(st.lists(st.binary(max_size=100), max_size=6), st.sampled_from(CRCS))
 def test_full_object_checksums_add_up(parts: list[bytes], algorithm: ChecksumAlgorithm) -> None:
-    sums = [(checksum_of(algorithm, part), len(part)) for part in parts]
-    assert full_object(algorithm, sums) == checksum_of(algorithm, b"".join(parts))
+    sums = [(compute_checksum(algorithm, part), len(part)) for part in parts]
+    assert full_object_checksum(algorithm, sums) == compute_checksum(algorithm, b"".join(parts))
 
 
 def test_composite_checksums() -> None:
-    parts = [checksum_of(ChecksumAlgorithm.CRC32, part) for part in (b"a", b"b")]
+    parts = [compute_checksum(ChecksumAlgorithm.CRC32, part) for part in (b"a", b"b")]
     expected = zlib.crc32(b"".join(parts)).to_bytes(4, "big")
-    assert composite(ChecksumAlgorithm.CRC32, parts) == expected
+    assert composite_checksum(ChecksumAlgorithm.CRC32, parts) == expected
     assert format_checksum(expected, 2).endswith("-2")
 
 
@@ -110,7 +110,7 @@ SHA = hashlib.sha256(BODY).hexdigest()
 
 
 def read(headers: dict[str, str], form: str = "UNSIGNED-PAYLOAD") -> bytes:
-    payload = make_payload(headers, BytesBody(BODY), Verified(form))
+    payload = make_payload(headers, BytesBody(BODY), VerifiedSignature(form))
     return asyncio.run(payload.read_document(100))
 
 
@@ -195,28 +195,30 @@ def test_checksums_of_something_else_than_the_body() -> None:
     payload = make_payload(
         {"x-amz-checksum-crc32": "AAAAAA=="},
         BytesBody(BODY),
-        Verified("UNSIGNED-PAYLOAD"),
+        VerifiedSignature("UNSIGNED-PAYLOAD"),
         body_checksums=False,
     )
     assert asyncio.run(payload.read_document(100)) == BODY
 
 
 def test_limits_and_lengths() -> None:
-    payload = make_payload({}, BytesBody(BODY), Verified("UNSIGNED-PAYLOAD"))
+    payload = make_payload({}, BytesBody(BODY), VerifiedSignature("UNSIGNED-PAYLOAD"))
     with pytest.raises(S3Error) as caught:
         asyncio.run(payload.read_document(4))
     assert caught.value.code is ErrorCode.MAX_MESSAGE_LENGTH_EXCEEDED
     with pytest.raises(S3Error) as caught:
-        make_payload({}, BytesBody(b""), Verified("UNSIGNED-PAYLOAD"), length_required=True)
+        make_payload(
+            {}, BytesBody(b""), VerifiedSignature("UNSIGNED-PAYLOAD"), length_required=True
+        )
     assert caught.value.code is ErrorCode.MISSING_CONTENT_LENGTH
 
 
 def test_a_body_of_unknown_length_is_gathered_up_to_a_bound() -> None:
     raw = BytesBody(BODY)
     raw.size_bytes = None
-    assert asyncio.run(gather_unsized(raw)).size_bytes == 5
+    assert asyncio.run(buffer_unsized_body(raw)).size_bytes == 5
     raw = BytesBody(b"x" * (1024 * 1024 + 1))
     raw.size_bytes = None
     with pytest.raises(S3Error) as caught:
-        asyncio.run(gather_unsized(raw))
+        asyncio.run(buffer_unsized_body(raw))
     assert caught.value.code is ErrorCode.MISSING_CONTENT_LENGTH

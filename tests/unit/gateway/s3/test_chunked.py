@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.s3.checksums import ChecksumAlgorithm, checksum_of
+from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
 from gateway.s3.chunked import ChunkedDecoder
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.payload import BytesBody, Payload, make_payload
@@ -19,7 +19,7 @@ from gateway.s3.signature import (
     STREAMING_SIGNED,
     STREAMING_SIGNED_TRAILER,
     STREAMING_UNSIGNED_TRAILER,
-    Verified,
+    VerifiedSignature,
 )
 
 FORMS = [STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER]
@@ -58,7 +58,7 @@ def encode(
     if form == STREAMING_SIGNED:
         return out + b"\r\n"
     if checksum is None:
-        checksum = b64encode(checksum_of(ChecksumAlgorithm.CRC32, data)).decode()
+        checksum = b64encode(compute_checksum(ChecksumAlgorithm.CRC32, data)).decode()
     line = f"{TRAILER}:{checksum}"
     out += (line + ("\n" if odd else "")).encode() + b"\r\n"
     if signed:
@@ -69,8 +69,8 @@ def encode(
     return out + b"\r\n"
 
 
-def verified(form: str) -> Verified:
-    return Verified(form, True, KEY, SEED, STAMP, SCOPE)
+def verified(form: str) -> VerifiedSignature:
+    return VerifiedSignature(form, True, KEY, SEED, STAMP, SCOPE)
 
 
 def decoder_for(size: int, form: str) -> ChunkedDecoder:
@@ -236,7 +236,7 @@ def test_signatures_chain() -> None:
     raw = encode(DATA[:8192], STREAMING_SIGNED)
     swapped = raw.replace(DATA[:10], DATA[10:20])
     assert code_of(swapped, 8192, STREAMING_SIGNED) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
-    other = Verified(STREAMING_SIGNED, True, KEY, "b" * 64, STAMP, SCOPE)
+    other = VerifiedSignature(STREAMING_SIGNED, True, KEY, "b" * 64, STAMP, SCOPE)
     decoder = ChunkedDecoder(8192, other, None)
     with pytest.raises(S3Error, match="signature"):
         decoder.decode_into(memoryview(raw), memoryview(bytearray(8192)))

@@ -11,8 +11,8 @@ from gateway.s3.form import (
     FORM_LIMIT_BYTES,
     FormFile,
     FormParser,
-    boundary_of,
     is_form,
+    parse_boundary,
     read_form,
 )
 from tests.support.doubles.post_forms import BOUNDARY, FORM_TYPE, PlainBody, form
@@ -33,7 +33,7 @@ async def drain(file: FormFile, piece_bytes: int) -> bytes:
 
 def read(data: bytes, piece_bytes: int = 1000) -> tuple[list[tuple[str, bytes]], str | None, bytes]:
     async def main() -> tuple[list[tuple[str, bytes]], str | None, bytes]:
-        parser, file = await read_form(PlainBody(data), boundary_of(FORM_TYPE))
+        parser, file = await read_form(PlainBody(data), parse_boundary(FORM_TYPE))
         content = await drain(file, piece_bytes)
         assert len(content) <= file.size_bytes
         return parser.fields, parser.file_name, content
@@ -86,7 +86,7 @@ def test_the_parser_does_not_mind_how_its_bytes_come(data: bytes, size: int) -> 
         parser.feed(whole[fed : fed + size])
         fed += size
     assert parser.fields == [("key", b"a"), ("acl", b"private")]
-    assert parser.rest + whole[fed:] == data + DELIMITER + b"--\r\n"
+    assert parser.unparsed + whole[fed:] == data + DELIMITER + b"--\r\n"
 
 
 def test_a_large_file_passes_in_large_and_in_odd_pieces() -> None:
@@ -157,7 +157,7 @@ def test_file_names_of_many_clients(parameters: str, name: str | None) -> None:
 
 
 def test_the_boundary_is_taken_from_the_content_type() -> None:
-    assert boundary_of('Multipart/Form-Data; charset=utf-8; boundary="a b"') == b"a b"
+    assert parse_boundary('Multipart/Form-Data; charset=utf-8; boundary="a b"') == b"a b"
     assert is_form(" Multipart/Form-Data ; boundary=x")
     assert not is_form("application/x-www-form-urlencoded")
     for text in (
@@ -166,7 +166,7 @@ def test_the_boundary_is_taken_from_the_content_type() -> None:
         "m; boundary=" + "x" * 300,
     ):
         with pytest.raises(S3Error) as raised:
-            boundary_of(text)
+            parse_boundary(text)
         assert raised.value.code is ErrorCode.MALFORMED_POST_REQUEST
 
 

@@ -12,7 +12,7 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import (
     ETags,
     content_headers,
-    encoded_words,
+    encode_rfc2047,
     format_http_date,
     format_iso8601,
     parse_copy_range,
@@ -23,7 +23,7 @@ from gateway.s3.headers import (
     response_overrides,
     user_metadata,
 )
-from gateway.s3.unsupported_headers import refuse_unoffered
+from gateway.s3.unsupported_headers import reject_unsupported_headers
 
 LAST = 253402300799
 
@@ -165,9 +165,9 @@ def test_user_metadata_has_two_kibibytes() -> None:
 
 def test_metadata_outside_ascii_becomes_encoded_words() -> None:
     sent = "ÄMÄZÕÑ S3".encode().decode("latin-1")
-    assert encoded_words(sent) == "=?UTF-8?B?w4PChE3Dg8KEWsODwpXDg8KRIFMz?="  # AWS's example
+    assert encode_rfc2047(sent) == "=?UTF-8?B?w4PChE3Dg8KEWsODwpXDg8KRIFMz?="  # AWS's example
     long = "é—ü" * 50
-    words = encoded_words(long.encode().decode("latin-1"))
+    words = encode_rfc2047(long.encode().decode("latin-1"))
     assert max(len(word) for word in words.split(" ")) <= 75
     assert str(make_header(decode_header(words))).encode("latin-1").decode() == long
 
@@ -202,19 +202,19 @@ def test_headers_that_ask_for_what_is_not_offered(
     name: str, value: str, code: ErrorCode | None
 ) -> None:
     if code is None:
-        refuse_unoffered("PutObject", {"host": "h", name: value}, {})
+        reject_unsupported_headers("PutObject", {"host": "h", name: value}, {})
         return
     with pytest.raises(S3Error) as caught:
-        refuse_unoffered("PutObject", {"host": "h", name: value}, {})
+        reject_unsupported_headers("PutObject", {"host": "h", name: value}, {})
     assert caught.value.code is code
 
 
 def test_what_an_operation_takes_as_a_header_it_does_not_take_from_the_query() -> None:
     asked = {"x-amz-storage-class": "COLD"}
-    refuse_unoffered("PutObject", asked, {})
+    reject_unsupported_headers("PutObject", asked, {})
     for operation, headers, query in (("PutObject", {}, asked), ("GetObject", asked, {})):
         with pytest.raises(S3Error) as caught:
-            refuse_unoffered(operation, headers, query)
+            reject_unsupported_headers(operation, headers, query)
         assert caught.value.code is ErrorCode.NOT_IMPLEMENTED
 
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from gateway.operations.objects.post_object import form_fields, header_fields, redirect_url
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.post_policy import parse_policy
-from gateway.s3.post_signature import parse_post_claim, session_token_in
+from gateway.s3.post_signature import form_session_token, parse_post_claim
 from tests.support.doubles.post_forms import policy, signed_v2, signed_v4
 
 LATER = "2999-01-01T00:00:00Z"
@@ -27,7 +27,7 @@ def encoded(document: object) -> str:
 
 
 def demand(conditions: Sequence[object], fields: dict[str, str], now_ms: int = 0) -> None:
-    parse_policy(encoded({"expiration": LATER, "conditions": conditions})).demand(fields, now_ms)
+    parse_policy(encoded({"expiration": LATER, "conditions": conditions})).check(fields, now_ms)
 
 
 def refusal(conditions: Sequence[object], fields: dict[str, str]) -> str:
@@ -77,9 +77,9 @@ def test_a_list_of_content_types_must_all_begin_so() -> None:
 
 def test_a_policy_ends_when_it_says() -> None:
     parsed = parse_policy(encoded({"expiration": "1970-01-01T00:00:10Z", "conditions": NAMED}))
-    parsed.demand(FIELDS, 9_999)
+    parsed.check(FIELDS, 9_999)
     with pytest.raises(S3Error, match="Policy expired"):
-        parsed.demand(FIELDS, 10_000)
+        parsed.check(FIELDS, 10_000)
 
 
 def test_size_ranges_are_read_as_numbers_and_as_text_and_all_hold() -> None:
@@ -230,7 +230,7 @@ def test_a_form_without_any_is_anonymous_and_odd_claims_are_refused() -> None:
             parse_post_claim({**fields, **change}, "us-east-1")
         assert raised.value.code is ErrorCode.INVALID_ARGUMENT, change
     with pytest.raises(S3Error) as raised:
-        session_token_in({**fields, "x-amz-security-token": "t"}, "AK")
+        form_session_token({**fields, "x-amz-security-token": "t"}, "AK")
     assert raised.value.code is ErrorCode.INVALID_TOKEN
 
 

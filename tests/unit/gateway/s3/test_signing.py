@@ -2,9 +2,11 @@
 
 import hashlib
 
-from gateway.s3.signing import Signatory, authorization
+from gateway.s3.signing import SigningCredentials, authorization_header
 
-EXAMPLE = Signatory("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "us-east-1")
+EXAMPLE = SigningCredentials(
+    "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "us-east-1"
+)
 HEADERS = {
     "x-amz-date": "20130524T000000Z",
     "host": "examplebucket.s3.amazonaws.com",
@@ -30,7 +32,7 @@ def test_the_documented_examples_are_signed_alike() -> None:
             "34b48302e7b5fa45bde8084f4b7868a86f0a534bc59db6670ed5711ef69dc6f7",
         ),
     ):
-        made = authorization(EXAMPLE, "GET", target, {**HEADERS, **more})
+        made = authorization_header(EXAMPLE, "GET", target, {**HEADERS, **more})
         assert made.endswith(f",Signature={signature}")
     assert made.startswith(
         "AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request,"

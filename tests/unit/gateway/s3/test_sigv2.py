@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from gateway.s3.authentication import parse_claim
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
-from gateway.s3.signature import Verified
+from gateway.s3.signature import VerifiedSignature
 from tests.support.doubles.s3_requests import request_of
 
 ACCESS_KEY = "AKIAEXAMPLE"
@@ -45,7 +45,9 @@ def presigned(
     return request_of(method, str(request.url), {})
 
 
-def verify(request: S3Request, *, secret: str = SECRET, now: float | None = None) -> Verified:
+def verify(
+    request: S3Request, *, secret: str = SECRET, now: float | None = None
+) -> VerifiedSignature:
     claim = parse_claim(request, region="us-east-1")
     assert claim is not None
     assert claim.access_key == ACCESS_KEY

@@ -13,11 +13,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.s3 import sigv4
-from gateway.s3.addressing import locate
+from gateway.s3.addressing import parse_address
 from gateway.s3.authentication import parse_claim
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request
-from gateway.s3.signature import Verified
+from gateway.s3.signature import VerifiedSignature
 from tests.support.doubles.s3_requests import request_of
 
 ACCESS_KEY = "AKIAEXAMPLE/WITH/SLASH"
@@ -44,7 +44,7 @@ def presigned(
 
 def verify(
     request: S3Request, *, secret: str = SECRET, now: float | None = None, region: str = "us-east-1"
-) -> Verified:
+) -> VerifiedSignature:
     claim = parse_claim(request, region=region)
     assert claim is not None
     assert claim.access_key == ACCESS_KEY
@@ -111,7 +111,7 @@ def test_however_a_path_is_escaped_what_botocore_signs_of_the_key_verifies(
         for character in key
     ]
     request.raw_path = b"/b/" + "".join(wire).encode()
-    assert locate(request.raw_path, "h").key == key
+    assert parse_address(request.raw_path, "h").key == key
     verify(request)
 
 
@@ -255,7 +255,7 @@ def test_a_presigned_url_may_come_with_a_payload_hash_that_it_does_not_sign() ->
     for told in ("UNSIGNED-PAYLOAD", "any text, with which the body will be compared"):
         request = presigned("PUT", "http://h/b/k")
         request.headers["x-amz-content-sha256"] = told
-        assert verify(request) == Verified(told)
+        assert verify(request) == VerifiedSignature(told)
     request = signed("PUT", "http://h/b/k")
     names = request.headers["authorization"]
     request.headers["authorization"] = names.replace("x-amz-content-sha256;", "")

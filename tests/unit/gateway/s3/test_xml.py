@@ -131,7 +131,7 @@ def test_create_bucket() -> None:
     root = "CreateBucketConfiguration"
     body = f"<{root} {NS}><LocationConstraint>eu</LocationConstraint></{root}>".encode()
     assert parse_create_bucket(body).location_constraint == "eu"
-    assert parse_create_bucket(f"<{root}><Bucket/></{root}>".encode()).unoffered == ("Bucket",)
+    assert parse_create_bucket(f"<{root}><Bucket/></{root}>".encode()).unsupported == ("Bucket",)
     assert parse_create_bucket(f"<{root}><Tags/></{root}>".encode()).tags == ()
     tags = "<Tags><Tag><Key>a</Key><Value>b</Value></Tag></Tags>"
     assert parse_create_bucket(f"<{root}>{tags}</{root}>".encode()).tags == (("a", "b"),)

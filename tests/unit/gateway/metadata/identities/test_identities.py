@@ -149,7 +149,7 @@ def test_a_user_signs_with_its_policies_and_those_of_its_groups() -> None:
         principal, secret = identity
         assert (principal.user, principal.is_root, secret) == ("bob", False, made.secret)
         assert len(principal.policies) == 2
-        assert principal.plain_account != world.account
+        assert principal.fast_path_account != world.account
         assert principal.arn == f"arn:aws:iam::{world.account}:user/bob"
 
     run(test)
@@ -196,7 +196,7 @@ def test_a_session_ends_with_its_time_its_role_and_its_account() -> None:
         principal = identity.principal
         assert principal.arn == f"arn:aws:sts::{world.account}:assumed-role/writer/night"
         assert principal.role_arn == made.arn
-        assert principal.plain_account != world.account
+        assert principal.fast_path_account != world.account
         assert not principal.user
         assert identity.secret not in repr(session)
         assert await accounts.session_identity("ASIAANOTHERKEY", session.token) is None

@@ -9,7 +9,7 @@ from gateway.metadata import keys
 from gateway.metadata.objects.long_reads import ANNOUNCED_AFTER_SECONDS, READ_SECONDS_MAX, LongReads
 from gateway.metadata.transactions.blob_groups import garbage_of
 from gateway.objects.reader import BlobStream
-from gateway.s3.message import Buffer, Stream
+from gateway.s3.message import Buffer, ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
 from placement.metastore.interface import Range, Txn, prefix_end
 from tests.unit.ops.keeper.gc.test_write_windows import GROUP, RECORD_KEY, Scene, a_record
@@ -24,8 +24,8 @@ class Reads(Scene):
         super().__init__()
         self.reads = LongReads(self.metastore, self.clock)
 
-    async def begin(self, body: bytes | None = None) -> bytes | Stream:
-        async def opening() -> bytes | Stream:
+    async def begin(self, body: bytes | None = None) -> bytes | ResponseStream:
+        async def opening() -> bytes | ResponseStream:
             return BlobStream(4, (b"some",), more()) if body is None else body
 
         return await self.reads.held(RECORD, opening)
@@ -122,7 +122,7 @@ def test_a_process_that_ends_releases_what_it_read() -> None:
 
 
 def test_a_read_that_failed_is_over_however_long_its_error_is_kept() -> None:
-    async def fail() -> bytes | Stream:
+    async def fail() -> bytes | ResponseStream:
         raise OSError
 
     async def run() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from gateway.authorization import admit
+from gateway.authorization import attach_authorizer
 from gateway.domain.identity.iam import USER
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
@@ -52,7 +52,7 @@ def test_a_stream_ends_with_the_key_or_the_permission(
         request = asked(key=None)
         request.bucket = bucket
         action = "s3:ListenNotification" if bucket is None else "s3:ListenBucketNotification"
-        principal = admit(context, request, identity.principal, action)
+        principal = attach_authorizer(context, request, identity.principal, action)
         entry = None if bucket is None else await metadata.bucket(bucket, principal)
         stream = EventStream(context, Listen(principal, bucket, frozenset(), "", "", 0), entry)
         groups = stream.chunks()

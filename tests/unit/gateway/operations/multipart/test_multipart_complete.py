@@ -21,7 +21,7 @@ from gateway.metadata.records import (
 from gateway.metadata.transactions.stored_blob import Stored
 from gateway.objects.errors import NotEnoughDrives
 from gateway.objects.manifest import parts_of
-from gateway.s3.checksums import ChecksumAlgorithm, checksum_of
+from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
 from gateway.s3.errors import ErrorCode
 from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
@@ -69,7 +69,7 @@ def test_parts_become_an_object_with_headers_checksum_and_date_of_the_upload(run
         assert record.group == bytes.fromhex(upload_id)
         assert record.checksum is not None
         assert record.checksum.type == "FULL_OBJECT"
-        whole = checksum_of(ChecksumAlgorithm.CRC64NVME, b"".join(BODIES))
+        whole = compute_checksum(ChecksumAlgorithm.CRC64NVME, b"".join(BODIES))
         assert record.checksum.value == whole
         assert text_of(response, "ChecksumCRC64NVME") == b64encode(whole).decode()
         assert [part.number for part in record.parts] == [1, 2, 3]

@@ -18,7 +18,7 @@ from gateway.metadata.multipart import uploads
 from gateway.metadata.records import BucketRecord
 from gateway.operations.objects import copy_digests
 from gateway.operations.objects.ranges import stream_range
-from gateway.s3.checksums import ChecksumAlgorithm, checksum_of
+from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
 from gateway.s3.errors import ErrorCode
 from gateway.s3.message import S3Response
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
@@ -62,23 +62,23 @@ def test_checksums_are_demanded_stored_and_combined(run: Run, name: str) -> None
                 "PUT",
                 f"key?partNumber=1&uploadId={upload_id}",
                 b"x",
-                **{other.header: b64encode(checksum_of(other, b"x")).decode()},
+                **{other.header: b64encode(compute_checksum(other, b"x")).decode()},
             )
         )
         assert error.code is ErrorCode.INVALID_REQUEST
         assert f"expected checksum Type: {name.lower()}" in error.message
         etags, sums = [], []
         for number, body in enumerate(BODIES, 1):
-            value = b64encode(checksum_of(algorithm, body)).decode()
+            value = b64encode(compute_checksum(algorithm, body)).decode()
             sums.append(value)
             etags.append(
                 await service.part(upload_id, number, body, "key", **{algorithm.header: value})
             )
         if kind == "FULL_OBJECT":
-            whole = b64encode(checksum_of(algorithm, b"".join(BODIES))).decode()
+            whole = b64encode(compute_checksum(algorithm, b"".join(BODIES))).decode()
         else:
-            joined = b"".join(checksum_of(algorithm, body) for body in BODIES)
-            whole = b64encode(checksum_of(algorithm, joined)).decode() + "-3"
+            joined = b"".join(compute_checksum(algorithm, body) for body in BODIES)
+            whole = b64encode(compute_checksum(algorithm, joined)).decode() + "-3"
         document = b"<CompleteMultipartUpload>" + b"".join(
             f"<Part><PartNumber>{n}</PartNumber><ETag>{etag}</ETag>"
             f"<Checksum{name}>{value}</Checksum{name}></Part>".encode()
@@ -120,7 +120,7 @@ def test_checksums_are_demanded_stored_and_combined(run: Run, name: str) -> None
 def test_a_checksum_that_the_upload_did_not_name_is_verified_and_told_again(run: Run) -> None:
     async def scenario(service: Service) -> None:
         upload_id = await service.create()
-        value = b64encode(checksum_of(ChecksumAlgorithm.CRC32, b"body")).decode()
+        value = b64encode(compute_checksum(ChecksumAlgorithm.CRC32, b"body")).decode()
         path = f"key?partNumber=1&uploadId={upload_id}"
         response = await service.call(
             "UploadPart", "PUT", path, b"body", x_amz_checksum_crc32=value
@@ -137,7 +137,7 @@ def test_a_checksum_that_the_upload_did_not_name_is_verified_and_told_again(run:
         response = await service.call(
             "CompleteMultipartUpload", "POST", f"key?uploadId={upload_id}", body
         )
-        whole = checksum_of(ChecksumAlgorithm.CRC64NVME, b"body")
+        whole = compute_checksum(ChecksumAlgorithm.CRC64NVME, b"body")
         assert text_of(response, "ChecksumCRC64NVME") == b64encode(whole).decode()
 
     run(scenario)
@@ -340,7 +340,7 @@ def test_parts_are_copied_from_ranges_of_plain_and_multipart_objects(run: Run) -
         record = await service.record()
         assert record is not None
         assert record.checksum is not None
-        assert record.checksum.value == checksum_of(ChecksumAlgorithm.CRC64NVME, wanted)
+        assert record.checksum.value == compute_checksum(ChecksumAlgorithm.CRC64NVME, wanted)
 
     run(scenario)
 
@@ -354,7 +354,7 @@ def test_the_copy_of_a_multipart_object_is_one_object(run: Run, name: str) -> No
         upload_id = await service.create("source", x_amz_checksum_algorithm=name)
         document = b"<CompleteMultipartUpload>"
         for number, body in enumerate(BODIES, 1):
-            value = b64encode(checksum_of(algorithm, body)).decode()
+            value = b64encode(compute_checksum(algorithm, body)).decode()
             sent = {algorithm.header: value}
             etag = await service.part(upload_id, number, body, "source", **sent)
             document += (
@@ -365,7 +365,10 @@ def test_the_copy_of_a_multipart_object_is_one_object(run: Run, name: str) -> No
         document += b"</CompleteMultipartUpload>"
         await service.call("CompleteMultipartUpload", "POST", path, document)
         before = service.blobs()
-        etag, expected = f'"{md5(whole).hexdigest()}"', b64encode(checksum_of(algorithm, whole))
+        etag, expected = (
+            f'"{md5(whole).hexdigest()}"',
+            b64encode(compute_checksum(algorithm, whole)),
+        )
 
         copied = await service.call("CopyObject", "PUT", "key", x_amz_copy_source="bucket/source")
         assert text_of(copied, "ETag") == etag

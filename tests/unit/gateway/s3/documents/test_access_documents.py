@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from gateway.domain import acl
 from gateway.operations.acl_grants import AclAsked, acl_asked
 from gateway.s3.documents.access import (
-    WantedGrant,
+    RequestedGrant,
     parse_acl,
     parse_ownership,
     parse_public_access_block,
@@ -23,7 +23,10 @@ HEADERS = [
         {"x-amz-grant-read": 'id="a", uri=http://x/'},
         AclAsked(
             None,
-            (WantedGrant("CanonicalUser", "a", "READ"), WantedGrant("Group", "http://x/", "READ")),
+            (
+                RequestedGrant("CanonicalUser", "a", "READ"),
+                RequestedGrant("Group", "http://x/", "READ"),
+            ),
         ),
     ),
     (
@@ -31,8 +34,8 @@ HEADERS = [
         AclAsked(
             None,
             (
-                WantedGrant("CanonicalUser", "c", "WRITE"),
-                WantedGrant("AmazonCustomerByEmail", "a@b", "FULL_CONTROL"),
+                RequestedGrant("CanonicalUser", "c", "WRITE"),
+                RequestedGrant("AmazonCustomerByEmail", "a@b", "FULL_CONTROL"),
             ),
         ),
     ),
@@ -86,7 +89,7 @@ def grant(
 
 
 def test_documents_are_read() -> None:
-    assert parse_acl(grant()).grants == (WantedGrant("CanonicalUser", "a", "READ"),)
+    assert parse_acl(grant()).grants == (RequestedGrant("CanonicalUser", "a", "READ"),)
     assert parse_public_access_block(
         b"<PublicAccessBlockConfiguration><BlockPublicPolicy>TRUE</BlockPublicPolicy>"
         b"</PublicAccessBlockConfiguration>"

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.s3.documents.encryption import (
-    EncryptionRule,
+    EncryptionRuleDocument,
     EncryptionUpdate,
     parse_encryption,
     parse_encryption_update,
@@ -34,21 +34,21 @@ BLOCKED = "<BlockedEncryptionTypes><EncryptionType>{}</EncryptionType></BlockedE
 @pytest.mark.parametrize(
     ("text", "rule"),
     [
-        (document(AES), EncryptionRule("AES256")),
+        (document(AES), EncryptionRuleDocument("AES256")),
         (
             document(AES, namespace=' xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'),
-            EncryptionRule("AES256"),
+            EncryptionRuleDocument("AES256"),
         ),
-        (document(KMS), EncryptionRule("aws:kms", "k")),
+        (document(KMS), EncryptionRuleDocument("aws:kms", "k")),
         (
             document(f"{KMS}<BucketKeyEnabled>true</BucketKeyEnabled>"),
-            EncryptionRule("aws:kms", "k", bucket_key=True),
+            EncryptionRuleDocument("aws:kms", "k", bucket_key=True),
         ),
-        (document(BLOCKED.format("SSE-C")), EncryptionRule(blocked=("SSE-C",))),
-        (document(AES + BLOCKED.format("NONE")), EncryptionRule("AES256")),
+        (document(BLOCKED.format("SSE-C")), EncryptionRuleDocument(blocked=("SSE-C",))),
+        (document(AES + BLOCKED.format("NONE")), EncryptionRuleDocument("AES256")),
     ],
 )
-def test_a_rule_is_read(text: bytes, rule: EncryptionRule) -> None:
+def test_a_rule_is_read(text: bytes, rule: EncryptionRuleDocument) -> None:
     assert parse_encryption(text) == rule
 
 

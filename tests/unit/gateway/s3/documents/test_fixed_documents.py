@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 
 from gateway.s3.documents.fixed import (
-    asks_for_acceleration,
-    asks_for_requester_pays,
+    enables_acceleration,
+    enables_requester_pays,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 
@@ -17,10 +17,10 @@ ACCELERATION = "<AccelerateConfiguration>{}</AccelerateConfiguration>"
 @pytest.mark.parametrize(
     ("read", "root", "inside", "expected"),
     [
-        (asks_for_requester_pays, PAYER, "<Payer>BucketOwner</Payer>", False),
-        (asks_for_requester_pays, PAYER, "<Payer>Requester</Payer>", True),
-        (asks_for_acceleration, ACCELERATION, "<Status>Suspended</Status>", False),
-        (asks_for_acceleration, ACCELERATION, "<Status>Enabled</Status>", True),
+        (enables_requester_pays, PAYER, "<Payer>BucketOwner</Payer>", False),
+        (enables_requester_pays, PAYER, "<Payer>Requester</Payer>", True),
+        (enables_acceleration, ACCELERATION, "<Status>Suspended</Status>", False),
+        (enables_acceleration, ACCELERATION, "<Status>Enabled</Status>", True),
     ],
 )
 def test_what_asks_for_more(
@@ -34,14 +34,14 @@ def test_what_asks_for_more(
 @pytest.mark.parametrize(
     ("read", "text"),
     [
-        (asks_for_requester_pays, ""),
-        (asks_for_requester_pays, PAYER.format("")),
-        (asks_for_requester_pays, PAYER.format("<Payer>Nobody</Payer>")),
-        (asks_for_requester_pays, PAYER.format("<Payer>Requester</Payer><Other/>")),
-        (asks_for_requester_pays, ACCELERATION.format("")),
-        (asks_for_acceleration, ACCELERATION.format("")),
-        (asks_for_acceleration, ACCELERATION.format("<Status>enabled</Status>")),
-        (asks_for_acceleration, "nonsense"),
+        (enables_requester_pays, ""),
+        (enables_requester_pays, PAYER.format("")),
+        (enables_requester_pays, PAYER.format("<Payer>Nobody</Payer>")),
+        (enables_requester_pays, PAYER.format("<Payer>Requester</Payer><Other/>")),
+        (enables_requester_pays, ACCELERATION.format("")),
+        (enables_acceleration, ACCELERATION.format("")),
+        (enables_acceleration, ACCELERATION.format("<Status>enabled</Status>")),
+        (enables_acceleration, "nonsense"),
     ],
 )
 def test_what_is_off(read: Callable[[bytes], bool], text: str) -> None:
