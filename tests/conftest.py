@@ -58,15 +58,15 @@ LONGEST_FIRST = (
     "contract/test_metastore.py",
     "truth/test_alert_rules.py",
 )
-"""A file is one worker's: a long one that is begun last is waited for by all the others."""
+"""Each file runs on one worker, so a slow file that starts last would delay the whole run."""
 
 
 SHARING = "tests/functional/test_console_"
-"""Files that begin so share a worker, as they share a browser: its start costs more than many a test."""
+"""Files with this prefix share a worker and its browser, which is slow to start."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """No test runs for ever, and none waits for the compiler."""
+    """Register the plugins for hard time limits and precompilation."""
     config.pluginmanager.register(time_limits)
     config.pluginmanager.register(compiled_sources)
     if config.option.markexpr == "soak":
@@ -75,7 +75,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """It makes a million objects and no garbage: none of them is looked at, now or later."""
+    """Disable garbage collection while pytest creates a million long-lived objects, then freeze
+    them.
+    """
     gc.disable()
     try:
         return (yield)
@@ -86,7 +88,7 @@ def pytest_collection() -> Iterator[None]:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Whole files go to one worker, some of them together."""
+    """Assign whole files to workers, keeping the console's files together."""
     from xdist.scheduler import LoadFileScheduling  # type: ignore[import-untyped]
 
     class Scheduling(LoadFileScheduling):  # type: ignore[misc]
@@ -97,7 +99,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """A property test is a hunt too: `make soak` tries more examples."""
+    """Include property tests in `make soak`, which runs them with more examples."""
     is_soak = item.config.option.markexpr == "soak"
     if is_soak and is_hypothesis_test(getattr(item, "obj", None)):
         item.add_marker(pytest.mark.soak)
@@ -105,6 +107,6 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Those files first, the rest in its order."""
+    """Move the slowest files to the front."""
     ranks = {TESTS / name: rank for rank, name in enumerate(LONGEST_FIRST)}
     items.sort(key=lambda item: ranks.get(item.path, len(ranks)))

@@ -11,7 +11,7 @@ FAILED = re.compile(r"^(?:FAILED|ERROR) (\S+::.+?)(?: - .*)?$", re.MULTILINE)
 
 
 def main() -> int:
-    """0 when no run was red."""
+    """Return 0 if every run passed."""
     parser = argparse.ArgumentParser(prog="tests.flaky")
     parser.add_argument("--runs", type=int, default=20)
     options, arguments = parser.parse_known_args()
@@ -32,7 +32,7 @@ def main() -> int:
         print(f"run {number}: {done.stdout.splitlines()[-1:]}, {seconds:.0f} s", flush=True)
         if done.returncode:
             print(done.stdout[-10_000:] + done.stderr[-2_000:], flush=True)
-    print(f"{red} of {options.runs} runs were red")
+    print(f"{red} of {options.runs} runs failed")
     for name, count in failed.most_common():
         print(f"{count:4} x {name}")
     return 1 if red else 0

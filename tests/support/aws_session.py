@@ -1,5 +1,6 @@
-"""One boto3 session for all tests: it reads the models of its services once, which takes longer than most
-requests."""
+"""One boto3 session for all tests, because loading the service models takes longer than most
+requests.
+"""
 
 import boto3
 

@@ -17,7 +17,7 @@ def the(rendered: dict[str, Any], name: str, kind: str, called: str) -> Thing:
 
 
 def pod_of(thing: Thing) -> Thing:
-    """The pod's spec of whatever makes pods."""
+    """Return the pod spec of a Pod or of a workload that creates pods."""
     spec: Thing = thing["spec"]
     if thing["kind"] == "CronJob":
         spec = spec["jobTemplate"]["spec"]
@@ -25,6 +25,6 @@ def pod_of(thing: Thing) -> Thing:
 
 
 def etcd_config(pod: Thing) -> dict[str, Any]:
-    """What the script that starts a member is given."""
+    """Return the configuration that is passed to the script that starts an etcd member."""
     (found,) = [e["value"] for e in pod["initContainers"][0]["env"] if e["name"] == "ETCD_CONFIG"]
     return dict(json.loads(found))

@@ -1,4 +1,4 @@
-"""Compiles the sources before a run with several workers, each of which would do it anew."""
+"""Compiles the sources once before a parallel run, so that the workers do not all compile them."""
 
 import compileall
 import multiprocessing
@@ -16,7 +16,7 @@ PACKAGES = ("placement", "storage_node", "gateway", "ops")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Only what has changed takes time."""
+    """Compile the source and test files that have changed."""
     is_worker = hasattr(config, "workerinput")
     if is_worker or not config.getoption("numprocesses", None) or sys.dont_write_bytecode:
         return
@@ -40,7 +40,7 @@ def _test_files(arguments: list[str]) -> Iterator[Path]:
 
 
 def _rewrite(config: pytest.Config, files: list[Path]) -> None:
-    """As pytest does when it imports a test: with asserts that tell what they saw."""
+    """Compile test files with pytest's assertion rewriting and store them in its cache."""
     for file in files:
         cache = rewrite.get_cache_dir(file)
         compiled = cache / (file.stem + rewrite.PYC_TAIL)

@@ -27,7 +27,7 @@ _ANSWERS = {
 
 
 def ask(address: str, call: str, request: Any) -> Any:
-    """One call without TLS or user."""
+    """Make one gRPC call without TLS or authentication."""
     with grpc.insecure_channel(address) as channel:
         stub = channel.unary_unary(
             f"/etcdserverpb.{call}",
@@ -38,7 +38,7 @@ def ask(address: str, call: str, request: Any) -> Any:
 
 
 def enable_users(address: str, user: str, password: str) -> None:
-    """Root, and a user who may do everything with keys and nothing else."""
+    """Enable authentication, with root and one user who has access to all keys but nothing else."""
     ask(address, "Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="root"))
     ask(address, "Auth/RoleAdd", pb.AuthRoleAddRequest(name="root"))
     ask(address, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
@@ -56,7 +56,7 @@ def enable_users(address: str, user: str, password: str) -> None:
 
 
 def make_room(address: str, revision: int) -> None:
-    """Forget what was before that revision, wait for it, defragment, disarm the alarm."""
+    """Compact up to `revision`, defragment, and clear the alarms."""
     ask(address, "KV/Compact", pb.CompactionRequest(revision=revision, physical=True))
     ask(address, "Maintenance/Defragment", pb.DefragmentRequest())
     on = ask(address, "Maintenance/Alarm", pb.AlarmRequest(action=pb.AlarmRequest.GET))
@@ -68,7 +68,7 @@ def make_room(address: str, revision: int) -> None:
 
 
 def write_certificates(folder: Path, addresses: Sequence[str] = ("127.0.0.1",)) -> None:
-    """An authority, a server's and a client's certificate: NAME.pem and NAME.key."""
+    """Write NAME.pem and NAME.key for a CA, a server and a client."""
     ca_key = ec.generate_private_key(ec.SECP256R1())
     ca_name = _name("test authority")
     ca = (

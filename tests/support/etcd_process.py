@@ -15,7 +15,7 @@ START_SECONDS = 30.0
 
 
 class EtcdMember:
-    """One process. Its folder outlives it."""
+    """One etcd process. Its data directory survives restarts."""
 
     def __init__(self, name: str, folder: Path, client_port: int, peer_port: int) -> None:
         self.name = name
@@ -28,7 +28,7 @@ class EtcdMember:
         self._command: list[str] = []
 
     def start(self, arguments: Sequence[str] = ()) -> None:
-        """Start it, or start it again as before."""
+        """Start the member. Without arguments, restart it with the previous ones."""
         binary = etcd_binary()
         if arguments:
             self._command = [binary, *arguments]
@@ -38,24 +38,22 @@ class EtcdMember:
             )
 
     def kill(self) -> None:
-        """SIGKILL, and wait."""
         if self.process is not None:
             self.process.kill()
             self.process.wait()
             self.process = None
 
     def pause(self) -> None:
-        """SIGSTOP: it is there and does not answer."""
+        """Suspend the process with SIGSTOP, so that it stops responding."""
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
 
     def go_on(self) -> None:
-        """SIGCONT."""
         assert self.process is not None
         self.process.send_signal(signal.SIGCONT)
 
     def healthy(self) -> bool:
-        """Whether it answers and knows a leader."""
+        """Return whether the member responds and knows a leader."""
         try:
             with urllib.request.urlopen(
                 f"http://127.0.0.1:{self.metrics_port}/health", timeout=1
@@ -65,7 +63,7 @@ class EtcdMember:
             return False
 
     def wait_healthy(self) -> None:
-        """Until `healthy`; fails with the end of the log."""
+        """Wait until the member is healthy, or fail with the end of its log."""
         until = time.monotonic() + START_SECONDS
         while not self.healthy():
             ended = self.process is None or self.process.poll() is not None
@@ -74,14 +72,13 @@ class EtcdMember:
             time.sleep(0.02)
 
     def cpu_seconds(self) -> float:
-        """What it used so far."""
         assert self.process is not None
         fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 class EtcdCluster:
-    """Members that know each other. `tls`: folder with ca.pem, server.pem, server.key."""
+    """A running etcd cluster. `tls` is a directory with ca.pem, server.pem and server.key."""
 
     def __init__(
         self,
@@ -120,16 +117,15 @@ class EtcdCluster:
             member.wait_healthy()
 
     def url(self, member: EtcdMember) -> str:
-        """Where its clients connect."""
+        """Return the client URL of a member."""
         return f"{self._scheme}://127.0.0.1:{member.client_port}"
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """Every member's."""
         return tuple(self.url(member) for member in self.members)
 
     def close(self) -> None:
-        """Kill all, remove all."""
+        """Kill all members and delete their data."""
         for member in self.members:
             member.kill()
         self._temporary.cleanup()

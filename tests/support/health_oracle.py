@@ -45,7 +45,7 @@ SAMPLE_OBJECTS = 12
 
 @dataclass(frozen=True, slots=True)
 class HealthOracle:
-    """Knows a store as its users do: an S3 endpoint, and a shell in which `ostraka admin` works."""
+    """Accesses a store as its users do: through an S3 endpoint and `ostraka admin`."""
 
     endpoint: str
     credentials: tuple[str, str]

@@ -23,12 +23,13 @@ def client_of(store: StoreProcess, service: Any, key: str, secret: str, token: s
 
 
 TOLD_SECONDS = 0.2
-"""After a change of IAM: every worker hears of it by its watch, within milliseconds where none is
-kept from running."""
+"""The time to wait after an IAM change. Workers normally learn of it within milliseconds."""
 
 
 def let_changes_arrive(iam: Any) -> Any:
-    """The same IAM client; what it changes is known to every worker when its call returns."""
+    """Make an IAM client wait after each change until all workers know of it, and return the
+    client.
+    """
     iam.meta.events.register("after-call.iam", _wait_after_a_change)
     return iam
 

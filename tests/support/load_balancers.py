@@ -11,7 +11,7 @@ TEMPLATES = Path(__file__).parents[2] / "ops" / "load_balancing"
 
 @dataclass(frozen=True, slots=True)
 class Balancer:
-    """One that is installed, and how it is run in the foreground."""
+    """An installed load balancer, and the command that runs it in the foreground."""
 
     name: str
     url: str
@@ -19,7 +19,7 @@ class Balancer:
 
 
 def haproxy_configuration(port: int, endpoints: Sequence[str], admin_urls: Sequence[str]) -> str:
-    """HAProxy asks each gateway's admin port for its health."""
+    """Return a configuration in which HAProxy checks the health of each gateway's admin port."""
     servers = [
         f"    server gateway{number} {urlsplit(endpoint).netloc} port {urlsplit(admin).port}"
         for number, (endpoint, admin) in enumerate(zip(endpoints, admin_urls, strict=True), 1)
@@ -29,7 +29,7 @@ def haproxy_configuration(port: int, endpoints: Sequence[str], admin_urls: Seque
 
 
 def nginx_configuration(port: int, endpoints: Sequence[str], run: Path) -> str:
-    """Here nginx finds out by itself who does not answer."""
+    """Return a configuration in which nginx detects failed gateways from failed requests."""
     servers = [
         f"        server {urlsplit(endpoint).netloc} max_fails=1 fail_timeout=2s;"
         for endpoint in endpoints
@@ -42,7 +42,9 @@ def nginx_configuration(port: int, endpoints: Sequence[str], run: Path) -> str:
 def balancer_of(
     directory: Path, port: int, endpoints: Sequence[str], admin_urls: Sequence[str]
 ) -> Balancer | None:
-    """HAProxy if there is one, else nginx, else None; its configuration is written."""
+    """Write a configuration for HAProxy or, failing that, nginx. Return None if neither is
+    installed.
+    """
     url = f"http://127.0.0.1:{port}"
     if binary := shutil.which("haproxy"):
         path = directory / "haproxy.cfg"

@@ -1,9 +1,9 @@
-"""Runs a whole cluster on loopback, for trials and tests: `python -m tests.support.local_cluster DIR`.
+"""Runs a whole cluster on loopback, for trials and tests: `make cluster`.
 
-It starts etcd's members, nodes, gateways and a keeper as processes of their own, initialises the
-cluster, and writes DIR/cluster.json: endpoints, every process with its pid and command, and where the
-credentials are. Whoever kills a process sees what the cluster makes of it; the command in
-cluster.json starts it again. SIGINT or SIGTERM ends all of them.
+It starts etcd members, nodes, gateways and a keeper as separate processes, initializes the cluster,
+and writes DIR/cluster.json. That file lists the endpoints, the location of the credentials, and
+each process with its pid and command, so that you can kill a process and start it again. SIGINT or
+SIGTERM stops all processes.
 """
 
 import argparse
@@ -36,13 +36,14 @@ from tests.support.load_balancers import Balancer, balancer_of
 START_SECONDS = 90.0
 STOP_SECONDS = 40.0
 _PORTS = range(10_000, 32_768)
-"""Below those that the kernel gives to connections: one of these could take a port before the process for
-which it was found."""
+"""These ports are below the ephemeral range, so no outgoing connection can take one that is
+reserved.
+"""
 OSTRAKA = (sys.executable, "-P", "-c", "from ops.cli.main import main; main()")
 
 
 class ClusterFailed(Exception):
-    """The cluster did not come up; the message says which part, and what it printed."""
+    """The cluster failed to start. The message names the process and includes its output."""
 
 
 def etcd_binary() -> str:
@@ -56,18 +57,18 @@ def etcd_binary() -> str:
             return str(packaged)
     if found := shutil.which("etcd"):
         return found
-    raise ClusterFailed("there is no etcd: install one, or name it in the variable ETCD")
+    raise ClusterFailed("etcd was not found. Install it, or set the variable ETCD to its path.")
 
 
 @functools.cache
 def etcd_version(binary: str) -> str:
-    """Its version, as 3.5.21."""
+    """Return the version of an etcd binary, such as "3.5.21"."""
     told = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
     return told.partition("etcd Version: ")[2].split("\n", 1)[0].strip()
 
 
 def read_the_log_again(data: Path) -> None:
-    """Let a member of etcd make its database anew from its log, as long as that is whole."""
+    """Delete a member's database so that etcd rebuilds it from its log, if the log is complete."""
     folder = data / "member" / "snap"
     if not any(folder.glob("*.snap")):
         (folder / "db").unlink(missing_ok=True)
@@ -75,16 +76,19 @@ def read_the_log_again(data: Path) -> None:
 
 @functools.cache
 def _ports_given() -> tuple[set[int], int]:
-    """Those that this process was given, and the descriptor of a file in which it locks the byte of each: open
-    as long as the process lives."""
+    """Return the ports that this process has reserved, and the descriptor of the shared lock file.
+
+    Each port corresponds to one byte of the file, which stays locked until the process exits.
+    """
     path = Path(tempfile.gettempdir(), f"ostraka-ports-{os.getuid()}")
     return set(), os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports of loopback that nobody listens on, and that no other call of this user's is given while this
-    process lives: not before whoever it is for listens, nor while that is killed and started again.
-    Raises ClusterFailed."""
+    """Reserve unused loopback ports until this process exits.
+
+    Other test processes of the same user never get these ports, even while nothing listens on them.
+    """
     given, locks = _ports_given()
     found: list[int] = []
     start = int(SystemRandomness().uniform() * len(_PORTS))
@@ -103,7 +107,7 @@ def free_ports(count: int) -> list[int]:
 
 
 def kill_group(process: subprocess.Popen[bytes] | warm_start.WarmProcess) -> None:
-    """SIGKILL for a process and what it started."""
+    """Kill a process and its descendants with SIGKILL."""
     with awaiting_descendants(process.pid):
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
@@ -112,7 +116,9 @@ def kill_group(process: subprocess.Popen[bytes] | warm_start.WarmProcess) -> Non
 
 @contextlib.contextmanager
 def awaiting_descendants(pid: int) -> Iterator[None]:
-    """For a process that is killed within: what it started holds locks and ports until it is gone, too."""
+    """After the block has killed a process, wait until its descendants release their locks and
+    ports.
+    """
     with contextlib.ExitStack() as stack:
         running: set[int] = set()
         for descendant in descendants(pid):
@@ -130,7 +136,7 @@ def awaiting_descendants(pid: int) -> Iterator[None]:
 
 
 def descendants(pid: int) -> Iterator[int]:
-    """The processes that one has started, and theirs."""
+    """Yield the pids of all descendants of a process."""
     children = ""
     with contextlib.suppress(OSError):
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text()
@@ -152,8 +158,11 @@ class Member:
     _read_from: int = field(default=0, repr=False)
 
     def start(self) -> None:
-        """Start it, or start it again as it was. A member of etcd that may have forgotten something
-        when it was killed reads its log again: an answer from it would look like a loss of ours."""
+        """Start or restart the process.
+
+        An etcd version that can lose writes when killed is made to replay its log first, because
+        such a loss would look like a fault of Ostraka.
+        """
         if self.kind == "etcd" and forgets_when_killed(etcd_version(self.command[0])):
             read_the_log_again(Path(self.command[self.command.index("--data-dir") + 1]))
         self._read_from = self.log.stat().st_size if self.log.exists() else 0
@@ -167,25 +176,25 @@ class Member:
                 stdout=log,
                 stderr=log,
                 env=self.environment,
-                # A session of its own: a gateway's workers go with it.
+                # A separate session lets a gateway be killed together with its workers.
                 start_new_session=True,
             )
 
     @property
     def output(self) -> str:
-        """What it printed since its last start."""
+        """The output of the process since its last start."""
         with self.log.open("rb") as log:
             log.seek(self._read_from)
             return log.read().decode(errors="replace")
 
     def last_words(self) -> str:
-        """How it is, and the end of what it printed."""
+        """Describe the state of the process, with the end of its output."""
         code = None if self.process is None else self.process.poll()
         state = "runs" if code is None else f"ended with {code}"
         return f"-- {self.name} {state}:\n{self.output[-1000:]}"
 
     def await_words(self, words: str, seconds: float = START_SECONDS) -> None:
-        """Until it printed a line that begins so. Raises ClusterFailed."""
+        """Wait for a line of output that starts with `words`, or raise ClusterFailed."""
         end = time.monotonic() + seconds
         while f"\n{words}" not in f"\n{self.output}":
             ended = self.process is None or self.process.poll() is not None
@@ -194,18 +203,18 @@ class Member:
             time.sleep(0.02)
 
     def signal(self, number: int) -> None:
-        """Send a signal to it and to what it started."""
+        """Send a signal to the process group."""
         if self.process is not None and self.process.poll() is None:
             os.killpg(self.process.pid, number)
 
     def kill(self) -> None:
-        """SIGKILL, as a power cut for processes would."""
+        """Kill the process group with SIGKILL."""
         if self.process is not None:
             kill_group(self.process)
             self.process = None
 
     def stop(self) -> None:
-        """SIGTERM to the process itself, and wait."""
+        """Send SIGTERM to the main process and wait for it to exit."""
         if self.process is None:
             return
         self.process.terminate()
@@ -216,7 +225,7 @@ class Member:
         self.process = None
 
     def shown(self) -> dict[str, Any]:
-        """For cluster.json."""
+        """Return the entry of this process in cluster.json."""
         return {
             "name": self.name,
             "kind": self.kind,
@@ -232,7 +241,7 @@ class Member:
 
 
 class LocalCluster:
-    """Everything in one folder, which may be used again."""
+    """A cluster whose files are all in one directory. The directory can be reused for a restart."""
 
     def __init__(
         self,
@@ -272,11 +281,10 @@ class LocalCluster:
         self.node_urls: list[str] = []
         self._port = port
 
-    # -- making ---------------------------------------------------------------------------------
+    # -- startup
 
     def start(self) -> "LocalCluster":
-        """Start all, initialise the cluster if it is new, wait until it is ready. Raises
-        ClusterFailed."""
+        """Start all processes, initialize the cluster if it is new, and wait until it is ready."""
         (self.directory / "log").mkdir(parents=True, exist_ok=True)
         etcd_members, nodes, drives, gateways = self._size
         try:
@@ -336,7 +344,7 @@ class LocalCluster:
             self._await_answer(f"{url}/health", b'"true"')
 
     def add_node(self, number: int, drives: int = 1) -> Member:
-        """Start one more node, host and all."""
+        """Start an additional node with its own host label."""
         name = f"node{number}"
         port, admin = free_ports(2)
         command = [*OSTRAKA, "node", "--listen", f"127.0.0.1:{port}"]
@@ -383,17 +391,17 @@ class LocalCluster:
         keeper.await_words("ready ")
 
     def start_balancer(self) -> None:
-        """HAProxy or nginx before the gateways, where one is installed."""
+        """Start HAProxy or nginx in front of the gateways, if one is installed."""
         (port,) = free_ports(1)
         self.balancer = balancer_of(self.directory, port, self.endpoints, self.admin_urls)
         if self.balancer is not None:
             self._member(self.balancer.name, "balancer", self.balancer.command).start()
             self._await_answer(f"{self.balancer.url}/", b"")
 
-    # -- using ----------------------------------------------------------------------------------
+    # -- operation
 
     def admin(self, *arguments: str, with_json: bool = True) -> Any:
-        """`ostraka admin …`; what it printed, decoded. Raises ClusterFailed."""
+        """Run `ostraka admin` and return its decoded output. Raise ClusterFailed if it fails."""
         done = warm_start.run(
             ["admin", *arguments, *(["--json"] if with_json else [])],
             self._environment_of("admin") | self._root(),
@@ -404,7 +412,9 @@ class LocalCluster:
         return json.loads(done.stdout) if with_json else done.stdout
 
     def _root(self) -> dict[str, str]:
-        """For commands that speak to the admin port, once there is a root account."""
+        """Return the environment variables with root's credentials, once the root account
+        exists.
+        """
         if not self.credentials_file.exists():
             return {}
         access_key, secret_key = self.credentials
@@ -417,7 +427,7 @@ class LocalCluster:
         return content["access_key"], content["secret_key"]
 
     def write(self) -> None:
-        """DIR/cluster.json."""
+        """Write DIR/cluster.json."""
         document = {
             "endpoints": self.endpoints,
             "load_balancer": self.balancer.url if self.balancer else None,
@@ -434,7 +444,7 @@ class LocalCluster:
         path.with_suffix(".new").rename(path)
 
     def stop(self) -> None:
-        """End all, those first that need the others."""
+        """Stop all processes, dependents first."""
         for kind in ("balancer", "gateway", "keeper", "node", "etcd"):
             group = [member for member in self.members.values() if member.kind == kind]
             for member in group:
@@ -460,7 +470,7 @@ class LocalCluster:
             except OSError:
                 pass
             if time.monotonic() > end:
-                raise ClusterFailed(f"no answer from {url}\n{self._last_words()}")
+                raise ClusterFailed(f"no response from {url}\n{self._last_words()}")
             time.sleep(0.05)
 
     def _last_words(self) -> str:
@@ -472,18 +482,20 @@ class LocalCluster:
 
 
 def main() -> int:
-    """Run a cluster in the foreground; the exit status."""
+    """Run a cluster in the foreground and return the exit status."""
     parser = argparse.ArgumentParser(prog="make cluster", description="A cluster on loopback.")
     parser.add_argument("directory", type=Path)
     parser.add_argument("--nodes", type=int, default=6)
-    parser.add_argument("--drives", type=int, default=1, help="drives a node")
+    parser.add_argument("--drives", type=int, default=1, help="drives per node")
     parser.add_argument("--gateways", type=int, default=2)
-    parser.add_argument("--workers", type=int, default=1, help="worker processes a gateway")
-    parser.add_argument("--etcd", type=int, default=3, help="members of etcd")
+    parser.add_argument("--workers", type=int, default=1, help="worker processes per gateway")
+    parser.add_argument("--etcd", type=int, default=3, help="number of etcd members")
     parser.add_argument(
-        "--port", type=int, default=9000, help="S3 port of the first gateway; 0: free ones"
+        "--port", type=int, default=9000, help="S3 port of the first gateway; 0 picks free ports"
     )
-    parser.add_argument("--grace", type=float, default=600.0, help="seconds until a drive is out")
+    parser.add_argument(
+        "--grace", type=float, default=600.0, help="seconds until an offline drive is marked out"
+    )
     given = parser.parse_args()
     cluster = LocalCluster(
         given.directory,
@@ -519,7 +531,7 @@ def _welcome(cluster: LocalCluster) -> str:
         lines.append(f"load balancer {cluster.balancer.url} ({cluster.balancer.name})")
     lines += [
         f"keeper {cluster.keeper_url}",
-        f"everything else: {cluster.directory / 'cluster.json'}",
+        f"processes and endpoints: {cluster.directory / 'cluster.json'}",
         "operate it:",
         f"  export OSTRAKA_ETCD='{' '.join(cluster.etcd_urls)}'",
         f"  export OSTRAKA_CLUSTER_KEY_FILE={cluster.key_file}",
@@ -532,8 +544,8 @@ def _welcome(cluster: LocalCluster) -> str:
     version = etcd_version(etcd_binary())
     if forgets_when_killed(version):
         lines.append(
-            f"etcd {version} may forget what it knew when it is killed and started again by hand:"
-            " for more than a look, name 3.5.28, 3.6.9 or newer in the variable ETCD"
+            f"etcd {version} can lose writes when it is killed and restarted. For anything but a "
+            "quick trial, set the variable ETCD to version 3.5.28, 3.6.9 or newer."
         )
     return "\n".join(lines)
 

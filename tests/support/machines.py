@@ -1,4 +1,4 @@
-"""Machines of a cluster by `ostraka up`, each on a loopback address of its own."""
+"""Runs `ostraka up` machines, each on its own loopback address."""
 
 import json
 import random
@@ -24,10 +24,10 @@ START_SECONDS = 60.0
 
 
 class Machine:
-    """One of them. Its folder outlives its processes."""
+    """One machine of a cluster. Its directory survives restarts."""
 
     def __init__(self, folder: Path, name: str, address: str, store: Path | None = None) -> None:
-        """`store`: the folder of `serve` that it was before."""
+        """`store` is the directory of an existing `serve` store that the machine takes over."""
         self.folder, self.name, self.address = folder, name, address
         self.state = store or folder / "state"
         self.log = folder / "output"
@@ -44,7 +44,9 @@ class Machine:
         return self.log.read_text()
 
     def command(self, *options: str) -> list[str]:
-        """That starts it; the options of its first start need not be said again."""
+        """Return the arguments of `ostraka up`. Only the first start needs the full set of
+        options.
+        """
         words = ["up", "--foreground", "--dir", str(self.state), *options]
         if not any((self.state / name).exists() for name in ("machine.json", "spare.json")):
             words += ["--name", self.name, "--address", self.address, "--bind", self.address]
@@ -55,7 +57,6 @@ class Machine:
         return words
 
     def up(self, *options: str, constants: Mapping[str, float] | None = None) -> "Machine":
-        """Start it."""
         with self.log.open("w") as log:
             number = log.fileno()
             self.process = warm_start.start(
@@ -68,7 +69,7 @@ class Machine:
         return self
 
     def await_words(self, words: str) -> None:
-        """Until it has said them."""
+        """Wait until the machine's output contains `words`."""
 
         def said() -> bool:
             assert self.process is not None
@@ -78,14 +79,17 @@ class Machine:
         eventually(said, START_SECONDS)
 
     def admin(self, *words: str) -> Any:
-        """`ostraka admin … --json` as its operator types it; the decoded answer."""
-        # In this process: to start one takes longer than the command, and some are asked again and again.
+        """Run `ostraka admin … --json` as the machine's operator would, and return the decoded
+        output.
+        """
+        # The command runs in this process, because starting an interpreter takes longer than the
+        # command.
         done = CliRunner().invoke(admin, [*words, "--json"], env={"OSTRAKA_DIR": str(self.state)})
         assert done.exit_code == 0, done.output
         return json.loads(done.stdout)
 
     def invite(self) -> str:
-        """A token for one more machine, as the printed command has it."""
+        """Return a join token, taken from the command that `ostraka invite` prints."""
         eventually((self.state / "machine.json").exists, START_SECONDS)
         done = warm_start.run(["invite", "--dir", str(self.state)], CLEAN_ENVIRONMENT, 60)
         found = re.fullmatch(r"ostraka up --join (\S+) --drive …\n", done.stdout)
@@ -93,7 +97,9 @@ class Machine:
         return found[1]
 
     def client(self, credentials: Path, region: str = "us-east-1") -> Any:
-        """Root's, of this machine's gateway, without retries."""
+        """Return an S3 client for this machine's gateway, with root's credentials and no
+        retries.
+        """
         content = json.loads(credentials.read_text())
         return SESSION.client(
             "s3",
@@ -105,7 +111,7 @@ class Machine:
         )
 
     def kill(self) -> None:
-        """As when the power fails: all its processes die with the first."""
+        """Kill the main process. Its children die with it, as in a power failure."""
         if self.process is not None:
             with awaiting_descendants(self.process.pid):
                 self.process.kill()
@@ -114,7 +120,7 @@ class Machine:
 
 
 def new_machines(folder: Path, count: int) -> list[Machine]:
-    """On addresses that no other test has."""
+    """Create machines on a random loopback network, so that parallel tests do not collide."""
     network = f"127.{random.randrange(1, 255)}.{random.randrange(255)}"
     return [
         Machine(folder / f"m{number}", f"m{number}", f"{network}.{number}")
@@ -124,17 +130,17 @@ def new_machines(folder: Path, count: int) -> list[Machine]:
 
 @contextmanager
 def killed_at_the_end(machines: list[Machine]) -> Iterator[list[Machine]]:
-    """Whatever runs of them then."""
+    """Kill all of the machines when the block ends."""
     try:
         yield machines
     finally:
         for machine in machines:
             machine.kill()
-        root_of.cache_clear()  # asked once a command: those of later tests run in this process, too
+        root_of.cache_clear()  # later tests run commands in this process too
 
 
 def start_cluster(machines: list[Machine], *options: str) -> None:
-    """The first begins it with these options, the others join. Until all serve."""
+    """Create a cluster on the first machine, join the others, and wait until all are ready."""
     first, *others = machines
     first.up(*options)
     for machine in others:

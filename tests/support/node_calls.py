@@ -10,7 +10,7 @@ from storage_node.node import Node
 async def put_shards(
     node: Node, shards: Sequence[PutShard], payload: Sequence[Buffer]
 ) -> tuple[Outcome, ...]:
-    """As `NodePort.put`."""
+    """Store shards on a local node, with the interface of a node client's `put`."""
     settled: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
     node.put(
         shards,

@@ -6,8 +6,11 @@ from pathlib import Path
 
 
 def open_files(folder: Path) -> list[str]:
-    """Those below a folder, once for each descriptor. A count of all descriptors would also change
-    with what earlier tests left to other threads or to the garbage collector."""
+    """Return the open files below a directory, once for each descriptor.
+
+    A count of all descriptors would depend on what earlier tests left to threads or the garbage
+    collector.
+    """
     names = []
     for link in Path("/proc/self/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""Tells from outside when a store has repaired what had befallen it."""
+"""Detects from a store's status when it has repaired all damage."""
 
 import time
 from collections.abc import Mapping
@@ -9,11 +9,13 @@ from tests.support.health_oracle import check_health
 from tests.support.store_process import StoreProcess
 
 PASSES = 2
-"""So many must end after the last damage was found: the first may have begun before it was done."""
+"""Scrub passes that must finish after the last damage was found. The first may have started too
+early.
+"""
 
 
 class RepairWatch:
-    """Takes one status after another."""
+    """Follows the progress of a repair through successive status documents."""
 
     def __init__(self) -> None:
         self._number = 0
@@ -21,11 +23,11 @@ class RepairWatch:
         self._ended = 0
 
     def lacking(self, status: Mapping[str, Any]) -> str:
-        """What it still waits for; "" once all is repaired that had happened before the first status."""
+        """Describe what is still outstanding, or return "" once all earlier damage is repaired."""
         scrub = status["duties"]["scrub"]
         number, damaged = scrub["number"], scrub["damaged"]
-        # A keeper that was started again tells of pass 0 at first, and counts damage anew; where the metadata
-        # was read from the drives passes begin at 1.
+        # A restarted keeper first reports pass 0 and resets its damage count. After the metadata
+        # was rebuilt from the drives, passes start at 1.
         if damaged != self._damaged or number < self._number or not self._number:
             self._ended = 0
         else:
@@ -41,7 +43,7 @@ class RepairWatch:
 
 
 def wait_repaired(store: StoreProcess, seconds: float) -> None:
-    """Until nothing is damaged or left to repair; AssertionError that says where it stands otherwise."""
+    """Wait until no damage remains and no repair is pending, or fail with the current status."""
     end = time.monotonic() + seconds
     watch = RepairWatch()
     while lacking := watch.lacking(status := status_of(store)):

@@ -13,7 +13,7 @@ SOURCE, TARGET = "near", "far"
 
 
 def name_remote(store: StoreProcess, other: StoreProcess, name: str = "other") -> None:
-    """With a key that may do there what the documentation asks for."""
+    """Register `other` as a remote, with a key that has only the documented permissions."""
     iam = let_changes_arrive(client_of(other, "iam", *other.credentials))
     user = User(other, iam, "replicator")
     needed = DOCUMENTATION.read_text().partition("## Permissions of the key")[2].partition("##")[0]
@@ -31,7 +31,7 @@ def name_remote(store: StoreProcess, other: StoreProcess, name: str = "other") -
 def replicate(
     s3: Any, endpoint: str, credentials: tuple[str, str], admin: Callable[..., Any], folder: Path
 ) -> None:
-    """Make them. The store is named as if it were a second one; `admin` runs its commands."""
+    """Create a source and a target bucket in one store, which is registered as its own remote."""
     access_key, secret_key = credentials
     secret = folder / "secret"
     secret.write_text(secret_key)

@@ -1,4 +1,4 @@
-"""Mounts small file systems that tests can fill."""
+"""Fills small file systems, for tests of full disks."""
 
 import os
 import subprocess
@@ -15,7 +15,7 @@ def run(*command: str) -> bool:
 
 
 def fill(mount: Path) -> Path:
-    """To the last byte, by somebody else's file."""
+    """Fill a file system completely with one unrelated file, and return its path."""
     path = mount / "others"
     with path.open("ab", buffering=0) as file:
         size = os.statvfs(mount).f_bavail * os.statvfs(mount).f_frsize

@@ -1,5 +1,6 @@
-"""Reads and writes the metadata of a running store as its own processes do: what would take a day, or a million
-requests, is there at once."""
+"""Accesses the metadata of a running store directly, to set up states that requests would reach too
+slowly.
+"""
 
 import contextlib
 from collections.abc import AsyncIterator
@@ -12,7 +13,7 @@ from tests.support.store_process import StoreProcess
 
 @contextlib.asynccontextmanager
 async def metadata_of(store: StoreProcess) -> AsyncIterator[Metastore]:
-    """Connected for as long as it is used."""
+    """Connect to the metadata of a running store for the duration of the block."""
     folder = store.directory
     rpc = await RpcClient.connect(str(folder / "run" / "storage.sock"), name="test")
     metastore = EmbeddedMetastore(str(folder / "metadata" / "metadata.sqlite"), rpc)

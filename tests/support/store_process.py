@@ -39,19 +39,19 @@ CLEAN_ENVIRONMENT = {
 
 @dataclass
 class StoreProcess:
-    """Starts, kills and restarts one store. `options` go to `ostraka serve` as they are."""
+    """Starts, kills and restarts one store. `options` are passed to `ostraka serve` unchanged."""
 
     directory: Path
     options: tuple[str, ...] = ()
     environment: dict[str, str] = field(default_factory=dict)
     started_in: Path | None = None
-    """The present folder; None: that of the tests."""
+    """The working directory, or None for that of the tests."""
     launcher: tuple[str, ...] = ()
-    """A command that runs the words behind it."""
+    """A command prefix, such as `env` or `unshare`."""
     descriptors: tuple[int, ...] = ()
-    """What it inherits."""
+    """File descriptors that the store inherits."""
     constants: dict[str, float] = field(default_factory=dict)
-    """Of its modules, by their full names: times that a test need not wait for."""
+    """Module constants to override, by qualified name. Tests use this to shorten intervals."""
     process: subprocess.Popen[bytes] | WarmProcess | None = None
     endpoint: str = ""
     admin_url: str = ""
@@ -59,7 +59,7 @@ class StoreProcess:
     _stdout: int = -1
 
     def start(self, timeout_seconds: float = 60) -> "StoreProcess":
-        """Start and wait for the ready line; AssertionError with the output otherwise."""
+        """Start the store and wait until it is ready, or fail with its output."""
         port = self.endpoint.rpartition(":")[2] or "0"
         admin = self.admin_url.rpartition(":")[2] or "0"
         words = [
@@ -100,13 +100,13 @@ class StoreProcess:
         return found[1]
 
     def read(self, seconds: float) -> None:
-        """Take what the store printed."""
+        """Append what the store has printed to `output`."""
         ready, _, _ = select.select([self._stdout], [], [], seconds)
         if ready:
             self.output += os.read(self._stdout, 65536).decode(errors="replace")
 
     def run_to_end(self, timeout_seconds: float = 30) -> tuple[int, str]:
-        """For starts that must be refused: exit status and output."""
+        """Run a start that is expected to fail, and return its exit status and output."""
         done = warm_start.run(
             ["serve", str(self.directory), "--port", "0", "--admin-port", "0", *self.options],
             {**CLEAN_ENVIRONMENT, **self.environment},
@@ -115,7 +115,7 @@ class StoreProcess:
         return done.returncode, done.stdout + done.stderr
 
     def stop(self, timeout_seconds: float = 45) -> int:
-        """SIGTERM and wait; the exit status."""
+        """Stop the store with SIGTERM and return its exit status."""
         assert self.process is not None
         self.process.terminate()
         try:
@@ -124,7 +124,7 @@ class StoreProcess:
             self.kill()
 
     def kill(self) -> None:
-        """SIGKILL the whole process group, as a power cut for processes would."""
+        """Kill the whole process group with SIGKILL."""
         if self.process is None:
             return
         kill_group(self.process)
@@ -145,7 +145,7 @@ class StoreProcess:
     def client(
         self, access_key: str | None = None, secret_key: str | None = None, **config: Any
     ) -> Any:
-        """A boto3 client without retries."""
+        """Return a boto3 client that does not retry."""
         root_access, root_secret = self.credentials
         settings = {
             "s3": {"addressing_style": "path"},
@@ -167,20 +167,21 @@ class StoreProcess:
         )
 
     def admin(self, *arguments: str) -> Any:
-        """Run `ostraka admin … --json` against this store; its decoded answer."""
+        """Run `ostraka admin … --json` against this store and return the decoded output."""
         done = self.run_admin(*arguments, "--json")
         assert done.exit_code == 0, done.output
         return json.loads(done.stdout)
 
     def refused(self, *arguments: str) -> str:
-        """What `ostraka admin …` says, which this store refuses."""
+        """Run an `ostraka admin` command that must fail, and return its error message."""
         done = self.run_admin(*arguments)
         assert done.exit_code == 1, done.output
         return done.stderr
 
     def run_admin(self, *arguments: str) -> Result:
-        """`ostraka admin …` against this store."""
-        # In this process: most of what a command costs is to start an interpreter for it.
+        """Run an `ostraka admin` command against this store."""
+        # The command runs in this process, because starting an interpreter takes longer than the
+        # command.
         access_key, secret_key = self.credentials
         return CliRunner().invoke(
             admin,
@@ -189,11 +190,11 @@ class StoreProcess:
         )
 
     def run_admin_apart(self, *arguments: str) -> Result:
-        """`ostraka admin …` that asks no store."""
+        """Run an `ostraka admin` command that does not contact a running store."""
         return CliRunner().invoke(admin, [*arguments])
 
     def metrics(self) -> dict[str, float]:
-        """Every sample of /metrics by its name and labels as printed."""
+        """Return all samples of /metrics, keyed by name and labels as printed."""
         with urllib.request.urlopen(f"{self.admin_url}/metrics", timeout=10) as answer:
             lines = answer.read().decode().splitlines()
         samples = (line.rpartition(" ") for line in lines if not line.startswith("#"))
@@ -207,7 +208,7 @@ def served(
     environment: dict[str, str] | None = None,
     constants: dict[str, float] | None = None,
 ) -> Iterator[StoreProcess]:
-    """A running store, which must stop in order too."""
+    """Run a store for the duration of the block, and check that it stops cleanly."""
     running = StoreProcess(directory, options, environment or {}, constants=constants or {})
     try:
         yield running.start()

@@ -1,8 +1,8 @@
-"""A limit that ends any test, also one that is stuck in C code, holds the GIL or blocks signals.
+"""A hard time limit for tests that are stuck in C code, hold the GIL or block signals.
 
-pytest-timeout fails a test at its limit, but needs the interpreter to do so. Half as long again after
-that, a thread in C prints where all threads stand and ends the process. With xdist the run goes on in a
-new worker, and the test counts as failed.
+pytest-timeout needs a responsive interpreter. At 1.5 times its limit, faulthandler prints the
+stacks of all threads and ends the process. With xdist, the test counts as failed and the run
+continues in a new worker.
 """
 
 import faulthandler
@@ -13,36 +13,34 @@ import pytest
 
 EXCESS = 1.5
 END_SECONDS = 60.0
-"""For the process to end after its last test."""
+"""The time that the process may take to exit after its last test."""
 
 _stderr: list[int] = []
 
 
 def pytest_configure() -> None:
-    """Keep standard error as it is outside tests: within them it is captured."""
+    """Save the real standard error, because pytest captures it during tests."""
     _stderr.append(os.dup(2))
 
 
 def pytest_unconfigure() -> None:
-    """The interpreter waits for threads that a test has left behind."""
+    """Limit the time that the interpreter waits for threads that a test left running."""
     _limit(END_SECONDS)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> Iterator[None]:
-    """Each phase has its own limit: pytest cancels the running one after a failure."""
+    """Limit each phase separately, because pytest cancels the running timer after a failure."""
     yield from _limited(item)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
-    """As set-up."""
     yield from _limited(item)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
-    """As set-up."""
     yield from _limited(item)
 
 
@@ -60,7 +58,7 @@ def _limit(seconds: float) -> None:
 
 
 def _timeout_seconds(item: pytest.Item) -> float:
-    """What pytest-timeout goes by; 0 for no limit."""
+    """Return the limit that pytest-timeout applies to a test, or 0 if there is none."""
     if marker := item.get_closest_marker("timeout"):
         return float(marker.args[0] if marker.args else marker.kwargs["timeout"])
     given = item.config.getoption("timeout")

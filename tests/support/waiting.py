@@ -6,10 +6,15 @@ from collections.abc import Callable
 
 
 def eventually(
-    condition: Callable[[], bool], seconds: float, otherwise: str = "it did not come to pass"
+    condition: Callable[[], bool],
+    seconds: float,
+    otherwise: str = "the condition was not met in time",
 ) -> None:
-    """Poll until it holds; AssertionError when it does not in time. The longer it has waited, the more seldom it
-    asks: that costs what is waited for a processor."""
+    """Poll until the condition holds, or raise AssertionError.
+
+    The interval grows, so that polling does not take the CPU from the process that is being waited
+    for.
+    """
     began = time.monotonic()
     while not condition():
         waited = time.monotonic() - began
@@ -18,7 +23,7 @@ def eventually(
 
 
 async def eventually_async(condition: Callable[[], bool], seconds: float = 30) -> None:
-    """The same inside a loop; TimeoutError when it does not hold in time."""
+    """Poll in an event loop until the condition holds, or raise TimeoutError."""
     async with asyncio.timeout(seconds):
         while not condition():  # noqa: ASYNC110 — a test may poll
             await asyncio.sleep(0.005)

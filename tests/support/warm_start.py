@@ -1,7 +1,7 @@
-"""Starts commands of `ostraka` by fork(2), from a process that has loaded what they need.
+"""Starts `ostraka` commands by forking a process that has already imported their modules.
 
-Each is there in a tenth of the time that an interpreter needs to load it. For trials and tests, which start
-hundreds. They end with the process that asked for them.
+That takes a tenth of the time of a new interpreter, which matters because the tests start hundreds
+of commands. The commands are killed when the process that started them exits.
 """
 
 import atexit
@@ -35,11 +35,11 @@ LOADED_LATE = (
     "uvicorn.protocols.http.auto",
     "uvicorn.protocols.websockets.auto",
 )
-"""What processes load only when they need it; nearly every one does."""
+"""Modules that are imported lazily, but that nearly every process needs."""
 
 
 class WarmProcess:
-    """A command that was started, with the part of `subprocess.Popen`'s interface that is needed."""
+    """A forked command, with the subset of the `subprocess.Popen` interface that tests use."""
 
     def __init__(self, arguments: Sequence[str], pid: int, status: int) -> None:
         self.args = ("ostraka", *arguments)
@@ -50,11 +50,9 @@ class WarmProcess:
         weakref.finalize(self, os.close, status)
 
     def poll(self) -> int | None:
-        """The exit status, negative for the signal that ended it; None while it runs."""
         return self.returncode if self._has_ended(0) else None
 
     def wait(self, timeout: float | None = None) -> int:
-        """The exit status. Raises subprocess.TimeoutExpired."""
         end = None if timeout is None else time.monotonic() + timeout
         while not self._has_ended(None if end is None else max(0.0, end - time.monotonic())):
             if end is not None and time.monotonic() >= end:
@@ -63,17 +61,15 @@ class WarmProcess:
         return self.returncode
 
     def send_signal(self, number: int) -> None:
-        """Nothing happens to one that has ended: its id may be another's by now."""
+        """Send a signal unless the process has exited, since its pid may have been reused."""
         if self.poll() is None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
     def _has_ended(self, seconds: float | None) -> bool:
@@ -82,13 +78,13 @@ class WarmProcess:
         if self.returncode is None and waiting.poll(None if seconds is None else seconds * 1000):
             with self._lock:
                 if self.returncode is None:
-                    told = os.read(self._status, 4)  # nothing, when the parent of both was killed
+                    told = os.read(self._status, 4)  # empty if the fork server was killed
                     self.returncode = int.from_bytes(told, signed=True) or (0 if told else -9)
         return self.returncode is not None
 
 
 class _Parent:
-    """The process with everything loaded."""
+    """The client of the fork server, which has all modules imported."""
 
     def __init__(self) -> None:
         self._door, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -99,7 +95,7 @@ class _Parent:
                 stdin=subprocess.DEVNULL,
                 pass_fds=[number],
                 start_new_session=True,
-                # numpy's: a process that forks has no threads.
+                # numpy must not start threads in a process that forks.
                 env={**os.environ, "OPENBLAS_NUM_THREADS": "1"},
             )
         self._lock = threading.Lock()
@@ -114,7 +110,7 @@ class _Parent:
         constants: Mapping[str, float],
     ) -> WarmProcess:
         request = json.dumps([list(arguments), dict(environment), dict(constants)]).encode()
-        assert len(request) <= REQUEST_SIZE_BYTES_MAX, "too many words for a command"
+        assert len(request) <= REQUEST_SIZE_BYTES_MAX, "the command line is too long"
         status, theirs = os.pipe()
         try:
             with self._lock:
@@ -122,11 +118,11 @@ class _Parent:
                 pid = int.from_bytes(self._door.recv(4))
         finally:
             os.close(theirs)
-        assert pid, "the process that starts others has ended"
+        assert pid, "the fork server has exited"
         return WarmProcess(arguments, pid, status)
 
     def close(self) -> None:
-        """It ends, and so does what it started."""
+        """Stop the fork server and the commands that it started."""
         self._door.close()
         self._process.wait()
 
@@ -141,9 +137,10 @@ def start(
     errors: int,
     constants: Mapping[str, float] | None = None,
 ) -> WarmProcess:
-    """`ostraka ARGUMENTS` in a session of its own, with an empty standard input.
+    """Start `ostraka ARGUMENTS` in a new session, with an empty standard input.
 
-    `constants` are set in its modules first: a test need not wait for `ops.keeper.gc.garbage.GRACE_SECONDS`.
+    `constants` overrides module constants such as `ops.keeper.gc.garbage.GRACE_SECONDS`, to shorten
+    waits.
     """
     return _parent().start(arguments, environment, output, errors, constants or {})
 
@@ -151,7 +148,7 @@ def start(
 def run(
     arguments: Sequence[str], environment: Mapping[str, str], timeout_seconds: float
 ) -> subprocess.CompletedProcess[str]:
-    """The same until it ends. Raises subprocess.TimeoutExpired."""
+    """Run `ostraka ARGUMENTS` to completion. Raise subprocess.TimeoutExpired after the timeout."""
     with tempfile.TemporaryFile("w+") as output, tempfile.TemporaryFile("w+") as errors:
         started = start(arguments, environment, output.fileno(), errors.fileno())
         try:
@@ -163,7 +160,7 @@ def run(
         return subprocess.CompletedProcess(started.args, code, output.read(), errors.read())
 
 
-# The other side.
+# The rest of this file runs in the fork server.
 
 
 def _load() -> None:
@@ -186,11 +183,13 @@ def _load() -> None:
     for with_admin in (False, True):
         parser(with_admin=with_admin)
     codec_for(4, 2)  # opens ISA-L
-    SealingKey(bytes(CLUSTER_KEY_SIZE_BYTES))  # has OpenSSL look for its algorithms
+    SealingKey(bytes(CLUSTER_KEY_SIZE_BYTES))  # makes OpenSSL load its algorithms
 
 
 def _await_fork(door: socket.socket) -> None:
-    """Start what is asked for; return in each child, as the program that it shall be."""
+    """Fork for each request. The function returns only in the children, which then run their
+    command.
+    """
     statuses: dict[int, int] = {}
     wake, waker = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
     signal.set_wakeup_fd(waker)
@@ -250,7 +249,9 @@ def _become(
 
 
 def _end(status: int) -> NoReturn:
-    """Leave without taking the interpreter apart: that touches, and so copies, all that was loaded."""
+    """Exit without finalizing the interpreter, which would touch and therefore copy all shared
+    pages.
+    """
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError):
             stream.flush()
@@ -266,7 +267,7 @@ def _set(constants: dict[str, float]) -> None:
 
 if __name__ == "__main__":
     _load()
-    gc.freeze()  # else each child's first collection would copy all that is loaded
+    gc.freeze()  # otherwise each child's first collection would copy all shared pages
     _await_fork(socket.socket(fileno=int(sys.argv[1])))
     from ops.cli.main import main
 

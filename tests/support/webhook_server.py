@@ -7,7 +7,9 @@ from typing import Any
 
 
 class WebhookServer:
-    """On a free port of loopback, until `close`. `messages` holds what was taken, as it came."""
+    """A server on a free loopback port. `messages` holds the accepted requests in order of
+    arrival.
+    """
 
     def __init__(self, port: int = 0) -> None:
         self.messages: list[dict[str, Any]] = []
@@ -28,7 +30,7 @@ class WebhookServer:
                 self.end_headers()
 
             def log_message(self, format: str, *arguments: object) -> None:
-                """Tests print enough."""
+                """Suppress the request log."""
 
         self._server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
         self._server.daemon_threads = True
@@ -37,23 +39,23 @@ class WebhookServer:
         threading.Thread(target=self._server.serve_forever, daemon=True).start()
 
     def close(self) -> None:
-        """Connections are refused from now on."""
+        """Stop the server, so that connections are refused."""
         self._server.shutdown()
         self._server.server_close()
 
     @property
     def records(self) -> list[dict[str, Any]]:
-        """What was told of changes, in the order in which these took place."""
+        """Return the event records in the order in which the changes happened."""
         found = [message["Records"][0] for message in self.messages if "Records" in message]
         return sorted(found, key=lambda record: record["s3"]["object"]["sequencer"])
 
     def told(self) -> list[tuple[str, str]]:
-        """Event and key of each."""
+        """Return the event name and object key of each record."""
         return [(each["eventName"], each["s3"]["object"]["key"]) for each in self.records]
 
 
 def notify(s3: Any, bucket: str, arn: str, *events: str, **filters: str) -> None:
-    """Give a bucket one rule: these events go to that destination."""
+    """Configure a bucket with a single rule that sends these events to `arn`."""
     rule: dict[str, Any] = {"Id": "all", "QueueArn": arn, "Events": list(events)}
     if filters:
         rules = [{"Name": name, "Value": value} for name, value in filters.items()]

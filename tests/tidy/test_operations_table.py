@@ -1,4 +1,4 @@
-"""The reference page of S3 operations says what the registry offers."""
+"""Checks that the reference page of S3 operations matches the registry."""
 
 from pathlib import Path
 

@@ -22,7 +22,7 @@ from tests.conftest import LONGEST_FIRST, TESTS
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("placement", "storage_node", "gateway", "ops")
 LINES_MAX = 700
-"""A ratchet: it may only go down. Aim at 400."""
+"""This limit may only be lowered. Aim for 400 lines."""
 MODULES_MAX = 28
 VAGUE_NAMES = {"utils", "util", "common", "helpers", "helper", "manager", "base", "misc"}
 CLOCKS = {
@@ -32,10 +32,10 @@ CLOCKS = {
     "uuid": {"uuid1", "uuid4"},
     "os": {"urandom"},
 }
-"""Modules and names (None: all) through which time of day and chance come in."""
+"""Modules and their names (None means all) that provide the time of day or randomness."""
 CLOCK_DOOR = Path("placement/runtime/clock.py")
 BROUGHT_BY_FASTAPI = {"pydantic"}
-"""Part of FastAPI's own interface: its versions fit them."""
+"""Dependencies that FastAPI installs and that are part of its interface."""
 
 
 def source_files(*roots: str) -> list[Path]:
@@ -67,7 +67,9 @@ def project() -> dict[str, object]:
 
 
 def uses_of_clocks(module: ast.Module) -> Iterator[str]:
-    """Calls like `time.time()`, and imports that would hide them."""
+    """Yield direct uses of the clock or of randomness, such as `time.time()`, and imports that hide
+    them.
+    """
     for node in ast.walk(module):
         match node:
             case ast.Attribute(value=ast.Name(id=owner), attr=name) if owner in CLOCKS:
@@ -137,7 +139,7 @@ def module_name(path: Path) -> str:
 
 
 def imports_of(module: ast.Module, names: set[str]) -> Iterator[str]:
-    """The project's modules that one imports, for type checkers alone included."""
+    """Yield the project modules that a module imports, including imports for type checking."""
     for node in ast.walk(module):
         if isinstance(node, ast.Import):
             yield from names.intersection(alias.name for alias in node.names)
@@ -159,12 +161,12 @@ def test_no_modules_import_each_other() -> None:
 
 
 def test_nothing_is_left_for_later() -> None:
-    """Comments only: what is not offered answers NotImplemented, it is not sketched."""
+    """Check that no comment marks unfinished work."""
     postponed = re.compile(r"#.*\b(TODO|FIXME|XXX|HACK)\b")
     found = [
         f"{path}:{token.start[0]}: {token.string}"
         for path in ALL_FILES
-        if postponed.search(text_of(path))  # in a string, too
+        if postponed.search(text_of(path))  # a quick filter, which also matches strings
         for token in tokenize.generate_tokens(io.StringIO(text_of(path)).readline)
         if token.type == tokenize.COMMENT and postponed.search(token.string)
     ]
@@ -256,7 +258,7 @@ def test_every_dependency_is_pinned() -> None:
 
 
 def imported_distributions() -> dict[str, set[str]]:
-    """Distribution → files of the packages that import from it."""
+    """Map each distribution to the source files that import it."""
     of_module = packages_distributions()
     found: dict[str, set[str]] = {}
     for path in FILES:
@@ -279,8 +281,9 @@ def normal(distribution: str) -> str:
 
 
 def test_every_library_that_is_imported_is_a_dependency() -> None:
-    """`make serve` installs no test tools: an import that only they bring fails for users. Clients of
-    message brokers are extras, and imported when they are needed."""
+    """`make serve` installs no test tools, so the source must not import anything that only they
+    bring. Broker clients are extras and are imported on demand.
+    """
     declared = project()["project"]
     assert isinstance(declared, dict)
     dependencies = set()

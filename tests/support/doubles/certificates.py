@@ -15,7 +15,7 @@ BY_HAND = Path(__file__).parents[3] / "ops" / "docs" / "by-hand.md"
 
 
 def certificate_for_loopback(folder: Path) -> tuple[Path, Path]:
-    """Files of the certificate, which is its own authority, and of its key."""
+    """Write a self-signed certificate and its key, and return both paths."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "node")])
     now = datetime.datetime.now(datetime.UTC)
@@ -41,7 +41,7 @@ def certificate_for_loopback(folder: Path) -> tuple[Path, Path]:
 
 
 def documented_certificates(folder: Path) -> None:
-    """Made by the very commands of the page, for a machine that is called localhost."""
+    """Create certificates for localhost by running the commands in the documentation."""
     blocks = re.findall(r"```sh\n(.*?)```", BY_HAND.read_text(), re.DOTALL)
     (commands,) = [block for block in blocks if "openssl req -x509" in block]
     commands = commands.replace("HOST:IP", "localhost:127.0.0.1")

@@ -20,7 +20,7 @@ async def references(rig: Rig) -> set[bytes]:
 
 
 async def reclaim_all(rig: Rig) -> set[bytes]:
-    """What the keeper would delete now."""
+    """Claim all garbage as the keeper would, and return the claimed groups."""
     claimed = set()
     for group, entry in (await garbage(rig)).items():
         txn = await rig.claim(group, entry.owner_key)

@@ -1,4 +1,4 @@
-"""The account's IAM as the console's pages see it, without a server."""
+"""An account's IAM API as the console's pages use it, without a server."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -11,7 +11,7 @@ from tests.support.doubles.metadata_doubles import Rig
 
 
 class Iam:
-    """What the pages use of a store. `refused` is an action that the user may not take."""
+    """The IAM part of the console's store client. The action named by `refused` is denied."""
 
     def __init__(self, rig: Rig, refused: str = "") -> None:
         self.rig = rig
@@ -28,7 +28,7 @@ class Iam:
 
 
 def as_texts(answer: Any) -> Any:
-    """What XML makes of it."""
+    """Convert all values to strings, as a round trip through XML does."""
     match answer:
         case dict():
             return {name: as_texts(value) for name, value in answer.items()}

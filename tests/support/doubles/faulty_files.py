@@ -1,4 +1,4 @@
-"""A file layer whose folders fail, fill up or stall on demand."""
+"""A file layer in which directories fail, fill up or stall on demand."""
 
 import errno
 import os
@@ -12,8 +12,11 @@ from storage_node.io.files import RealFiles, Space
 
 @dataclass
 class Faults:
-    """What is wrong with a folder. `errors`: errno by call; `full`: nothing more may be written;
-    `stalled`: flushes wait until it is set; `stuck`: every call that asks the disk does."""
+    """The faults of one directory.
+
+    `errors` maps system calls to errno values. `full` makes writes fail. Flushes wait until
+    `stalled` is set, and every call that reaches the disk waits until `stuck` is set.
+    """
 
     errors: dict[str, int] = field(default_factory=dict)
     full: bool = False
@@ -22,18 +25,18 @@ class Faults:
 
 
 class FaultyFiles(RealFiles):
-    """The operating system's files, with faults by folder."""
+    """The real file system, with faults injected per directory."""
 
     def __init__(self) -> None:
         super().__init__()
         self.faults: dict[str, Faults] = {}
         self.calls: list[tuple[str, str]] = []
         self.unreadable: dict[str, range] = {}
-        """By path the bytes that the disk cannot read."""
+        """The unreadable byte range of each file, by path."""
         self._paths: dict[int, str] = {}
 
     def folder(self, path: os.PathLike[str]) -> Faults:
-        """The faults of that folder, to be changed at will."""
+        """Return the mutable faults of a directory."""
         return self.faults.setdefault(os.fspath(path) + "/", Faults())
 
     def _at(self, path: str) -> Faults:
@@ -76,7 +79,7 @@ class FaultyFiles(RealFiles):
         return super().pread_now(fd, length, offset)
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
-        if self._at(self._paths[fd]).stuck is None:  # the page cache takes it
+        if self._at(self._paths[fd]).stuck is None:  # writes go to the page cache of a stuck disk
             self._meet("pwritev", self._paths[fd])
         if self._at(self._paths[fd]).full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

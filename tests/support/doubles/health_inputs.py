@@ -54,5 +54,5 @@ def _inputs(machines, prefix, *, scheme=(4, 2), moving=False, zones=1, partition
 
 
 def document(inputs):
-    """Return what `/api/v1/status` would answer."""
+    """Return the response of `/api/v1/status` for these inputs."""
     return status_document(Status(inputs, assess(inputs)))

@@ -43,7 +43,7 @@ class ServerState:
 
 
 class FakeTransport:
-    """Takes everything at once unless `stuck`; tells its protocol what a transport would."""
+    """A transport that accepts all writes at once unless `stuck` is set."""
 
     def __init__(self, protocol: HttpProtocol) -> None:
         self.protocol = protocol
@@ -110,7 +110,7 @@ Application = Callable[[HttpRequest], S3Response | Awaitable[S3Response]]
 
 
 class Connection:
-    """The protocol under test with everything around it."""
+    """An HttpProtocol with a fake transport, a fake clock and a log of its requests."""
 
     def __init__(
         self,
@@ -135,7 +135,9 @@ class Connection:
         self.protocol.connection_made(self.transport)  # type: ignore[arg-type]
 
     async def feed(self, data: bytes, *, piece: int = 1 << 20) -> None:
-        """Deliver bytes as a transport would: into the protocol's buffers, not while paused."""
+        """Deliver bytes into the protocol's buffers as a transport does, unless reading is
+        paused.
+        """
         start = 0
         while start < len(data) and not self.transport.closed:
             for _ in range(50):
@@ -171,7 +173,9 @@ def run(scenario: Coroutine[Any, Any, None]) -> None:
 
 
 async def echo(request: HttpRequest) -> S3Response:
-    """Answer with the method, the target and the body, the body read in odd portions."""
+    """Respond with the method, target and body of the request. The body is read in odd-sized
+    pieces.
+    """
     body = b""
     buffer = memoryview(bytearray(7))
     while count := await request.body.read_into(buffer):

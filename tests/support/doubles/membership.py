@@ -1,4 +1,4 @@
-"""Builds membership records and views over an in-memory metastore."""
+"""Builds membership records of nodes and drives."""
 
 from placement.ids import DriveId
 from placement.membership.records import (

@@ -25,8 +25,11 @@ from storage_node.interface import (
 
 @dataclass
 class MemoryDrive:
-    """Shards of one drive. `fails` answers every call with that outcome; `slow_seconds` delays
-    reads; `fails_after` counts down stores until the drive fails."""
+    """The shards of one drive.
+
+    Every call returns `fails` if it is set. `slow_seconds` delays reads. `fails_after` is the
+    number of calls that succeed before the drive fails.
+    """
 
     drive_id: DriveId
     shards: dict[ShardId, tuple[bytes, bytes]] = field(default_factory=dict)
@@ -51,7 +54,7 @@ class MemoryDrive:
 
 
 class MemoryNode:
-    """NodePort over dictionaries; staged shards are real files in `folder`, or remote without."""
+    """A node backed by dictionaries. Staged shards are real files in `folder`, if it is given."""
 
     def __init__(self, drives: Sequence[DriveId], folder: Path | None = None) -> None:
         self.drives = {drive: MemoryDrive(drive) for drive in drives}
@@ -240,8 +243,7 @@ class MemoryNode:
             for drive in self.drives.values()
         )
 
-    async def close(self) -> None:
-        """Nothing to release."""
+    async def close(self) -> None: ...
 
 
 def _taken(path: str) -> bytes:
@@ -251,7 +253,7 @@ def _taken(path: str) -> bytes:
 
 
 class ReadyMemoryNode(MemoryNode):
-    """One that can read without waiting."""
+    """An in-memory node that also supports reads without waiting, like a local node."""
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
         self.forgotten.add((drive, shard))

@@ -1,4 +1,6 @@
-"""A metadata repository whose store is slow, reorders calls and loses answers, by seed."""
+"""A metadata repository whose store delays calls, reorders them and loses responses, from a
+seed.
+"""
 
 import asyncio
 import random
@@ -23,7 +25,7 @@ from placement.metastore.memory import MemoryMetastore
 
 
 class TestClock:
-    """Wall time that ticks by the millisecond; sleeping only lets others run."""
+    """A clock that advances one millisecond per reading. Sleeping only yields to other tasks."""
 
     __test__ = False
 
@@ -57,8 +59,10 @@ class SeededRandomness:
 
 
 class FaultyMetastore:
-    """Waits a random number of turns around every call. With `lost_answers`, that share of the
-    transactions is applied or not and answered with OutcomeUnknown either way."""
+    """A metastore that yields a random number of times around every call.
+
+    The fraction `lost_responses` of transactions raises OutcomeUnknown. Half of those are applied.
+    """
 
     def __init__(self, inner: MemoryMetastore, seed: int, *, lost_answers: float = 0.0) -> None:
         self.inner = inner
@@ -98,7 +102,7 @@ class FaultyMetastore:
         result = await self.inner.txn(txn)
         await self._dawdle()
         if fate < self.lost_answers:
-            raise OutcomeUnknown("applied, but the answer was lost")
+            raise OutcomeUnknown("applied, but the response was lost")
         return result
 
     def watch(
@@ -131,7 +135,7 @@ class FaultyMetastore:
 
 
 class HeldMetastore(FaultyMetastore):
-    """Transactions wait until they are `free`."""
+    """A metastore whose transactions wait until the event `free` is set."""
 
     def __init__(self, inner: MemoryMetastore) -> None:
         super().__init__(inner, 0)
@@ -148,7 +152,7 @@ SEALING_KEY = SealingKey(bytes(range(32)))
 
 
 class Rig:
-    """One store and any number of gateways on it."""
+    """One in-memory metastore, shared by any number of gateways."""
 
     def __init__(self, seed: int = 0, *, lost_answers: float = 0.0) -> None:
         self.clock = TestClock()
@@ -166,19 +170,21 @@ class Rig:
         )
 
     async def ready(self, bucket: str = "bucket") -> None:
-        """The root account and one bucket, made without faults."""
+        """Create the root account and one bucket, without injected faults."""
         lost, self.faulty.lost_answers = self.faulty.lost_answers, 0.0
         await self.metadata.accounts.ensure_root("AKIAROOT", "root-secret")
         await self.metadata.create_bucket(bucket, OWNER, "us-east-1")
         self.faulty.lost_answers = lost
 
     async def claim(self, group: bytes, owner_key: bytes) -> Txn | None:
-        """What the keeper would delete the group by; None while it is used."""
+        """Return the transaction with which the keeper claims a group, or None if the group is in
+        use.
+        """
         now_ms = self.metadata.now_ms()
         return await blob_groups.claim(self.faulty, group, owner_key, now_ms=now_ms)
 
     def record(self, etag: bytes = b"e" * 16) -> ObjectRecord:
-        """A plain object in a group of its own."""
+        """Return the record of an unencrypted object with its own blob group."""
         blob = self.randomness.token(16)
         ref = BlobRef(blob=blob, k=1, m=2, stripe_size_bytes=1 << 20, size_bytes=3)
         return ObjectRecord(

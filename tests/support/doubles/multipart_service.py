@@ -42,7 +42,7 @@ T = TypeVar("T")
 
 
 class Service:
-    """The operations over one node of six drives."""
+    """Runs S3 operations against one in-memory node with six drives."""
 
     def __init__(self, folder: Path) -> None:
         drives = [DriveId(bytes([i]) * 16) for i in range(6)]
@@ -155,7 +155,9 @@ Run = Callable[[Callable[[Service], Awaitable[None]]], None]
 
 
 def runner_in(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs a scenario with parts of at least 4 KiB, so that it need not move megabytes."""
+    """Return a scenario runner. It lowers the minimum part size to 4 KiB to keep test data
+    small.
+    """
     monkeypatch.setattr(rules, "PART_SIZE_BYTES_MIN", 4096)
 
     def runner(scenario: Callable[[Service], Awaitable[None]]) -> None:

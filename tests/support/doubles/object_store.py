@@ -34,7 +34,7 @@ LARGE = 40 * STRIPE + 12345
 
 
 class FewKeys:
-    """As much of a metadata store as the topology needs."""
+    """The subset of the metastore interface that `Topology` uses."""
 
     def __init__(self) -> None:
         self.kvs: dict[bytes, KeyValue] = {}
@@ -71,7 +71,7 @@ class FewKeys:
 
 
 class BytesBody:
-    """A request body at hand."""
+    """A request body that is already in memory."""
 
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
@@ -90,7 +90,7 @@ class BytesBody:
 
 
 class Fixture:
-    """A store over nodes of some drives each."""
+    """An object store over the given in-memory nodes."""
 
     def __init__(self, scheme: Scheme, nodes: Sequence[MemoryNode], *, buffers: int = 2) -> None:
         self.nodes = {f"n{i}": node for i, node in enumerate(nodes)}

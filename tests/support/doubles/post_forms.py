@@ -13,7 +13,7 @@ FORM_TYPE = f"multipart/form-data; boundary={BOUNDARY}"
 
 
 class PlainBody:
-    """Bytes that are all there."""
+    """A request body that is already in memory."""
 
     def __init__(self, data: bytes) -> None:
         self.size_bytes = len(data)
@@ -34,7 +34,7 @@ def form(
     after: Sequence[tuple[str, str]] = (),
     end: bytes = b"--\r\n",
 ) -> bytes:
-    """A form as a browser writes it; `data` None: without a file."""
+    """Encode a form as a browser does. If `data` is None, the form has no file."""
     out = b""
     for name, value in fields:
         out += _part(f'name="{name}"', value if isinstance(value, bytes) else value.encode())
@@ -51,7 +51,7 @@ def _part(parameters: str, value: bytes, more: str = "") -> bytes:
 
 
 def policy(conditions: Sequence[Any], *, seconds: float = 600, **more: Any) -> str:
-    """A policy document that expires that many seconds from now, in base64."""
+    """Return a base64 policy document that expires in `seconds`."""
     expires = datetime.now(UTC) + timedelta(seconds=seconds)
     document = {"expiration": expires.strftime("%Y-%m-%dT%H:%M:%S.000Z"), "conditions": conditions}
     return base64.b64encode(json.dumps({**document, **more}).encode()).decode()
@@ -60,7 +60,7 @@ def policy(conditions: Sequence[Any], *, seconds: float = 600, **more: Any) -> s
 def signed_v2(
     access_key: str, secret: str, conditions: Sequence[Any], **more: Any
 ) -> list[tuple[str, str]]:
-    """The fields of a form signed with version 2."""
+    """Return the fields of a form signed with SigV2."""
     text = policy(conditions, **more)
     digest = hmac.new(secret.encode(), text.encode(), "sha1").digest()
     return [
@@ -78,7 +78,7 @@ def signed_v4(
     region: str = "us-east-1",
     **more: Any,
 ) -> list[tuple[str, str]]:
-    """The fields of a form signed with version 4; their conditions are added."""
+    """Return the fields of a form signed with SigV4, adding policy conditions for them."""
     stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")
     fields = [
         ("x-amz-algorithm", "AWS4-HMAC-SHA256"),

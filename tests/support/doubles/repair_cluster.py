@@ -24,7 +24,7 @@ STRIPE = 4096
 
 
 class SettableClock(SystemClock):
-    """Monotonic time that a test moves."""
+    """A clock whose monotonic time is set by the test."""
 
     seconds = 0.0
 
@@ -33,7 +33,7 @@ class SettableClock(SystemClock):
 
 
 class Cluster:
-    """Six drives on one node, and objects whose shards are all where they belong."""
+    """One node with six drives, holding objects whose shards are all correctly placed."""
 
     def __init__(self) -> None:
         places = tuple(
@@ -58,7 +58,7 @@ class Cluster:
         )
 
     async def store(self, number: int, k: int, size: int) -> None:
-        """One object of that many bytes under k+2."""
+        """Store one object of `size` bytes with the scheme k+2."""
         chance = random.Random(number)
         ref = BlobRef(
             blob=chance.randbytes(16), k=k, m=2, stripe_size_bytes=STRIPE, size_bytes=size
@@ -84,13 +84,13 @@ class Cluster:
         self.refs.append(ref)
 
     def wipe(self, *drives: DriveId) -> None:
-        """These drives lose what they hold and are away."""
+        """Erase these drives and take them offline."""
         for drive in drives:
             self.node.drives[drive].shards.clear()
         self.live -= set(drives)
 
     def bodies(self) -> dict[ShardId, bytes]:
-        """Every shard on any drive."""
+        """Return the contents of all shards on all drives."""
         return {
             shard: body
             for drive in self.node.drives.values()

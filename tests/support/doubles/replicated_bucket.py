@@ -1,4 +1,4 @@
-"""An in-memory bucket with replication to recording stores."""
+"""An in-memory bucket that replicates to fake stores, which record the requests."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -35,7 +35,7 @@ RULE = ReplicationRule(
 
 
 class FarStore:
-    """Remembers what it took, unless it is `down` or the key is one that it refuses."""
+    """A fake destination store that records the requests that it accepts."""
 
     def __init__(self) -> None:
         self.taken: list[tuple[str, str, str]] = []
@@ -44,14 +44,14 @@ class FarStore:
         self.failing: set[str] = set()
         self.answer: RemoteAnswer | None = None
         self.unseen: dict[str, RemoteAnswer] = {}
-        """By key: the answer to whatever is asked about it; to a HEAD without its body."""
+        """The response to every request for a key. HEAD requests get it without the body."""
         self.server = "Ostraka"
         self.kept: dict[str, str] = {}
-        """Headers of the retention that it gives to all that comes."""
+        """The retention headers that are returned for every object."""
         self.known: set[str] = set()
-        """Keys of which it has every version that comes."""
+        """Keys whose versions all exist here already."""
         self.tags: dict[str, str] = {}
-        """What objects came with."""
+        """The tagging header with which each key arrived."""
         self.before: Callable[[], Awaitable[None]] | None = None
 
     async def ask(
@@ -90,15 +90,14 @@ class FarStore:
         status = 204 if method == "DELETE" else 200
         return RemoteAnswer(status, {"server": self.server, "etag": '"e"', **self.kept}, b"")
 
-    def close(self) -> None:
-        """Nothing to end."""
+    def close(self) -> None: ...
 
     def told(self) -> list[tuple[str, str]]:
         return [(method, key) for method, key, _ in self.taken]
 
 
 class Scene:
-    """A bucket whose rule names the far store, the duty, and a second store."""
+    """A replicated bucket, the replication job and two destination stores."""
 
     def __init__(self) -> None:
         self.rig, self.far, self.other = Rig(), FarStore(), FarStore()
@@ -161,7 +160,7 @@ class Scene:
             pass
 
     async def look_for_existing(self, rule: ReplicationRule = RULE) -> None:
-        """As when a rule for what is there already is put."""
+        """Start a backfill, as a rule that replicates existing objects does."""
         entry = await self.rig.metadata.bucket("bucket", OWNER)
         queue = keys.replication_queue(entry.bucket_id, destination_id(rule.destination))
         begun = Put(keys.existing(queue), encode(ExistingRecord(bucket="bucket")))

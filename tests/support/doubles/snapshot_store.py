@@ -38,7 +38,9 @@ IDENTITY = Identity(CLUSTER_ID, 2, CLUSTER_KEY)
 
 
 class Store:
-    """Six drives, a metadata store of some hundred keys, and the duty with small parts."""
+    """Six drives, a metastore with a few hundred keys, and a snapshot job that writes small
+    parts.
+    """
 
     def __init__(self) -> None:
         self.clock = HandClock()
@@ -82,13 +84,13 @@ class Store:
         return await content(self.metastore)
 
     async def work(self, duty: Snapshot | None = None, times: int = 200) -> None:
-        """Until there is nothing to do at once, and what was read is written."""
+        """Run the job until it is idle and has written everything that it read."""
         for _ in range(3):
             for _ in range(times):
                 if not await (duty or self.duty).work():
                     break
             else:
-                raise AssertionError("the duty does not come to an end")
+                raise AssertionError("the snapshot job does not finish")
             self.clock.now += 31
 
     async def state(self) -> SnapshotState:
@@ -106,7 +108,7 @@ class Store:
         return found
 
     async def rebuilt(self) -> tuple[dict[bytes, bytes], Restored]:
-        """What a rebuild makes of the drives, in an empty store."""
+        """Rebuild the metadata from the drives into an empty metastore, and return its contents."""
         fresh = MemoryMetastore(self.clock)
         await claim_store(fresh, IDENTITY)
         restored = await restore(fresh, self.nodes, IDENTITY, lambda _: None)
@@ -114,7 +116,7 @@ class Store:
 
 
 async def content(metastore: MemoryMetastore) -> dict[bytes, bytes]:
-    """Everything but what a rebuild makes itself."""
+    """Return all keys and values except those that a rebuild creates itself."""
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
     own = (CLUSTER, keys.REBUILT)
     return {kv.key: kv.value for kv in found.kvs if is_copied(kv.key) and kv.key not in own}

@@ -1,4 +1,4 @@
-"""A double of Vault's transit engine with recorded answers."""
+"""A fake of Vault's transit engine, based on recorded responses."""
 
 import base64
 import json
@@ -9,7 +9,7 @@ TOKEN = "s.token-of-the-store"
 
 
 class Double(ThreadingHTTPServer):
-    """Answers `encrypt` and `decrypt` in the form of Vault 1.15. `failing` replaces the answer."""
+    """Serves `encrypt` and `decrypt` as Vault 1.15 does. `failing` replaces the response."""
 
     daemon_threads = True
 
@@ -20,9 +20,9 @@ class Double(ThreadingHTTPServer):
         self.drop = False
         self.keys = {"team-a", "aws-s3"}
         self.denied: set[tuple[str, str]] = set()
-        """What the token's policy does not let do: a verb and a key's name."""
+        """The (operation, key name) pairs that the token's policy denies."""
         self.active = ""
-        """Where a standby sends its clients."""
+        """The URL to which this server redirects, if it acts as a standby."""
 
     @property
     def url(self) -> str:
@@ -30,7 +30,7 @@ class Double(ThreadingHTTPServer):
 
 
 def _answer(data: dict[str, Any]) -> bytes:
-    """The frame around every successful answer."""
+    """Wrap data in the envelope of a successful response."""
     frame = {
         "request_id": "2b52a1c6-6a2b-0c9c-bd6b-0e1e3b1c4f1d", "lease_id": "", "renewable": False,
         "lease_duration": 0, "data": data, "wrap_info": None, "warnings": None, "auth": None,

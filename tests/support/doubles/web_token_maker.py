@@ -18,7 +18,7 @@ def _number(value: int) -> str:
 
 
 class TokenMaker:
-    """A provider's keys: one RSA, one elliptic."""
+    """Signs tokens with the two keys of a fake provider, one RSA and one elliptic-curve."""
 
     def __init__(self) -> None:
         self.rsa = rsa.generate_private_key(public_exponent=65537, key_size=2048)

@@ -28,7 +28,7 @@ COMMIT = Txn((absent(KEY),), (Put(KEY, b"record"),))
 
 
 class HeldFlusher(ThreadFlusher):
-    """Flushes nothing before it is let go."""
+    """A flusher that holds all flushes until the test releases them."""
 
     def __init__(self, files: FaultyFiles) -> None:
         super().__init__(files)
@@ -48,7 +48,7 @@ class HeldFlusher(ThreadFlusher):
 
 
 class Scene:
-    """A process that owns three drives and the metadata, and a client of it."""
+    """An RPC server that owns three drives and the metadata, and a client of that server."""
 
     def __init__(self, owner: SqliteOwner, node: Node, rpc: RpcClient, files: FaultyFiles) -> None:
         self.owner, self.node, self.rpc, self.files = owner, node, rpc, files
@@ -73,7 +73,7 @@ class Scene:
         return list(found)
 
     def fail(self, number: int) -> None:
-        """Let a drive's flushes fail."""
+        """Make the flushes of one drive fail."""
         folder = self.node.reports()[number].path
         self.files.folder(Path(folder)).errors["fdatasync"] = errno.EIO
 

@@ -27,7 +27,7 @@ Scene = Callable[[Node, list[DriveId], FaultyFiles], Awaitable[None]]
 
 
 def play(folder: Path, scene: Scene) -> None:
-    """Run a scene against a node of three drives, flushed by threads."""
+    """Run a scenario against a node with three drives that flushes in threads."""
 
     async def run() -> None:
         files = FaultyFiles()

@@ -55,7 +55,7 @@ def write(path: str, data: bytes, at: int = 0) -> None:
 
 
 async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until it holds; the test's own bound in time."""
+    """Wait up to 30 seconds until an asynchronous condition holds."""
     async with asyncio.timeout(30):
-        while not await holds():  # noqa: ASYNC110 - the thing is in another process's terms
+        while not await holds():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(0.02)
