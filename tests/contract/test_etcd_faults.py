@@ -179,7 +179,7 @@ def test_writes_go_on_soon_after_the_leader_is_gone(three: EtcdCluster, fault: s
             if fault == "killed":
                 leader.start()
             else:
-                leader.go_on()
+                leader.resume()
             await asyncio.to_thread(leader.wait_healthy)
             await writers.until(len(writers.acknowledged) + 100)
             await writers.stop()
@@ -237,7 +237,7 @@ def test_a_member_that_does_not_answer_is_left_for_another(three: EtcdCluster) -
                 assert time.monotonic() - started < 3  # not waited for until the time is up
                 await store.close()
         finally:
-            follower.go_on()
+            follower.resume()
 
     run(scene())
 

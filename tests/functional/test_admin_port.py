@@ -67,7 +67,7 @@ def test_a_cluster_keeper_has_tls_and_an_audit_log_that_sighup_reopens(tmp_path)
         keeper.command += ("--tls-cert", str(certificate), "--tls-key", str(key))
         keeper.command += ("--audit-log", str(log))
         keeper.start()
-        keeper.await_words("ready ")
+        keeper.await_output("ready ")
         access_key, secret_key = cluster.credentials
         environment = {
             "OSTRAKA_ROOT_ACCESS_KEY": access_key,
@@ -102,7 +102,7 @@ def test_up_gives_its_keeper_the_certificate_and_the_audit_log(tmp_path):
     with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
         options = ("--tls-cert", str(certificate), "--tls-key", str(key), "--audit-log", str(log))
         machine.up("--machines", "1", *options)
-        machine.await_words("ready https://")
+        machine.await_output("ready https://")
         url = f"https://{machine.address}:{PORT + 13}/api/v1/accounts/a"
 
         def is_refused():

@@ -274,7 +274,7 @@ def test_a_node_is_killed_and_comes_back_while_clients_go_on(
         clients.go_on()
         assert check_health(cluster).state == "degraded"
         node.start()
-        node.await_words("ready ")
+        node.await_output("ready ")
         clients.go_on()
     assert clients.errors == []
     assert len(clients.acknowledged) > 20
@@ -339,7 +339,7 @@ def test_a_gateway_keeps_nothing_and_drains(cluster: LocalCluster, s3: Any) -> N
     gateway = cluster.members["gateway1"]
     gateway.kill()
     gateway.start()
-    gateway.await_words("ready http")
+    gateway.await_output("ready http")
     assert s3.get_object(Bucket=BUCKET, Key="gateway/kept")["Body"].read() == b"kept"
     size = 24 << 20
     done: list[int] = []
@@ -375,7 +375,7 @@ def test_a_gateway_keeps_nothing_and_drains(cluster: LocalCluster, s3: Any) -> N
     writer.join()
     assert done == [200]
     gateway.start()
-    gateway.await_words("ready http")
+    gateway.await_output("ready http")
     assert s3.head_object(Bucket=BUCKET, Key="gateway/slow")["ContentLength"] == size
 
 

@@ -77,7 +77,7 @@ def test_a_machine_without_any_settings_joins_again(cluster):
 
 def test_a_single_machine_heals_its_files_and_each_file_has_a_row(tmp_path):
     with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
-        machine.up("--machines", "1").await_words("ready http://")
+        machine.up("--machines", "1").await_output("ready http://")
         client = machine.client(machine.state / "credentials.json")
         client.create_bucket(Bucket="kept")
         client.put_object(Bucket="kept", Key="key", Body=b"object")
@@ -91,7 +91,7 @@ def test_a_single_machine_heals_its_files_and_each_file_has_a_row(tmp_path):
         machine.kill()
         for name in ("machine.json", "state.json", "etcd.members", "tls/ca.crt", "tls/tls.key"):
             cut(machine.state / name)
-        machine.up().await_words("ready http://")
+        machine.up().await_output("ready http://")
         assert client.get_object(Bucket="kept", Key="key")["Body"].read() == b"object"
         assert "Traceback" not in machine.output
         machine_files(machine.state)

@@ -16,7 +16,7 @@ from botocore.exceptions import ClientError
 
 from tests.functional.conftest import error_of
 from tests.functional.test_bodies import put as put_chunked
-from tests.support.doubles.vault_double import TOKEN, Double
+from tests.support.doubles.vault_double import TOKEN, FakeVault
 from tests.support.store_process import StoreProcess
 
 MIB = 1 << 20
@@ -446,7 +446,7 @@ def test_versions_keep_their_own_encryption(s3: Any, bucket: str) -> None:
 
 
 def test_vault_may_hold_the_master_keys(directory: Path) -> None:
-    double = Double()
+    double = FakeVault()
     thread = threading.Thread(target=double.serve_forever, args=(0.01,))
     thread.start()
     directory.mkdir(parents=True)
@@ -461,7 +461,7 @@ def test_vault_may_hold_the_master_keys(directory: Path) -> None:
         s3.put_object(Bucket="vault", Key="k", Body=b"wrapped by vault", **key)
         got = s3.get_object(Bucket="vault", Key="k")
         assert (got["SSEKMSKeyId"], got["Body"].read()) == ("team-a", b"wrapped by vault")
-        assert "/v1/transit/encrypt/team-a" in [path for path, _ in double.asked]
+        assert "/v1/transit/encrypt/team-a" in [path for path, _ in double.requests]
         put = {"Bucket": "vault", "Key": "no", "Body": b"x", "ServerSideEncryption": "aws:kms"}
         assert error_of(s3.put_object, **put, SSEKMSKeyId="b") == ("KMS.NotFoundException", 400)
         double.failing = (503, b'{"errors":["Vault is sealed"]}')

@@ -130,7 +130,7 @@ def test_the_tolerance_and_the_advice_of_a_cluster(tmp_path):
         cluster.stop()
         for member in cluster.members.values():
             member.start()
-        cluster.members["gateway1"].await_words("ready http")
+        cluster.members["gateway1"].await_output("ready http")
 
     try:
         fill(client_of(cluster.start()), 60)
@@ -167,7 +167,7 @@ def test_the_tolerance_and_the_advice_of_up(tmp_path):
 
         third.kill()
         second.kill()
-        second.up().await_words("ready http://")
+        second.up().await_output("ready http://")
         health = oracle.check(lambda health: health.reads_work, reads_all=True)
         assert (health.state, health.tolerance.machines) == (State.DEGRADED, 0)
         first.kill()

@@ -77,7 +77,7 @@ def test_a_cluster_comes_back_from_a_backup_or_its_key(
     first.up("--restore", str(kept[file]), "--etcd-members", "1")
     with (tmp_path / "rebuilding").open("w") as log:
         if file == "key":
-            first.await_words("ostraka admin rebuild cluster --drive")
+            first.await_output("ostraka admin rebuild cluster --drive")
             words = [
                 "admin",
                 "rebuild",
@@ -89,8 +89,8 @@ def test_a_cluster_comes_back_from_a_backup_or_its_key(
             ]
             environment = {**CLEAN_ENVIRONMENT, "OSTRAKA_DIR": str(first.state)}
             warm_start.start(words, environment, log.fileno(), log.fileno())
-        second.up("--join", first.invite()).await_words("ready http://")
-        first.await_words("ready http://")
+        second.up("--join", first.invite()).await_output("ready http://")
+        first.await_output("ready http://")
     read = second.client(credentials).get_object(Bucket="kept", Key="key")["Body"].read()
     assert read == b"object" * 1000
     assert first.admin("rebuild", "confirm") == {"incarnation": 2}
@@ -174,7 +174,7 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
 
         # They live, but cannot be asked. Later they can be reached again.
         folder.write_state(msgspec.structs.replace(folder.state(), others={}))
-        second.up("--alone").await_words("is the only one now")
+        second.up("--alone").await_output("is the only one now")
         assert members.write(1, b"of m2") == b"of all"
         assert members.write(0, b"of the others") == b"of all"
         assert members.write(2, b"of the others") == b"of the others"
@@ -183,10 +183,10 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
 
         # One that was broken off is ended by whatever start comes next; then there is nothing to do.
         folder.write_state(msgspec.structs.replace(folder.state(), goes_on_alone=True))
-        second.up().await_words("is the only one now")
+        second.up().await_output("is the only one now")
         assert members.write(1, b"of m2") == b"of m2"
         second.kill()
-        second.up("--alone").await_words("has the only copy of the metadata already")
+        second.up("--alone").await_output("has the only copy of the metadata already")
         assert members.write(1, b"of m2") == b"of m2"
         assert [process.poll() is None for process in members.running] == [True, False, True]
         assert members.write(0, b"of the others") == b"of the others"
@@ -208,7 +208,7 @@ def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
     # The others live, but cannot be asked.
     folder = MachineFolder(first.state)
     folder.write_state(msgspec.structs.replace(folder.state(), others={}))
-    first.up("--alone").await_words("is the only one now")
+    first.up("--alone").await_output("is the only one now")
     of_others = second.client(folder.credentials)
 
     def is_read() -> bool:
@@ -231,7 +231,7 @@ def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
     for machine in (second, third):
         machine.kill()
         shutil.rmtree(machine.state)
-        machine.up("--join", first.invite()).await_words("ready http://")
+        machine.up("--join", first.invite()).await_output("ready http://")
     put_back = first.admin("rebuild", "later", "--put-back")
     assert (put_back["key"], put_back["refused"]) == ("of others", "")
     read = s3.get_object(Bucket="kept", Key="of others")["Body"].read()

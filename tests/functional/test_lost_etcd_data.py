@@ -58,7 +58,7 @@ def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> Non
     # The one that began the cluster would begin an empty one.
     first.kill()
     shutil.rmtree(first.state / "etcd" / "member")
-    first.up().await_words("the other members give them again")
+    first.up().await_output("the other members give them again")
     eventually(lambda: is_member_anew(first), 60)
     # Under a running one.
     shutil.rmtree(third.state / "etcd" / "member")
@@ -78,16 +78,16 @@ def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> Non
 
 def test_a_machine_alone_that_has_lost_etcds_data_says_what_to_do(machines: list[Machine]) -> None:
     alone = machines[0]
-    alone.up("--machines", "1", "--scheme", "1+1").await_words("ready http://")
+    alone.up("--machines", "1", "--scheme", "1+1").await_output("ready http://")
     data = alone.state / "etcd" / "member"
     lost = data.rename(alone.folder / "lost")
-    alone.await_words("`ostraka admin backup create FILE` now")
+    alone.await_output("`ostraka admin backup create FILE` now")
     saved = alone.folder / "backup"
     create = ["backup", "create", str(saved), "--dir", str(alone.state)]
     # The drives get the first copy of the metadata some seconds after the start.
     eventually(lambda: CliRunner().invoke(admin, create).exit_code == 0, 60)
     assert saved.is_file()
     alone.kill()
-    alone.up().await_words("no other machine has them. Put them back, or mount their disk")
+    alone.up().await_output("no other machine has them. Put them back, or mount their disk")
     lost.rename(data)
-    alone.await_words("ready http://")
+    alone.await_output("ready http://")

@@ -34,7 +34,7 @@ def test_the_recommended_restore_loses_nothing(tmp_path, harm):
         refusal = store.run_to_end()[1]
         advice = re.search(r"`ostraka admin (backup restore FILE [^`]+)`", refusal)
         assert advice is not None, refusal
-        done = store.run_admin_apart(*advice[1].replace("FILE", backup).split())
+        done = store.run_admin_offline(*advice[1].replace("FILE", backup).split())
         assert done.exit_code == 0, done.output
         assert contents(store.start().client()) == stored
         check_health(store)

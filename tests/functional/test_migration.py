@@ -96,7 +96,7 @@ def start_the_rest(cluster: LocalCluster, store: StoreProcess) -> None:
         ],
     )  # fmt: skip
     node.start()
-    node.await_words("ready ")
+    node.await_output("ready ")
     cluster._start_gateways(1)
     cluster._start_keeper()
     cluster._await_ready(cluster.admin_urls[0])
@@ -154,7 +154,7 @@ def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
     s3.put_object(Bucket="many", Key="new", Body=b"new")
     assert s3.get_object(Bucket="many", Key="new")["Body"].read() == b"new"
     assert {drive["state"] for drive in cluster.admin("drive", "list")} == {"up"}
-    cluster.add_node(2).await_words("ready ")
+    cluster.add_node(2).await_output("ready ")
     added = cluster.admin("drive", "add", "--all")
     assert added["done"]
     shown = cluster.admin("map", "show")
@@ -194,7 +194,7 @@ def test_a_move_that_is_given_up_leaves_the_store_as_it_was(
 def test_an_etcd_that_is_in_use_takes_no_store(store: StoreProcess, cluster: LocalCluster) -> None:
     fill(store.client())
     store.stop()
-    cluster.add_node(1).await_words("ready ")
+    cluster.add_node(1).await_output("ready ")
     refused = migrate(cluster, store)
     assert refused.returncode == 1
     assert "etcd is not empty" in refused.stderr

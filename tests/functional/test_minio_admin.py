@@ -14,7 +14,7 @@ from botocore.credentials import Credentials
 
 from gateway.minio_admin.encryption import open_message, seal_message
 from tests.functional.conftest import error_of
-from tests.support.iam_clients import TOLD_SECONDS
+from tests.support.iam_clients import PROPAGATION_SECONDS
 from tests.support.store_process import StoreProcess
 
 AGENT = "MinIO (linux; amd64) madmin-go/4.1.0 mc/RELEASE.2026-08-01"
@@ -68,14 +68,14 @@ def test_users_get_keys_policies_and_groups(admin: Admin, store: StoreProcess) -
         ["team"],
     )
     assert admin.ask("GET", "group", group="team")["members"] == ["miner"]
-    time.sleep(TOLD_SECONDS)
+    time.sleep(PROPAGATION_SECONDS)
     s3 = store.client("miner", "second-secret")
     s3.create_bucket(Bucket="of-the-miner")
     s3.delete_bucket(Bucket="of-the-miner")
     refused = Admin(store, "miner", "second-secret").ask("GET", "list-users")
     assert refused["Code"] == "AccessDenied"
     admin.ask("PUT", "set-user-status", accessKey="miner", status="disabled")
-    time.sleep(TOLD_SECONDS)
+    time.sleep(PROPAGATION_SECONDS)
     assert error_of(s3.list_buckets)[0] == "InvalidAccessKeyId"
     assert admin.ask("DELETE", "remove-user", accessKey="miner") is None
     assert admin.ask("GET", "user-info", accessKey="miner")["Code"] == "NoSuchEntity"

@@ -43,7 +43,7 @@ def test_the_advice_for_lost_drives_works_after_the_others_moved(tmp_path):
         store.options = options([mount.rename(tmp_path / f"e{mount.name}") for mount in mounts])
         advice = re.search(r"`ostraka admin (drive out [^`]+)`", store.run_to_end()[1])
         assert advice is not None
-        done = store.run_admin_apart(*advice[1].split())
+        done = store.run_admin_offline(*advice[1].split())
         assert done.exit_code == 0, done.output
         store.start()
     finally:
@@ -88,7 +88,7 @@ def test_a_machine_of_a_cluster_finds_its_drives_swapped_and_moved(tmp_path):
         first, second = machine.drives
         moved = first.rename(tmp_path / "moved")
         second.rename(first)
-        machine.up("--drive", str(moved), "--drive", str(first)).await_words("ready http://")
+        machine.up("--drive", str(moved), "--drive", str(first)).await_output("ready http://")
         expected = {str(moved): before[str(first)], str(first): before[str(second)]}
 
         def online():

@@ -65,7 +65,7 @@ def test_every_change_is_told_once_it_took_place(
         ("ObjectRemoved:Delete", "copy"),
     ]
     eventually(lambda: len(webhook.records) >= len(expected), SECONDS)
-    assert webhook.told() == expected
+    assert webhook.events_and_keys() == expected
 
     message = next(each for each in webhook.messages if each.get("Key") == f"{bucket}/a b/ü")
     assert message["EventName"] == "s3:ObjectCreated:Put"
@@ -90,11 +90,13 @@ def test_many_deletes_at_once_and_a_rename_are_told_one_by_one(
     s3.rename_object(Bucket=bucket, Key="new", RenameSource="119")
     s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys]})
     eventually(lambda: len(webhook.records) >= 121, SECONDS)
-    assert {webhook.told()[0], webhook.told()[1]} == {
+    assert {webhook.events_and_keys()[0], webhook.events_and_keys()[1]} == {
         ("ObjectRemoved:Delete", "119"),
         ("ObjectCreated:Copy", "new"),
     }
-    assert sorted(webhook.told()[2:]) == [("ObjectRemoved:Delete", key) for key in keys[:-1]]
+    assert sorted(webhook.events_and_keys()[2:]) == [
+        ("ObjectRemoved:Delete", key) for key in keys[:-1]
+    ]
 
 
 def test_versions_and_their_markers_are_told_apart(
@@ -126,7 +128,7 @@ def test_a_filter_holds_back_other_keys(
     for key in ("in/a.txt", "out/a.jpg", "in/a.jpg"):
         s3.put_object(Bucket=bucket, Key=key)
     eventually(lambda: bool(webhook.records), SECONDS)
-    assert webhook.told() == [("ObjectCreated:Put", "in/a.jpg")]
+    assert webhook.events_and_keys() == [("ObjectCreated:Put", "in/a.jpg")]
 
 
 def test_what_clients_of_minio_ask_for_without_being_told_is_taken(
@@ -206,7 +208,7 @@ def test_events_outlive_the_store_and_the_absence_of_their_webhook(tmp_path: Pat
 
 
 def webhook_keys(server: WebhookServer) -> set[str]:
-    return {key for _, key in server.told()}
+    return {key for _, key in server.events_and_keys()}
 
 
 def test_what_the_rules_of_lifecycle_end_is_told(tmp_path: Path, webhook: WebhookServer) -> None:
@@ -222,5 +224,5 @@ def test_what_the_rules_of_lifecycle_end_is_told(tmp_path: Path, webhook: Webhoo
             Bucket="brief", LifecycleConfiguration={"Rules": [rule]}
         )
         eventually(lambda: bool(webhook.records), SECONDS)
-        assert webhook.told() == [("LifecycleExpiration:Delete", "old")]
+        assert webhook.events_and_keys() == [("LifecycleExpiration:Delete", "old")]
         assert webhook.records[0]["userIdentity"] == {"principalId": "s3.amazonaws.com"}

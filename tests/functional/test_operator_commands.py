@@ -85,7 +85,7 @@ def test_a_backup_brings_back_a_store_whose_folder_is_lost(tmp_path: Path) -> No
         credentials = store.credentials
         store.stop()
         shutil.rmtree(store.directory)
-        restored = store.run_admin_apart("backup", "restore", str(backup), str(store.directory))
+        restored = store.run_admin_offline("backup", "restore", str(backup), str(store.directory))
         assert restored.exit_code == 0, restored.output
         store.start()
         assert store.credentials == credentials
@@ -94,6 +94,6 @@ def test_a_backup_brings_back_a_store_whose_folder_is_lost(tmp_path: Path) -> No
     finally:
         store.kill()
     backup.write_bytes(backup.read_bytes()[:5000])
-    damaged = store.run_admin_apart("backup", "check", str(backup))
+    damaged = store.run_admin_offline("backup", "check", str(backup))
     assert damaged.exit_code == 1
     assert damaged.stderr.count("\n") == 1

@@ -48,7 +48,7 @@ def problems(store) -> dict[str, list[str]]:
 
 
 def orphans(store, *arguments: str) -> list[dict[str, str]]:
-    result = store.run_admin_apart("orphans", *arguments, "--dir", str(store.directory), "--json")
+    result = store.run_admin_offline("orphans", *arguments, "--dir", str(store.directory), "--json")
     assert result.exit_code == 0, result.output
     return [json.loads(line) for line in result.stdout.splitlines()]
 
@@ -98,7 +98,7 @@ def test_status_reports_a_halted_sweep_and_its_commands_work(tmp_path):
         lose_records(store, b"lost-")
         eventually(lambda: "sweep_halted" in problems(store), 30)
         assert store.admin("status")["state"] == "degraded"
-        listed = store.run_admin_apart(*problems(store)["sweep_halted"][2:])
+        listed = store.run_admin_offline(*problems(store)["sweep_halted"][2:])
         assert "pots/lost-8" in listed.stdout, listed.output
 
         orphans(store, "resume")

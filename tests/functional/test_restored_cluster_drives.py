@@ -47,7 +47,7 @@ def test_restored_drives_hold_deletion_and_the_cluster_can_go_back_to_them(tmp_p
             meanwhile(name)
         for name in names:
             cluster.members[name].start()
-            cluster.members[name].await_words("ready")
+            cluster.members[name].await_output("ready")
         eventually(lambda: {d["condition"] for d in cluster.admin("drive", "list")} == {"up"}, 60)
 
     def take_snapshot(name):

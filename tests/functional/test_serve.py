@@ -162,9 +162,9 @@ def test_a_start_without_too_many_drives_names_the_way_out_and_that_works(
     command = re.search(r"`ostraka (admin drive out [^`]+)`", output)
     assert command is not None, output
     out = command[1].split()
-    assert "is there" in stopped.run_admin_apart(*out[1:], str(drives[3])).stderr
-    assert "no drive of the store" in stopped.run_admin_apart(*out[1:], "/mnt/other").stderr
-    assert stopped.run_admin_apart(*out[1:], "--dry-run").exit_code == 0
+    assert "is there" in stopped.run_admin_offline(*out[1:], str(drives[3])).stderr
+    assert "no drive of the store" in stopped.run_admin_offline(*out[1:], "/mnt/other").stderr
+    assert stopped.run_admin_offline(*out[1:], "--dry-run").exit_code == 0
     assert stopped.run_to_end()[0] == 1
     done = warm_start.run(out, CLEAN_ENVIRONMENT, 30)
     assert done.returncode == 0, done.stderr

@@ -357,7 +357,7 @@ def test_a_gateway_with_a_wrong_clock_is_not_ready_and_a_wrong_node_is_named(clu
     wait_for(running.status, "The clock of host2 differs", "by 2 h", "state degraded", seconds=30)
     assert get(f"{running.admin_urls[0]}/health/ready")[0] == 200
     running.restart_with("gateway1", two_hours_ahead)
-    running.members["gateway1"].await_words("ready ")
+    running.members["gateway1"].await_output("ready ")
     wait_for(lambda: str(get(f"{running.admin_urls[0]}/health/ready")), "503", "clock")
     assert fails(running.client().put_object, Key="k")
 
@@ -381,7 +381,9 @@ def test_a_copy_of_dir_is_not_the_store_and_a_lost_key_file_is_reported(tmp_path
             copy,
             ignore=shutil.ignore_patterns("drive*", "metadata", "*.sock", "*.door"),
         )
-        refused = store.run_admin_apart("settings", "set", "--bucket-metrics=7", "--dir", str(copy))
+        refused = store.run_admin_offline(
+            "settings", "set", "--bucket-metrics=7", "--dir", str(copy)
+        )
         assert "is a copy" in refused.stderr
         assert store.admin("settings", "show")["bucket_metrics"] == 0
 

@@ -65,7 +65,7 @@ def test_a_store_begins_a_cluster_whatever_kills_the_move(
     assert killed.returncode == -9
     assert "going on after" in killed.stdout
 
-    first.up().await_words("ready http://")
+    first.up().await_output("ready http://")
     check(first.client(root))
     own_store.endpoint = f"http://{first.address}:{PORT}"
     assert own_store.client(*alice).list_objects_v2(Bucket="of-alice")["KeyCount"] == 0
@@ -74,7 +74,7 @@ def test_a_store_begins_a_cluster_whatever_kills_the_move(
     _, output = own_store.run_to_end()
     assert f"`ostraka up --dir {own_store.directory}` runs it" in output
 
-    second.up("--join", first.invite()).await_words("ready http://")
+    second.up("--join", first.invite()).await_output("ready http://")
     eventually(lambda: shards_on("m2", first) > 10, 60)
     check(second.client(root))
 
@@ -90,5 +90,5 @@ def test_a_store_that_was_to_begin_a_cluster_may_stay_as_it_was(
     check(own_store.start().client())
     own_store.stop()
     # The next attempt is a first one.
-    machines[0].up().await_words("ready http://")
+    machines[0].up().await_output("ready http://")
     check(machines[0].client(own_store.directory / "credentials.json"))

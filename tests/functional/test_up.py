@@ -36,7 +36,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     audit = second.folder / "audit"
     second.up("--join", tokens[1], "--audit-log", str(audit))
     for machine in (first, second, third):
-        machine.await_words("ready http://")
+        machine.await_output("ready http://")
     assert "6 drives, scheme 4+2\nany one machine may be lost" in first.output
     credentials = first.state / "credentials.json"
     second.client(credentials).create_bucket(Bucket="first-bucket")

@@ -103,7 +103,7 @@ def test_a_damaged_member_that_starts_first_does_not_lock_the_others_out(machine
     flip_key(victim, KEY.encode())
     victim.up()
     # With one healthy member against the damaged one, nobody can tell which is right.
-    machines[1].up().await_words("no majority agrees")
+    machines[1].up().await_output("no majority agrees")
     assert etcdctl(victim, "get", "any") is None
     machines[2].up()
     watch_replacement(machines, victim, ids)
@@ -115,7 +115,7 @@ def test_a_member_that_panics_is_replaced_despite_a_kill_in_between(machines):
     victim, ids = machines[1], voter_ids(machines[0])
     victim.kill()
     flip_page_header(victim, KEY.encode())
-    victim.up().await_words("it keeps crashing")
+    victim.up().await_output("it keeps crashing")
     eventually(lambda: len(voter_ids(machines[0])) == 2, 60)
     victim.kill()
     victim.up()
@@ -130,7 +130,7 @@ def test_damage_under_a_running_leader_is_repaired_and_the_alarm_cleared(machine
     for machine in machines:
         machine.kill()
         machine.up(constants={"ops.machine.etcd.runner.CORRUPTION_CHECK_SECONDS": 3})
-        machine.await_words("ready http://")
+        machine.await_output("ready http://")
         eventually(partial(voter_ids, machine), 60)
     leader = etcdctl(machines[0], "endpoint", "status")[0]["Status"]["leader"]
     (victim,) = [machine for machine in machines if ids[machine.name] == leader]

@@ -48,7 +48,7 @@ def check_status(machines):
 def restart(machine, *options):
     machine.process.terminate()
     machine.process.wait(120)
-    machine.up(*options).await_words("ready http://")
+    machine.up(*options).await_output("ready http://")
     eventually(lambda: len(voter_ids(machine)) == 3, 120)
 
 
@@ -60,7 +60,7 @@ def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path
     first, second, _ = machines
     first.up()
     token = first.invite()
-    first.await_words("1 of 3 machines")
+    first.await_output("1 of 3 machines")
 
     direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     with direct.open(f"http://{first.address}:{ETCD_PORT + 2}/metrics", timeout=30) as response:
@@ -89,7 +89,7 @@ def test_ports_tools_and_the_version_check_of_a_first_machine(machines, tmp_path
     assert "has etcd 3.9.0, which cannot join a cluster that runs etcd 3." in second.output
     assert "sha256sum --check" in second.output
     machines[2].up("--join", token)
-    first.await_words("2 of 3 machines")
+    first.await_output("2 of 3 machines")
 
     # The commands in the documentation work as written.
     setup, commands = re.findall(
@@ -150,7 +150,7 @@ def test_the_space_alarm_is_cleared_even_after_all_machines_restart(machines):
     first.up("--scheme", "2+2", "--etcd-quota", "4MiB", constants=idle)
     for machine in others:
         machine.up("--join", first.invite(), constants=idle)
-    first.await_words("ready http://")
+    first.await_output("ready http://")
     await_success(client(machines).create_bucket, 60, Bucket="kept")
     # Another client fills etcd with history, past the write limit.
     while etcdctl(first, "put", "filler", "x" * 120_000) or not alarms(first):
@@ -194,5 +194,5 @@ def test_etcd_is_upgraded_one_machine_at_a_time(machines):
     # A machine that goes back to the old version is told what to install, and keeps its data.
     last, ids = machines[2], voter_ids(machines[0])
     last.kill()
-    last.up("--etcd-program", etcd_binary()).await_words("cannot join a cluster that runs")
+    last.up("--etcd-program", etcd_binary()).await_output("cannot join a cluster that runs")
     assert voter_ids(machines[0]) == ids

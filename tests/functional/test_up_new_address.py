@@ -83,7 +83,7 @@ def await_moved(machines):
         return members == expected and {*map(host_of, endpoints)} == {*expected.values()}
 
     for machine in machines:
-        machine.await_words(f"ready http://{machine.address}:")
+        machine.await_output(f"ready http://{machine.address}:")
     eventually(lambda: all(map(has_followed, machines)), START_SECONDS)
 
 
@@ -96,7 +96,7 @@ def refusal_of(machine):
 @pytest.mark.soak
 def test_one_machine_cluster_changes_its_address(machines):
     alone = machines[0]
-    alone.up("--machines", "1", "--scheme", "1+1").await_words("ready http://")
+    alone.up("--machines", "1", "--scheme", "1+1").await_output("ready http://")
     objects = Objects(alone)
     objects.write(alone)
     move(alone, next_address(alone))
@@ -113,7 +113,7 @@ def test_machines_move_one_after_the_other_despite_kills(machines):
         objects.check(machines)
         move(machine, next_address(machine))
         if machine is machines[1]:  # killed as soon as the new address is stored
-            machine.await_words(f"at {machine.address}")
+            machine.await_output(f"at {machine.address}")
             machine.kill()
             machine.up()
         await_moved(machines)
@@ -176,7 +176,7 @@ def test_replacement_takes_a_lost_machines_name_but_a_clone_does_not(machines, t
         await_moved([first, second, replacement])
         objects.check([first, second, replacement])
 
-        lost.up().await_words(f"at {replacement.address}, has taken the name m3")
+        lost.up().await_output(f"at {replacement.address}, has taken the name m3")
         await_moved([first, second, replacement])
 
 

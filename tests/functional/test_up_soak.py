@@ -49,7 +49,7 @@ class Machine:
         self.log.write_text("")
         self.process = self.network.start(self.number, words, self.log)
 
-    def await_words(self, words: str, seconds: float = 90) -> None:
+    def await_output(self, words: str, seconds: float = 90) -> None:
         eventually(lambda: words in self.log.read_text(), seconds)
 
     def ostraka(self, *words: str) -> str:
@@ -98,7 +98,7 @@ def test_machines_come_and_go_under_load(machines: list[Machine], tmp_path: Path
     for machine in (second, third):
         machine.up("--join", first.token())
     for machine in machines[:3]:
-        machine.await_words("ready http://10.77.0.")
+        machine.await_output("ready http://10.77.0.")
 
     def told(words: str) -> None:
         print(f"{time.monotonic() - began:6.1f} s  {words}")
@@ -118,7 +118,7 @@ def test_machines_come_and_go_under_load(machines: list[Machine], tmp_path: Path
     third.kill()
     told("m3 is killed")
     fourth.up("--join", second.token())
-    fourth.await_words("ready http://10.77.0.4")
+    fourth.await_output("ready http://10.77.0.4")
     told("m4 has joined")
 
     def members() -> list[str]:
@@ -128,7 +128,7 @@ def test_machines_come_and_go_under_load(machines: list[Machine], tmp_path: Path
     eventually(lambda: len(members()) == 3, 30)
     told("m4 has the place of m3 in etcd")
     third.up()
-    third.await_words("ready http://10.77.0.3")
+    third.await_output("ready http://10.77.0.3")
     eventually(lambda: all(d["condition"] == "up" for d in first.drives()), 60)
     told("m3 is back")
     eventually(lambda: all(d["state"] == "up" for d in first.drives()), 90)
@@ -141,7 +141,7 @@ def test_machines_come_and_go_under_load(machines: list[Machine], tmp_path: Path
     assert len(members()) == 3
     first.kill()
     first.up()
-    first.await_words("ready http://10.77.0.1")
+    first.await_output("ready http://10.77.0.1")
     told("m1 was killed and is back")
     stop.touch()
     load.wait(120)

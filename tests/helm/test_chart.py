@@ -14,7 +14,14 @@ from ops.config.environment import KNOWN_VARIABLES
 from tests.helm import generate
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED, REFUSED
-from tests.support.chart_values import POD_KINDS, Thing, etcd_config, pod_of, the, things
+from tests.support.chart_values import (
+    POD_KINDS,
+    Manifest,
+    etcd_config,
+    manifests_of,
+    named_manifest,
+    pod_of,
+)
 
 CHART = generate.CHART
 VERSIONS = ["1.28", "1.32", "1.36"]
@@ -37,14 +44,14 @@ def rendered() -> dict[str, Any]:
     return answer
 
 
-def pods(rendered: dict[str, Any]) -> Iterator[tuple[str, Thing]]:
+def pods(rendered: dict[str, Any]) -> Iterator[tuple[str, Manifest]]:
     for name in ACCEPTED:
-        for thing in things(rendered, name):
+        for thing in manifests_of(rendered, name):
             if thing["kind"] in POD_KINDS:
                 yield f"{name}: {thing['metadata']['name']}", pod_of(thing)
 
 
-def own_containers(pod: Thing) -> list[Thing]:
+def own_containers(pod: Manifest) -> list[Manifest]:
     foreign = {"logs", "before"}  # those that a set of values adds
     everything = [*pod.get("initContainers", []), *pod["containers"]]
     return [container for container in everything if container["name"] not in foreign]
@@ -69,9 +76,9 @@ def test_nonsense_is_refused_with_a_reason(rendered: dict[str, Any], name: str) 
 
 def test_names_are_unique_and_objects_stay_in_their_namespace(rendered: dict[str, Any]) -> None:
     for name in ACCEPTED:
-        found = [(t["kind"], t["metadata"]["name"]) for t in things(rendered, name)]
+        found = [(t["kind"], t["metadata"]["name"]) for t in manifests_of(rendered, name)]
         assert len(found) == len(set(found)), name
-        for thing in things(rendered, name):
+        for thing in manifests_of(rendered, name):
             if not thing["kind"].startswith("ClusterRole") and "more" not in str(thing["metadata"]):
                 assert thing["metadata"]["namespace"] == "clay"
 
@@ -80,7 +87,7 @@ def test_names_leave_room_for_what_kubernetes_appends(rendered: dict[str, Any]) 
     """It refuses longer ones, or the pods that it would make."""
     longest = {"CronJob": 52, "StatefulSet": 52, "Job": 63, "Service": 63}
     for name in ACCEPTED:
-        for thing in things(rendered, name):
+        for thing in manifests_of(rendered, name):
             called = thing["metadata"]["name"]
             assert len(called) <= longest.get(thing["kind"], 253), (thing["kind"], called)
 
@@ -124,19 +131,19 @@ def test_only_the_init_container_that_reads_the_zone_has_a_token(rendered: dict[
         has_node = any(container["name"] == "node" for container in pod["containers"])
         asks = has_node and ACCEPTED[name.partition(":")[0]].get("node", {}).get("zone") is None
         assert bearers == (["zone"] if asks else []), name
-    (role,) = things(rendered, "cluster", "ClusterRole")
+    (role,) = manifests_of(rendered, "cluster", "ClusterRole")
     assert role["rules"] == [{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]
-    assert things(rendered, "single", "ClusterRole") == []
+    assert manifests_of(rendered, "single", "ClusterRole") == []
 
 
 def test_services_and_budgets_select_pods_that_exist(rendered: dict[str, Any]) -> None:
     for name in ACCEPTED:
         templates = [
             t["spec"]["template"]["metadata"]["labels"]
-            for t in things(rendered, name)
+            for t in manifests_of(rendered, name)
             if t["kind"] in ("Deployment", "StatefulSet")
         ]
-        for thing in things(rendered, name):
+        for thing in manifests_of(rendered, name):
             match thing["kind"]:
                 case "Service":
                     wanted = thing["spec"]["selector"]
@@ -154,14 +161,14 @@ def test_ports_that_are_named_exist(rendered: dict[str, Any]) -> None:
     for name in ACCEPTED:
         known = {
             port["name"]
-            for thing in things(rendered, name)
+            for thing in manifests_of(rendered, name)
             if thing["kind"] in ("Deployment", "StatefulSet")
             for container in pod_of(thing)["containers"]
             for port in container.get("ports", [])
         }
-        for service in things(rendered, name, "Service"):
+        for service in manifests_of(rendered, name, "Service"):
             assert {port["targetPort"] for port in service["spec"]["ports"]} <= known
-        for policy in things(rendered, name, "NetworkPolicy"):
+        for policy in manifests_of(rendered, name, "NetworkPolicy"):
             for rule in policy["spec"]["ingress"]:
                 assert {port["port"] for port in rule["ports"]} <= known
 
@@ -170,9 +177,9 @@ def test_mounts_have_volumes_and_secrets_exist(rendered: dict[str, Any]) -> None
     given = {"s3-tls", "root-keys", "velero-s3", "etcd-client", "key", "es", "ec", "node-tls"}
     given |= {"backup-keys", "sessions", "keycloak"}
     for name in ACCEPTED:
-        made = {t["metadata"]["name"] for t in things(rendered, name, "Secret")}
-        made |= {t["spec"]["secretName"] for t in things(rendered, name, "Certificate")}
-        for thing in things(rendered, name):
+        made = {t["metadata"]["name"] for t in manifests_of(rendered, name, "Secret")}
+        made |= {t["spec"]["secretName"] for t in manifests_of(rendered, name, "Certificate")}
+        for thing in manifests_of(rendered, name):
             if thing["kind"] not in POD_KINDS:
                 continue
             pod = pod_of(thing)
@@ -197,7 +204,7 @@ def test_the_keys_of_provisioned_users_are_mounted_where_the_job_looks(
     rendered: dict[str, Any],
 ) -> None:
     """Users of two accounts may have the same name; keys come from secrets alone."""
-    job = the(rendered, "cluster-full", "Job", "pots-ostraka-provision")
+    job = named_manifest(rendered, "cluster-full", "Job", "pots-ostraka-provision")
     (volume,) = [v for v in pod_of(job)["volumes"] if v["name"] == "users"]
     mounted = {
         item["path"]: source["secret"]["name"]
@@ -214,16 +221,16 @@ def test_the_keys_of_provisioned_users_are_mounted_where_the_job_looks(
     (folder,) = [e["value"] for e in container["env"] if e["name"] == "USERS_FOLDER"]
     assert folder in {mount["mountPath"] for mount in container["volumeMounts"]}
     for called in ("pots-ostraka-user-loki.eyes", "pots-ostraka-user-eyes"):
-        secret = the(rendered, "cluster-full", "Secret", called)
+        secret = named_manifest(rendered, "cluster-full", "Secret", called)
         assert len(base64.b64decode(secret["data"]["secret-key"])) == 40
         assert secret["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
-    wanted = the(rendered, "cluster-full", "ConfigMap", "pots-ostraka-scripts")["data"]
+    wanted = named_manifest(rendered, "cluster-full", "ConfigMap", "pots-ostraka-scripts")["data"]
     assert json.loads(wanted["wanted.json"])["users"][1]["policies"]["read"]["Statement"]
 
 
 def test_secrets_are_random_long_and_survive(rendered: dict[str, Any]) -> None:
     for name in ("single", "cluster"):
-        root = the(rendered, name, "Secret", "pots-ostraka-root")
+        root = named_manifest(rendered, name, "Secret", "pots-ostraka-root")
         access, secret = (
             base64.b64decode(root["data"][key]).decode() for key in ("access-key", "secret-key")
         )
@@ -232,13 +239,14 @@ def test_secrets_are_random_long_and_survive(rendered: dict[str, Any]) -> None:
         assert len(secret) == 40
         assert root["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
     first, second = (
-        the(rendered, name, "Secret", "pots-ostraka-root")["data"] for name in ("single", "cluster")
+        named_manifest(rendered, name, "Secret", "pots-ostraka-root")["data"]
+        for name in ("single", "cluster")
     )
     assert first["secret-key"] != second["secret-key"]
-    key = the(rendered, "cluster", "Secret", "pots-ostraka-cluster-key")
+    key = named_manifest(rendered, "cluster", "Secret", "pots-ostraka-cluster-key")
     assert len(base64.b64decode(key["data"]["cluster.key"])) == 32
-    assert things(rendered, "single-secured", "Secret") == []
-    assert things(rendered, "cluster-external-etcd", "Secret") == []
+    assert manifests_of(rendered, "single-secured", "Secret") == []
+    assert manifests_of(rendered, "cluster-external-etcd", "Secret") == []
     template = (CHART / "templates" / "secrets.yaml").read_text()
     assert template.count("lookup ") == template.count("kind: Secret") == 4
 
@@ -251,7 +259,7 @@ def test_the_budget_of_nodes_follows_from_m(
     rendered: dict[str, Any], name: str, budget: int
 ) -> None:
     prefix = "jar" if name == "cluster-small" else "pots-ostraka"
-    found = the(rendered, name, "PodDisruptionBudget", f"{prefix}-node")
+    found = named_manifest(rendered, name, "PodDisruptionBudget", f"{prefix}-node")
     assert found["spec"]["maxUnavailable"] == budget
     assert ("no node may be offline" in rendered[name]["notes"]) == (budget == 0)
 
@@ -260,10 +268,10 @@ def test_etcd_never_loses_its_quorum_to_a_drain(rendered: dict[str, Any]) -> Non
     for name, prefix, away in (
         ("cluster", "pots-ostraka", 1), ("cluster-full", "pots-ostraka", 2), ("cluster-small", "jar", 0)
     ):  # fmt: skip
-        budget = the(rendered, name, "PodDisruptionBudget", f"{prefix}-etcd")
+        budget = named_manifest(rendered, name, "PodDisruptionBudget", f"{prefix}-etcd")
         assert budget["spec"]["maxUnavailable"] == away
-        etcd = the(rendered, name, "StatefulSet", f"{prefix}-etcd")
-        scripts = the(rendered, name, "ConfigMap", f"{prefix}-scripts")["data"]
+        etcd = named_manifest(rendered, name, "StatefulSet", f"{prefix}-etcd")
+        scripts = named_manifest(rendered, name, "ConfigMap", f"{prefix}-scripts")["data"]
         assert int(scripts["etcd-members"]) == etcd["spec"]["replicas"] == 2 * away + 1
         ready = [c["readinessProbe"] for c in pod_of(etcd)["containers"]]
         assert ready[1]["exec"]["command"][-1] == pod_of(etcd)["containers"][1]["args"][1]
@@ -272,14 +280,14 @@ def test_etcd_never_loses_its_quorum_to_a_drain(rendered: dict[str, Any]) -> Non
 def test_to_add_members_restarts_none(rendered: dict[str, Any]) -> None:
     """The pods of three members and of five are alike."""
     small, large = (
-        the(rendered, name, "StatefulSet", "pots-ostraka-etcd")["spec"]["template"]
+        named_manifest(rendered, name, "StatefulSet", "pots-ostraka-etcd")["spec"]["template"]
         for name in ("cluster", "cluster-wide")
     )
     assert small == large
 
 
 def test_pods_are_spread_over_hosts_and_zones(rendered: dict[str, Any]) -> None:
-    for thing in things(rendered, "cluster"):
+    for thing in manifests_of(rendered, "cluster"):
         if thing["kind"] in ("Deployment", "StatefulSet"):
             constraints = pod_of(thing)["topologySpreadConstraints"]
             assert [c["topologyKey"] for c in constraints] == [
@@ -287,14 +295,14 @@ def test_pods_are_spread_over_hosts_and_zones(rendered: dict[str, Any]) -> None:
             ]  # fmt: skip
             labels = thing["spec"]["selector"]["matchLabels"]
             assert all(c["labelSelector"]["matchLabels"] == labels for c in constraints)
-    node = pod_of(the(rendered, "cluster", "StatefulSet", "pots-ostraka-node"))
+    node = pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-node"))
     assert node["topologySpreadConstraints"][0]["whenUnsatisfiable"] == "DoNotSchedule"
 
 
 @pytest.mark.parametrize("name", ["single", "cluster"])
 def test_readiness_and_liveness_are_asked_apart(rendered: dict[str, Any], name: str) -> None:
     kind, component = ("StatefulSet", "store") if name == "single" else ("Deployment", "gateway")
-    pod = pod_of(the(rendered, name, kind, f"pots-ostraka-{component}"))
+    pod = pod_of(named_manifest(rendered, name, kind, f"pots-ostraka-{component}"))
     container = pod["containers"][0]
     assert container["readinessProbe"]["httpGet"]["path"] == "/health/ready"
     assert container["livenessProbe"]["httpGet"]["path"] == "/health/live"
@@ -307,7 +315,9 @@ def test_readiness_and_liveness_are_asked_apart(rendered: dict[str, Any], name: 
 def test_a_store_is_not_restarted_while_it_opens_its_metadata(rendered: dict[str, Any]) -> None:
     """Until then its admin port does not answer. To upgrade millions of records, or to make them anew from the
     drives, takes longer than other starts, and a restart begins it again."""
-    store = pod_of(the(rendered, "single", "StatefulSet", "pots-ostraka-store"))["containers"][0]
+    store = pod_of(named_manifest(rendered, "single", "StatefulSet", "pots-ostraka-store"))[
+        "containers"
+    ][0]
     startup = store["startupProbe"]
     assert startup["periodSeconds"] * startup["failureThreshold"] >= 24 * 3600
     image = (CHART.parents[1] / "Dockerfile").read_text()
@@ -317,7 +327,11 @@ def test_a_store_is_not_restarted_while_it_opens_its_metadata(rendered: dict[str
 def test_a_job_that_runs_something_else_has_another_name(rendered: dict[str, Any]) -> None:
     """Kubernetes lets no job be changed, and to Argo CD each upgrade is the first revision."""
     first, second = (
-        next(job for job in things(rendered, name, "Job") if "-init-" in job["metadata"]["name"])
+        next(
+            job
+            for job in manifests_of(rendered, name, "Job")
+            if "-init-" in job["metadata"]["name"]
+        )
         for name in ("cluster", "cluster-wide")
     )
     assert first["spec"]["template"] != second["spec"]["template"]
@@ -328,12 +342,12 @@ def test_a_job_that_runs_something_else_has_another_name(rendered: dict[str, Any
 def test_no_job_vanishes_by_itself(rendered: dict[str, Any]) -> None:
     """Argo CD would call the release out of sync from then on."""
     for name in ACCEPTED:
-        for job in things(rendered, name, "Job"):
+        for job in manifests_of(rendered, name, "Job"):
             assert "ttlSecondsAfterFinished" not in job["spec"], job["metadata"]["name"]
 
 
 def test_a_snapshot_of_etcd_finds_room_and_is_filed(rendered: dict[str, Any]) -> None:
-    pod = pod_of(the(rendered, "cluster", "CronJob", "pots-ostraka-etcd-snapshots"))
+    pod = pod_of(named_manifest(rendered, "cluster", "CronJob", "pots-ostraka-etcd-snapshots"))
     room, save = pod["initContainers"]
     (file,) = pod["containers"]
     assert room["args"] == ["/snapshots"]
@@ -347,14 +361,14 @@ def test_with_tls_the_admin_port_is_asked_over_tls(rendered: dict[str, Any]) -> 
         ("single-secured", "StatefulSet", "pots-ostraka-store"),
         ("cluster-full", "Deployment", "pots-ostraka-gateway"),
     ):
-        thing = the(rendered, name, kind, called)
+        thing = named_manifest(rendered, name, kind, called)
         (container,) = [c for c in pod_of(thing)["containers"] if c["name"] in ("store", "gateway")]
         for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
             assert container[probe]["httpGet"]["scheme"] == "HTTPS"
         annotations = thing["spec"]["template"]["metadata"]["annotations"]
         assert annotations["prometheus.io/scheme"] == "https"
     monitors = {
-        m["metadata"]["name"]: m for m in things(rendered, "cluster-full", "ServiceMonitor")
+        m["metadata"]["name"]: m for m in manifests_of(rendered, "cluster-full", "ServiceMonitor")
     }
     assert set(monitors) == {
         "pots-ostraka",
@@ -365,23 +379,29 @@ def test_with_tls_the_admin_port_is_asked_over_tls(rendered: dict[str, Any]) -> 
     assert "scheme" not in monitors["pots-ostraka-node"]["spec"]["endpoints"][0]
     (endpoint,) = monitors["pots-ostraka"]["spec"]["endpoints"]
     assert endpoint["scheme"] == "https"
-    names = the(rendered, "cluster-full", "Certificate", "pots-ostraka-tls")["spec"]["dnsNames"]
+    names = named_manifest(rendered, "cluster-full", "Certificate", "pots-ostraka-tls")["spec"][
+        "dnsNames"
+    ]
     assert endpoint["tlsConfig"]["serverName"] in names
     (job,) = [
-        j for j in things(rendered, "cluster-full", "Job") if "provision" in str(j["metadata"])
+        j
+        for j in manifests_of(rendered, "cluster-full", "Job")
+        if "provision" in str(j["metadata"])
     ]
     environment = {e["name"]: e.get("value") for e in pod_of(job)["containers"][0]["env"]}
     for where in ("S3_ENDPOINT", "ADMIN_ENDPOINT"):
         scheme, _, rest = environment[where].partition("://")
         assert scheme == "https"
         assert rest.partition(":")[0] in names
-    plain = pod_of(the(rendered, "single", "StatefulSet", "pots-ostraka-store"))["containers"][0]
+    plain = pod_of(named_manifest(rendered, "single", "StatefulSet", "pots-ostraka-store"))[
+        "containers"
+    ][0]
     assert plain["readinessProbe"]["httpGet"]["scheme"] == "HTTP"
 
 
 def test_nodes_are_probed_and_scraped_on_their_admin_port(rendered: dict[str, Any]) -> None:
     """Ready once registered; what gateways dial is told before that, else nobody would be."""
-    node = the(rendered, "cluster-full", "StatefulSet", "pots-ostraka-node")
+    node = named_manifest(rendered, "cluster-full", "StatefulSet", "pots-ostraka-node")
     (container,) = [c for c in pod_of(node)["containers"] if c["name"] == "node"]
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
     args = container["args"]
@@ -396,7 +416,7 @@ def test_nodes_are_probed_and_scraped_on_their_admin_port(rendered: dict[str, An
     annotations = node["spec"]["template"]["metadata"]["annotations"]
     assert annotations["prometheus.io/port"] == str(ports["admin"])
     assert "prometheus.io/scheme" not in annotations
-    service = the(rendered, "cluster-full", "Service", "pots-ostraka-node")["spec"]
+    service = named_manifest(rendered, "cluster-full", "Service", "pots-ostraka-node")["spec"]
     assert {port["targetPort"] for port in service["ports"]} == {"node", "admin"}
     assert service["publishNotReadyAddresses"] is True
 
@@ -406,7 +426,7 @@ def test_every_drive_is_a_claim_of_its_own(rendered: dict[str, Any]) -> None:
         ("single", "pots-ostraka-store", 6), ("single-secured", "pots-ostraka-store", 12),
         ("cluster-full", "pots-ostraka-node", 12),
     ):  # fmt: skip
-        thing = the(rendered, name, "StatefulSet", called)
+        thing = named_manifest(rendered, name, "StatefulSet", called)
         claims = [claim["metadata"]["name"] for claim in thing["spec"]["volumeClaimTemplates"]]
         (container,) = [c for c in pod_of(thing)["containers"] if c["name"] in ("store", "node")]
         paths = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
@@ -421,15 +441,15 @@ def test_every_drive_is_a_claim_of_its_own(rendered: dict[str, Any]) -> None:
 
 
 def test_autoscaling_replaces_the_count_of_replicas(rendered: dict[str, Any]) -> None:
-    (scaler,) = things(rendered, "cluster-full", "HorizontalPodAutoscaler")
-    gateway = the(rendered, "cluster-full", "Deployment", "pots-ostraka-gateway")
+    (scaler,) = manifests_of(rendered, "cluster-full", "HorizontalPodAutoscaler")
+    gateway = named_manifest(rendered, "cluster-full", "Deployment", "pots-ostraka-gateway")
     assert scaler["spec"]["scaleTargetRef"]["name"] == gateway["metadata"]["name"]
     assert "replicas" not in gateway["spec"]
-    assert things(rendered, "cluster", "HorizontalPodAutoscaler") == []
+    assert manifests_of(rendered, "cluster", "HorizontalPodAutoscaler") == []
 
 
 def test_etcd_with_tls_trusts_nobody_without_a_certificate(rendered: dict[str, Any]) -> None:
-    etcd = pod_of(the(rendered, "cluster-full", "StatefulSet", "pots-ostraka-etcd"))
+    etcd = pod_of(named_manifest(rendered, "cluster-full", "StatefulSet", "pots-ostraka-etcd"))
     config = etcd_config(etcd)
     for side in ("client", "peer"):
         assert config[f"{side}-transport-security"]["client-cert-auth"] is True
@@ -437,7 +457,9 @@ def test_etcd_with_tls_trusts_nobody_without_a_certificate(rendered: dict[str, A
         "listen-metrics-urls"
     ]
     for component in ("gateway", "keeper"):
-        pod = pod_of(the(rendered, "cluster-full", "Deployment", f"pots-ostraka-{component}"))
+        pod = pod_of(
+            named_manifest(rendered, "cluster-full", "Deployment", f"pots-ostraka-{component}")
+        )
         container = pod["containers"][0]
         named = {entry["name"]: entry.get("value", "") for entry in container["env"]}
         (mounted,) = [m["mountPath"] for m in container["volumeMounts"] if m["name"] == "etcd-tls"]
@@ -449,20 +471,20 @@ def test_etcd_with_tls_trusts_nobody_without_a_certificate(rendered: dict[str, A
 
 def test_only_nodes_hold_the_private_key_of_nodes(rendered: dict[str, Any]) -> None:
     for name in ("cluster-full", "cluster-external-etcd"):
-        node = pod_of(the(rendered, name, "StatefulSet", "pots-ostraka-node"))
+        node = pod_of(named_manifest(rendered, name, "StatefulSet", "pots-ostraka-node"))
         arguments = node["containers"][0]["args"]
         assert {"--tls-cert", "--tls-key", "--wire-only"} <= set(arguments)
         for component in ("gateway", "keeper"):
-            pod = pod_of(the(rendered, name, "Deployment", f"pots-ostraka-{component}"))
+            pod = pod_of(named_manifest(rendered, name, "Deployment", f"pots-ostraka-{component}"))
             (authority,) = [v for v in pod["volumes"] if v["name"] == "node-ca"]
             assert authority["secret"]["items"] == [{"key": "ca.crt", "path": "ca.crt"}]
             assert "node-tls" not in {volume["name"] for volume in pod["volumes"]}
             names = {entry["name"] for entry in pod["containers"][0]["env"]}
             assert "OSTRAKA_NODE_CA" in names
-    certificate = the(rendered, "cluster-full", "Certificate", "pots-ostraka-node-tls")
+    certificate = named_manifest(rendered, "cluster-full", "Certificate", "pots-ostraka-node-tls")
     advertised = "x.pots-ostraka-node.clay.svc"
     assert certificate["spec"]["dnsNames"] == ["*." + advertised.partition(".")[2]]
-    node = pod_of(the(rendered, "cluster-full", "StatefulSet", "pots-ostraka-node"))
+    node = pod_of(named_manifest(rendered, "cluster-full", "StatefulSet", "pots-ostraka-node"))
     assert f"$(POD_NAME){advertised[1:]}" in node["containers"][0]["args"]
 
 
@@ -472,16 +494,18 @@ def test_websites_have_a_port_a_service_and_a_route_of_their_own(rendered: dict[
         ("single-secured", "StatefulSet", "store", "Ingress"),
         ("cluster-full", "Deployment", "gateway", "HTTPRoute"),
     ):
-        pod = pod_of(the(rendered, name, kind, f"pots-ostraka-{component}"))
+        pod = pod_of(named_manifest(rendered, name, kind, f"pots-ostraka-{component}"))
         (container,) = [c for c in pod["containers"] if c["name"] == component]
         (port,) = [p["containerPort"] for p in container["ports"] if p["name"] == "websites"]
         args = container["args"]
         assert args[args.index("--website-port") + 1] == str(port)
-        service = the(rendered, name, "Service", "pots-ostraka-websites")["spec"]["ports"]
+        service = named_manifest(rendered, name, "Service", "pots-ostraka-websites")["spec"][
+            "ports"
+        ]
         assert [(p["targetPort"], p["appProtocol"]) for p in service] == [("websites", "https")]
-        route = the(rendered, name, routed, "pots-ostraka-websites")
+        route = named_manifest(rendered, name, routed, "pots-ostraka-websites")
         assert "'name': 'pots-ostraka-websites'" in str(route["spec"])
-        policy = the(rendered, name, "NetworkPolicy", f"pots-ostraka-{component}")
+        policy = named_manifest(rendered, name, "NetworkPolicy", f"pots-ostraka-{component}")
         (rule,) = [r for r in policy["spec"]["ingress"] if r["ports"][0]["port"] == "websites"]
         peers = ACCEPTED[name].get("networkPolicy", {}).get("websitesFrom")
         assert rule.get("from") == peers
@@ -495,23 +519,23 @@ def test_the_console_is_the_stores_own_or_a_deployment(rendered: dict[str, Any])
         ("single-secured", "StatefulSet", "pots-ostraka-store", "store"),
         ("cluster-full", "Deployment", "pots-ostraka-console", "console"),
     ):
-        thing = the(rendered, name, kind, called)
+        thing = named_manifest(rendered, name, kind, called)
         (container,) = [c for c in pod_of(thing)["containers"] if c["name"] == container_name]
         (port,) = [p["containerPort"] for p in container["ports"] if p["name"] == "console"]
         args = container["args"]
         option = "--console-port" if name == "single-secured" else "--port"
         assert args[args.index(option) + 1] == str(port)
         assert args[args.index("--public-endpoint") + 1].endswith("://s3.example.org")
-        service = the(rendered, name, "Service", "pots-ostraka-console")["spec"]
+        service = named_manifest(rendered, name, "Service", "pots-ostraka-console")["spec"]
         labels = thing["spec"]["template"]["metadata"]["labels"]
         assert service["selector"].items() <= labels.items()
         assert [(p["targetPort"], p["appProtocol"]) for p in service["ports"]] == [
             ("console", "https")
         ]
         routed = "Ingress" if name == "single-secured" else "HTTPRoute"
-        route = the(rendered, name, routed, "pots-ostraka-console")
+        route = named_manifest(rendered, name, routed, "pots-ostraka-console")
         assert "'name': 'pots-ostraka-console'" in str(route["spec"])
-        policy = the(rendered, name, "NetworkPolicy", called)
+        policy = named_manifest(rendered, name, "NetworkPolicy", called)
         (rule,) = [r for r in policy["spec"]["ingress"] if r["ports"][0]["port"] == "console"]
         assert rule.get("from") == ACCEPTED[name].get("networkPolicy", {}).get("consoleFrom")
     for name in ("single", "cluster"):
@@ -523,7 +547,7 @@ def test_people_sign_in_to_the_console_with_a_provider(rendered: dict[str, Any])
         ("single-secured", "StatefulSet", "pots-ostraka-store"),
         ("cluster-external-etcd", "Deployment", "pots-ostraka-console"),
     ):
-        pod = pod_of(the(rendered, name, kind, called))
+        pod = pod_of(named_manifest(rendered, name, kind, called))
         container = pod["containers"][0]
         file = container["args"][container["args"].index("--sign-in") + 1]
         (mount,) = [m for m in container["volumeMounts"] if file.startswith(f"{m['mountPath']}/")]
@@ -533,7 +557,7 @@ def test_people_sign_in_to_the_console_with_a_provider(rendered: dict[str, Any])
 
 def test_a_console_of_its_own_holds_no_key_of_the_store(rendered: dict[str, Any]) -> None:
     """What it asks is signed by who has signed in; the gateways let it in, whoever else they refuse."""
-    thing = the(rendered, "cluster-full", "Deployment", "pots-ostraka-console")
+    thing = named_manifest(rendered, "cluster-full", "Deployment", "pots-ostraka-console")
     pod = pod_of(thing)
     secrets = {volume["secret"]["secretName"] for volume in pod["volumes"]}
     assert secrets == {"pots-ostraka-console", "pots-ostraka-tls"}
@@ -542,39 +566,45 @@ def test_a_console_of_its_own_holds_no_key_of_the_store(rendered: dict[str, Any]
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         asked = {"path": "/health/live", "port": "console", "scheme": "HTTPS"}
         assert container[probe]["httpGet"] == asked
-    secret = the(rendered, "cluster-full", "Secret", "pots-ostraka-console")
+    secret = named_manifest(rendered, "cluster-full", "Secret", "pots-ostraka-console")
     assert len(base64.b64decode(secret["data"]["session.key"])) == 32
-    names = the(rendered, "cluster-full", "Certificate", "pots-ostraka-tls")["spec"]["dnsNames"]
+    names = named_manifest(rendered, "cluster-full", "Certificate", "pots-ostraka-tls")["spec"][
+        "dnsNames"
+    ]
     for option in ("--endpoint", "--admin-url"):
         address = container["args"][container["args"].index(option) + 1]
         assert urlsplit(address).hostname in names
-    gateway = the(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")["spec"]
+    gateway = named_manifest(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")[
+        "spec"
+    ]
     selector = {"podSelector": {"matchLabels": thing["spec"]["selector"]["matchLabels"]}}
     assert selector in gateway["ingress"][0]["from"]
 
 
 def test_our_own_jobs_may_use_s3_whoever_else_may(rendered: dict[str, Any]) -> None:
-    gateway = the(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")["spec"]
+    gateway = named_manifest(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")[
+        "spec"
+    ]
     let_in = [peer["podSelector"]["matchLabels"] for peer in gateway["ingress"][0]["from"]
               if "podSelector" in peer]  # fmt: skip
-    job = the(rendered, "cluster-full", "Job", "pots-ostraka-provision")
+    job = named_manifest(rendered, "cluster-full", "Job", "pots-ostraka-provision")
     labels = job["spec"]["template"]["metadata"]["labels"]
     assert any(wanted.items() <= labels.items() for wanted in let_in)
 
 
 def test_an_ingress_is_told_that_its_backend_speaks_tls(rendered: dict[str, Any]) -> None:
     for name in ("single-secured", "cluster-full"):
-        for ingress in things(rendered, name, "Ingress"):
+        for ingress in manifests_of(rendered, name, "Ingress"):
             annotations = ingress["metadata"]["annotations"]
             assert annotations["nginx.ingress.kubernetes.io/backend-protocol"] == "HTTPS"
-    assert things(rendered, "single-secured", "Ingress")
+    assert manifests_of(rendered, "single-secured", "Ingress")
 
 
 def test_the_admin_port_is_behind_no_ingress(rendered: dict[str, Any]) -> None:
-    for thing in things(rendered, "cluster-full"):
+    for thing in manifests_of(rendered, "cluster-full"):
         if thing["kind"] in ("Ingress", "HTTPRoute"):
             assert "admin" not in str(thing["spec"])
-    policy = the(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")
+    policy = named_manifest(rendered, "cluster-full", "NetworkPolicy", "pots-ostraka-gateway")
     admin = policy["spec"]["ingress"][-1]
     assert [port["port"] for port in admin["ports"]] == ["admin"]
     assert {} not in admin["from"]
@@ -613,7 +643,7 @@ def test_the_arguments_of_every_container_are_understood(
     assert command is not None, f"the chart runs `ostraka {' '.join(path)}`, which does not exist"
     seen = 0
     for name in ACCEPTED:
-        for thing in things(rendered, name):
+        for thing in manifests_of(rendered, name):
             if thing["kind"] not in ("Deployment", "StatefulSet", "Job"):
                 continue
             for container in pod_of(thing)["containers"]:

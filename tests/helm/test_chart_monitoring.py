@@ -7,7 +7,7 @@ import pytest
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import ACCEPTED
-from tests.support.chart_values import pod_of, the, things
+from tests.support.chart_values import manifests_of, named_manifest, pod_of
 
 NAMES = ("cluster", "cluster-wide", "cluster-full")
 pytestmark = pytest.mark.timeout(400)  # the tools may have to be fetched first
@@ -30,25 +30,29 @@ def test_who_is_kept_from_the_metrics_is_told(rendered: dict[str, Any]) -> None:
 
 
 def test_keepers_have_the_tls_and_audit_log_of_the_gateways(rendered):
-    keeper = the(rendered, "cluster-full", "Deployment", "pots-ostraka-keeper")
+    keeper = named_manifest(rendered, "cluster-full", "Deployment", "pots-ostraka-keeper")
     container = pod_of(keeper)["containers"][0]
     assert {"--tls-cert", "--tls-key", "--audit-log"} <= set(container["args"])
     assert "tls" in {mount["name"] for mount in container["volumeMounts"]}
     assert container["livenessProbe"]["httpGet"]["scheme"] == "HTTPS"
     assert keeper["spec"]["template"]["metadata"]["annotations"]["prometheus.io/scheme"] == "https"
     of_keepers, of_gateways = (
-        the(rendered, "cluster-full", "ServiceMonitor", name)["spec"]["endpoints"]
+        named_manifest(rendered, "cluster-full", "ServiceMonitor", name)["spec"]["endpoints"]
         for name in ("pots-ostraka-keeper", "pots-ostraka")
     )
     assert of_keepers == of_gateways
-    plain = pod_of(the(rendered, "cluster", "Deployment", "pots-ostraka-keeper"))["containers"][0]
+    plain = pod_of(named_manifest(rendered, "cluster", "Deployment", "pots-ostraka-keeper"))[
+        "containers"
+    ][0]
     assert plain["livenessProbe"]["httpGet"]["scheme"] == "HTTP"
     assert "--tls-cert" not in plain["args"]
 
 
 def test_etcd_is_scraped_without_the_operator_too(rendered: dict[str, Any]) -> None:
     """Else nobody would hear of it before it is full."""
-    template = the(rendered, "cluster-full", "StatefulSet", "pots-ostraka-etcd")["spec"]["template"]
+    template = named_manifest(rendered, "cluster-full", "StatefulSet", "pots-ostraka-etcd")["spec"][
+        "template"
+    ]
     (etcd,) = [c for c in template["spec"]["containers"] if c["name"] == "etcd"]
     (port,) = [p["containerPort"] for p in etcd["ports"] if p["name"] == "metrics"]
     annotations = template["metadata"]["annotations"]
@@ -59,7 +63,7 @@ def test_etcd_is_scraped_without_the_operator_too(rendered: dict[str, Any]) -> N
 def test_every_dashboard_and_alert_is_in_the_chart(rendered: dict[str, Any]) -> None:
     maps = [
         thing
-        for thing in things(rendered, "cluster-full", "ConfigMap")
+        for thing in manifests_of(rendered, "cluster-full", "ConfigMap")
         if "grafana_dashboard" in thing["metadata"].get("labels", {})
     ]
     files = sorted((CHART / "files" / "dashboards").glob("*.json"))
@@ -69,8 +73,8 @@ def test_every_dashboard_and_alert_is_in_the_chart(rendered: dict[str, Any]) -> 
         assert content.strip() == (CHART / "files" / "dashboards" / name).read_text().strip()
         assert found["metadata"]["labels"]["grafana_dashboard"] == "1"
         assert found["metadata"]["annotations"]["folder"] == "Ostraka"
-    (rule,) = things(rendered, "cluster-full", "PrometheusRule")
-    for thing in [rule, *things(rendered, "cluster-full", "ServiceMonitor")]:
+    (rule,) = manifests_of(rendered, "cluster-full", "PrometheusRule")
+    for thing in [rule, *manifests_of(rendered, "cluster-full", "ServiceMonitor")]:
         assert thing["metadata"]["labels"]["release"] == "prometheus"
     for group in rule["spec"]["groups"]:
         for alert in group["rules"]:

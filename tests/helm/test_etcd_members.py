@@ -18,7 +18,7 @@ from ops.machine.etcd.program import version_of
 from tests.helm.generate import CHART
 from tests.helm.toolbox import run_helm, toolbox_or_skip
 from tests.helm.value_sets import CLUSTER
-from tests.support.chart_values import etcd_config, pod_of, the
+from tests.support.chart_values import etcd_config, named_manifest, pod_of
 from tests.support.etcd_operator import write_certificates
 from tests.support.local_cluster import etcd_binary, free_ports
 from tests.support.store_process import CLEAN_ENVIRONMENT
@@ -298,7 +298,7 @@ def test_a_full_etcd_is_alive_and_ready(tmp_path: Path) -> None:
     toolbox_or_skip()
     sets = {"sets": {"cluster": CLUSTER}, "versions": [], "schemas": ""}
     rendered = run_helm({"chart": str(CHART), **sets})
-    pod = pod_of(the(rendered, "cluster", "StatefulSet", "pots-ostraka-etcd"))
+    pod = pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-etcd"))
     client, peer, metrics = (f"http://127.0.0.1:{port}" for port in free_ports(3))
     config = etcd_config(pod) | {
         "data-dir": str(tmp_path / "data"), "quota-backend-bytes": 1 << 20,
@@ -347,7 +347,9 @@ def test_a_member_with_a_flipped_bit_does_not_start_and_can_be_replaced(pods: Po
     rendered = run_helm(
         {"chart": str(CHART), "sets": {"cluster": values}, "versions": [], "schemas": ""}
     )
-    config = etcd_config(pod_of(the(rendered, "cluster", "StatefulSet", "pots-ostraka-etcd")))
+    config = etcd_config(
+        pod_of(named_manifest(rendered, "cluster", "StatefulSet", "pots-ostraka-etcd"))
+    )
     pods.more_config = {
         name: value for name, value in config.items() if "corrupt" in f"{name}{value}".lower()
     }

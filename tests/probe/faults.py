@@ -38,7 +38,7 @@ def start_again(cluster: LocalCluster, member: Member) -> None:
             url = cluster.admin_urls[int(member.name.removeprefix("gateway")) - 1]
             eventually(lambda: answers(f"{url}/health/ready"), READY_SECONDS)
         case _:
-            member.await_words("ready ", READY_SECONDS)
+            member.await_output("ready ", READY_SECONDS)
 
 
 class Killer:

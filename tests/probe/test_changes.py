@@ -151,7 +151,7 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
     )
 
     gone = [d.drive.hex() for d in look(six)[1] if d.host == "host3"]
-    six.add_node(7, drives=2).await_words("ready ")
+    six.add_node(7, drives=2).await_output("ready ")
     eventually(lambda: states_of(six).get("host7") == Counter(new=2), 30)
     fresh = [d.drive.hex() for d in look(six)[1] if d.host == "host7"]
     for old, new in zip(gone, fresh, strict=True):
@@ -162,7 +162,7 @@ def test_a_node_is_lost_replaced_added_and_drained(six: LocalCluster) -> None:
     print("replaced: every shard is back in its place")
 
     stored, before = stored_bytes(s3), moved_bytes(six)
-    six.add_node(8, drives=2).await_words("ready ")
+    six.add_node(8, drives=2).await_output("ready ")
     eventually(lambda: states_of(six).get("host8") == Counter(new=2), 30)
     planned = six.admin("drive", "add", "--all")["moved_share"]
     eventually(lambda: settled(six), SETTLED_SECONDS)
@@ -240,7 +240,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
     mount.rename(mount.with_name("unmounted"))
     mount.mkdir()
     node.start()
-    node.await_words("ready ")
+    node.await_output("ready ")
     assert f"drive {mount} is refused: it is empty" in node.output
     assert f"ostraka admin drive adopt {mount}" in node.output
     assert list(mount.iterdir()) == []
@@ -261,7 +261,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
     warnings = three.admin("drive", "out", old)["warnings"]
     assert any("5 drives are left" in warning for warning in warnings)
     node.start()
-    node.await_words("ready ")
+    node.await_output("ready ")
     assert "is refused" not in node.output
     eventually(lambda: drive_at(three, mount) == ["up"], 30)
     (new,) = [d.drive.hex() for d in look(three)[1] if d.path == str(mount)]

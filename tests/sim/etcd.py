@@ -110,7 +110,7 @@ class Etcd:
         self.quorum = True
         self.stays_unwell = False
         """A long outage: a short one that ends within it does not end it."""
-        self.lost_answers = 0.0
+        self.lost_responses = 0.0
         """Share of transactions whose answer is lost."""
         self.unknown_outcomes = 0
         self.watch_lag = 0.0
@@ -244,7 +244,7 @@ class EtcdClient:
             and random.random() < 0.4
         ):
             await self._unknown(ambush)
-        if not fate and etcd.lost_answers and random.random() < etcd.lost_answers:
+        if not fate and etcd.lost_responses and random.random() < etcd.lost_responses:
             await self._lose(txn)
         result = await etcd.apply(txn)
         if fate == "killed":

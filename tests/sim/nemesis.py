@@ -72,7 +72,7 @@ class Nemesis:
             await asyncio.wait(list(self._striking))
         world = self._world
         world.network.cut.clear()
-        world.network.loss = world.network.slow = world.etcd.lost_answers = 0.0
+        world.network.loss = world.network.slow = world.etcd.lost_responses = 0.0
         world.etcd.watch_lag = 0.0
         world.etcd.ambushes.clear()
         world.etcd.quorum = True
@@ -249,9 +249,9 @@ class Nemesis:
 
     async def lose_answers(self) -> None:
         self.note("answers lost")
-        self._world.etcd.lost_answers = self._random.choice([0.05, 0.2, 0.5])
+        self._world.etcd.lost_responses = self._random.choice([0.05, 0.2, 0.5])
         await asyncio.sleep(self._random.uniform(0.5, 5.0))
-        self._world.etcd.lost_answers = 0.0
+        self._world.etcd.lost_responses = 0.0
 
     async def stop_etcd(self) -> None:
         self.note("etcd without quorum")

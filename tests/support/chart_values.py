@@ -4,27 +4,27 @@ import json
 from typing import Any
 
 POD_KINDS = {"Deployment", "StatefulSet", "Job", "CronJob", "Pod"}
-Thing = dict[str, Any]
+Manifest = dict[str, Any]
 
 
-def things(rendered: dict[str, Any], name: str, kind: str | None = None) -> list[Thing]:
+def manifests_of(rendered: dict[str, Any], name: str, kind: str | None = None) -> list[Manifest]:
     return [t for t in rendered[name]["objects"] if kind is None or t["kind"] == kind]
 
 
-def the(rendered: dict[str, Any], name: str, kind: str, called: str) -> Thing:
-    (found,) = [t for t in things(rendered, name, kind) if t["metadata"]["name"] == called]
+def named_manifest(rendered: dict[str, Any], name: str, kind: str, called: str) -> Manifest:
+    (found,) = [t for t in manifests_of(rendered, name, kind) if t["metadata"]["name"] == called]
     return found
 
 
-def pod_of(thing: Thing) -> Thing:
+def pod_of(manifest: Manifest) -> Manifest:
     """Return the pod spec of a Pod or of a workload that creates pods."""
-    spec: Thing = thing["spec"]
-    if thing["kind"] == "CronJob":
+    spec: Manifest = manifest["spec"]
+    if manifest["kind"] == "CronJob":
         spec = spec["jobTemplate"]["spec"]
-    return spec if thing["kind"] == "Pod" else dict(spec["template"]["spec"])
+    return spec if manifest["kind"] == "Pod" else dict(spec["template"]["spec"])
 
 
-def etcd_config(pod: Thing) -> dict[str, Any]:
+def etcd_config(pod: Manifest) -> dict[str, Any]:
     """Return the configuration that is passed to the script that starts an etcd member."""
     (found,) = [e["value"] for e in pod["initContainers"][0]["env"] if e["name"] == "ETCD_CONFIG"]
     return dict(json.loads(found))

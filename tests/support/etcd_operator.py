@@ -14,7 +14,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 
-_ANSWERS = {
+_RESPONSE_TYPES = {
     "Auth/UserAdd": pb.AuthUserAddResponse,
     "Auth/RoleAdd": pb.AuthRoleAddResponse,
     "Auth/RoleGrantPermission": pb.AuthRoleGrantPermissionResponse,
@@ -26,45 +26,45 @@ _ANSWERS = {
 }
 
 
-def ask(address: str, call: str, request: Any) -> Any:
+def call_etcd(address: str, call: str, request: Any) -> Any:
     """Make one gRPC call without TLS or authentication."""
     with grpc.insecure_channel(address) as channel:
         stub = channel.unary_unary(
             f"/etcdserverpb.{call}",
             request_serializer=type(request).SerializeToString,
-            response_deserializer=_ANSWERS[call].FromString,
+            response_deserializer=_RESPONSE_TYPES[call].FromString,
         )
         return stub(request, timeout=10)
 
 
 def enable_users(address: str, user: str, password: str) -> None:
     """Enable authentication, with root and one user who has access to all keys but nothing else."""
-    ask(address, "Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="root"))
-    ask(address, "Auth/RoleAdd", pb.AuthRoleAddRequest(name="root"))
-    ask(address, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
-    ask(address, "Auth/UserAdd", pb.AuthUserAddRequest(name=user, password=password))
-    ask(address, "Auth/RoleAdd", pb.AuthRoleAddRequest(name="store"))
-    ask(
+    call_etcd(address, "Auth/UserAdd", pb.AuthUserAddRequest(name="root", password="root"))
+    call_etcd(address, "Auth/RoleAdd", pb.AuthRoleAddRequest(name="root"))
+    call_etcd(address, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    call_etcd(address, "Auth/UserAdd", pb.AuthUserAddRequest(name=user, password=password))
+    call_etcd(address, "Auth/RoleAdd", pb.AuthRoleAddRequest(name="store"))
+    call_etcd(
         address,
         "Auth/RoleGrantPermission",
         pb.AuthRoleGrantPermissionRequest(
             name="store", perm={"permType": 2, "key": b"\x00", "range_end": b"\x00"}
         ),
     )
-    ask(address, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role="store"))
-    ask(address, "Auth/AuthEnable", pb.AuthEnableRequest())
+    call_etcd(address, "Auth/UserGrantRole", pb.AuthUserGrantRoleRequest(user=user, role="store"))
+    call_etcd(address, "Auth/AuthEnable", pb.AuthEnableRequest())
 
 
 def make_room(address: str, revision: int) -> None:
     """Compact up to `revision`, defragment, and clear the alarms."""
-    ask(address, "KV/Compact", pb.CompactionRequest(revision=revision, physical=True))
-    ask(address, "Maintenance/Defragment", pb.DefragmentRequest())
-    on = ask(address, "Maintenance/Alarm", pb.AlarmRequest(action=pb.AlarmRequest.GET))
+    call_etcd(address, "KV/Compact", pb.CompactionRequest(revision=revision, physical=True))
+    call_etcd(address, "Maintenance/Defragment", pb.DefragmentRequest())
+    on = call_etcd(address, "Maintenance/Alarm", pb.AlarmRequest(action=pb.AlarmRequest.GET))
     for alarm in on.alarms:
         disarm = pb.AlarmRequest(
             action=pb.AlarmRequest.DEACTIVATE, memberID=alarm.memberID, alarm=alarm.alarm
         )
-        ask(address, "Maintenance/Alarm", disarm)
+        call_etcd(address, "Maintenance/Alarm", disarm)
 
 
 def write_certificates(folder: Path, addresses: Sequence[str] = ("127.0.0.1",)) -> None:

@@ -48,7 +48,7 @@ class EtcdMember:
         assert self.process is not None
         self.process.send_signal(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         assert self.process is not None
         self.process.send_signal(signal.SIGCONT)
 
@@ -57,8 +57,8 @@ class EtcdMember:
         try:
             with urllib.request.urlopen(
                 f"http://127.0.0.1:{self.metrics_port}/health", timeout=1
-            ) as answer:
-                return b'"true"' in answer.read()
+            ) as response:
+                return b'"true"' in response.read()
         except OSError:
             return False
 

@@ -22,7 +22,7 @@ def client_of(store: StoreProcess, service: Any, key: str, secret: str, token: s
     )
 
 
-TOLD_SECONDS = 0.2
+PROPAGATION_SECONDS = 0.2
 """The time to wait after an IAM change. Workers normally learn of it within milliseconds."""
 
 
@@ -36,7 +36,7 @@ def let_changes_arrive(iam: Any) -> Any:
 
 def _wait_after_a_change(model: Any, **_: Any) -> None:
     if not model.name.startswith(("Get", "List")):
-        time.sleep(TOLD_SECONDS)
+        time.sleep(PROPAGATION_SECONDS)
 
 
 class User:

@@ -63,11 +63,13 @@ def etcd_binary() -> str:
 @functools.cache
 def etcd_version(binary: str) -> str:
     """Return the version of an etcd binary, such as "3.5.21"."""
-    told = subprocess.run([binary, "--version"], capture_output=True, text=True, check=True).stdout
-    return told.partition("etcd Version: ")[2].split("\n", 1)[0].strip()
+    output = subprocess.run(
+        [binary, "--version"], capture_output=True, text=True, check=True
+    ).stdout
+    return output.partition("etcd Version: ")[2].split("\n", 1)[0].strip()
 
 
-def read_the_log_again(data: Path) -> None:
+def force_log_replay(data: Path) -> None:
     """Delete a member's database so that etcd rebuilds it from its log, if the log is complete."""
     folder = data / "member" / "snap"
     if not any(folder.glob("*.snap")):
@@ -164,7 +166,7 @@ class Member:
         such a loss would look like a fault of Ostraka.
         """
         if self.kind == "etcd" and forgets_when_killed(etcd_version(self.command[0])):
-            read_the_log_again(Path(self.command[self.command.index("--data-dir") + 1]))
+            force_log_replay(Path(self.command[self.command.index("--data-dir") + 1]))
         self._read_from = self.log.stat().st_size if self.log.exists() else 0
         with self.log.open("ab") as log:
             if self.command[: len(OSTRAKA)] == OSTRAKA:
@@ -187,13 +189,13 @@ class Member:
             log.seek(self._read_from)
             return log.read().decode(errors="replace")
 
-    def last_words(self) -> str:
+    def describe(self) -> str:
         """Describe the state of the process, with the end of its output."""
         code = None if self.process is None else self.process.poll()
         state = "runs" if code is None else f"ended with {code}"
         return f"-- {self.name} {state}:\n{self.output[-1000:]}"
 
-    def await_words(self, words: str, seconds: float = START_SECONDS) -> None:
+    def await_output(self, words: str, seconds: float = START_SECONDS) -> None:
         """Wait for a line of output that starts with `words`, or raise ClusterFailed."""
         end = time.monotonic() + seconds
         while f"\n{words}" not in f"\n{self.output}":
@@ -224,7 +226,7 @@ class Member:
             self.kill()
         self.process = None
 
-    def shown(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Return the entry of this process in cluster.json."""
         return {
             "name": self.name,
@@ -293,7 +295,7 @@ class LocalCluster:
                 self.admin("key", str(self.key_file), with_json=False)
             added = [self.add_node(number, drives) for number in range(1, nodes + 1)]
             for node in added:
-                node.await_words("ready ")
+                node.await_output("ready ")
             if not self.credentials_file.exists():
                 self._init(nodes * drives)
             self._start_gateways(gateways)
@@ -301,9 +303,9 @@ class LocalCluster:
             for url in self.admin_urls:
                 self._await_ready(url)
         except ClusterFailed as error:
-            told = "\n".join(member.last_words() for member in self.members.values())
+            output = "\n".join(member.describe() for member in self.members.values())
             self.stop()
-            raise ClusterFailed(f"{error}\n{told}") from error
+            raise ClusterFailed(f"{error}\n{output}") from error
         except BaseException:
             self.stop()
             raise
@@ -341,7 +343,7 @@ class LocalCluster:
             command += ["--initial-cluster", everyone, "--log-level", "warn"]
             self._member(name, "etcd", [*command, *self._etcd_options]).start()
         for url in self.etcd_urls:
-            self._await_answer(f"{url}/health", b'"true"')
+            self._await_response(f"{url}/health", b'"true"')
 
     def add_node(self, number: int, drives: int = 1) -> Member:
         """Start an additional node with its own host label."""
@@ -388,7 +390,7 @@ class LocalCluster:
         command += ["--grace", str(self._grace_seconds)]
         keeper = self._member("keeper", "keeper", command)
         keeper.start()
-        keeper.await_words("ready ")
+        keeper.await_output("ready ")
 
     def start_balancer(self) -> None:
         """Start HAProxy or nginx in front of the gateways, if one is installed."""
@@ -396,7 +398,7 @@ class LocalCluster:
         self.balancer = balancer_of(self.directory, port, self.endpoints, self.admin_urls)
         if self.balancer is not None:
             self._member(self.balancer.name, "balancer", self.balancer.command).start()
-            self._await_answer(f"{self.balancer.url}/", b"")
+            self._await_response(f"{self.balancer.url}/", b"")
 
     # -- operation
 
@@ -437,7 +439,7 @@ class LocalCluster:
             "etcd": self.etcd_urls,
             "cluster_key_file": str(self.key_file),
             "credentials_file": str(self.credentials_file),
-            "processes": [member.shown() for member in self.members.values()],
+            "processes": [member.to_json() for member in self.members.values()],
         }
         path = self.directory / "cluster.json"
         path.with_suffix(".new").write_text(json.dumps(document, indent=2) + "\n")
@@ -455,14 +457,14 @@ class LocalCluster:
                 member.stop()
 
     def _await_ready(self, admin_url: str) -> None:
-        self._await_answer(f"{admin_url}/health/ready", b"ready")
+        self._await_response(f"{admin_url}/health/ready", b"ready")
 
-    def _await_answer(self, url: str, words: bytes) -> None:
+    def _await_response(self, url: str, words: bytes) -> None:
         end = time.monotonic() + START_SECONDS
         while True:
             try:
-                with urllib.request.urlopen(url, timeout=2) as answer:
-                    if words in answer.read():
+                with urllib.request.urlopen(url, timeout=2) as response:
+                    if words in response.read():
                         return
             except urllib.error.HTTPError:
                 if not words:
@@ -470,10 +472,10 @@ class LocalCluster:
             except OSError:
                 pass
             if time.monotonic() > end:
-                raise ClusterFailed(f"no response from {url}\n{self._last_words()}")
+                raise ClusterFailed(f"no response from {url}\n{self._recent_output()}")
             time.sleep(0.05)
 
-    def _last_words(self) -> str:
+    def _recent_output(self) -> str:
         return "\n".join(
             f"{member.name}: {member.output[-500:]}"
             for member in self.members.values()

@@ -68,15 +68,15 @@ class Machine:
             )
         return self
 
-    def await_words(self, words: str) -> None:
+    def await_output(self, words: str) -> None:
         """Wait until the machine's output contains `words`."""
 
-        def said() -> bool:
+        def has_printed() -> bool:
             assert self.process is not None
             assert words in self.output or self.process.poll() is None, self.output
             return words in self.output
 
-        eventually(said, START_SECONDS)
+        eventually(has_printed, START_SECONDS)
 
     def admin(self, *words: str) -> Any:
         """Run `ostraka admin … --json` as the machine's operator would, and return the decoded
@@ -146,4 +146,4 @@ def start_cluster(machines: list[Machine], *options: str) -> None:
     for machine in others:
         machine.up("--join", first.invite())
     for machine in machines:
-        machine.await_words("ready http://")
+        machine.await_output("ready http://")

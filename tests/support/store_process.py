@@ -189,14 +189,14 @@ class StoreProcess:
             env={"OSTRAKA_ROOT_ACCESS_KEY": access_key, "OSTRAKA_ROOT_SECRET_KEY": secret_key},
         )
 
-    def run_admin_apart(self, *arguments: str) -> Result:
+    def run_admin_offline(self, *arguments: str) -> Result:
         """Run an `ostraka admin` command that does not contact a running store."""
         return CliRunner().invoke(admin, [*arguments])
 
     def metrics(self) -> dict[str, float]:
         """Return all samples of /metrics, keyed by name and labels as printed."""
-        with urllib.request.urlopen(f"{self.admin_url}/metrics", timeout=10) as answer:
-            lines = answer.read().decode().splitlines()
+        with urllib.request.urlopen(f"{self.admin_url}/metrics", timeout=10) as response:
+            lines = response.read().decode().splitlines()
         samples = (line.rpartition(" ") for line in lines if not line.startswith("#"))
         return {name: float(value) for name, _, value in samples}
 

@@ -78,12 +78,12 @@ class WarmProcess:
         if self.returncode is None and waiting.poll(None if seconds is None else seconds * 1000):
             with self._lock:
                 if self.returncode is None:
-                    told = os.read(self._status, 4)  # empty if the fork server was killed
-                    self.returncode = int.from_bytes(told, signed=True) or (0 if told else -9)
+                    status = os.read(self._status, 4)  # empty if the fork server was killed
+                    self.returncode = int.from_bytes(status, signed=True) or (0 if status else -9)
         return self.returncode is not None
 
 
-class _Parent:
+class _ForkServer:
     """The client of the fork server, which has all modules imported."""
 
     def __init__(self) -> None:
@@ -127,7 +127,7 @@ class _Parent:
         self._process.wait()
 
 
-_parent = functools.cache(_Parent)
+_parent = functools.cache(_ForkServer)
 
 
 def start(

@@ -49,7 +49,7 @@ class WebhookServer:
         found = [message["Records"][0] for message in self.messages if "Records" in message]
         return sorted(found, key=lambda record: record["s3"]["object"]["sequencer"])
 
-    def told(self) -> list[tuple[str, str]]:
+    def events_and_keys(self) -> list[tuple[str, str]]:
         """Return the event name and object key of each record."""
         return [(each["eventName"], each["s3"]["object"]["key"]) for each in self.records]
 

@@ -85,7 +85,7 @@ def uses_of_clocks(module: ast.Module) -> Iterator[str]:
                         yield f"{owner}.{alias.name} in line {node.lineno}"
 
 
-def test_there_is_something_to_read() -> None:
+def test_source_files_are_found() -> None:
     assert Path("placement/codec.py") in FILES
     assert Path("tests/tidy/test_source.py") in ALL_FILES
 
@@ -94,16 +94,16 @@ def test_files_are_short() -> None:
     assert [path for path in ALL_FILES if text_of(path).count("\n") > LINES_MAX] == []
 
 
-def test_a_file_says_first_what_it_is_for() -> None:
+def test_every_file_starts_with_a_docstring() -> None:
     silent = [path for path in ALL_FILES if not text_of(path).startswith(('"""', 'r"""'))]
     assert silent == []
 
 
-def test_no_file_or_folder_has_a_name_that_says_nothing() -> None:
+def test_no_path_has_a_vague_name() -> None:
     assert [path for path in ALL_FILES if VAGUE_NAMES & set(re.split(r"\W|_", str(path)))] == []
 
 
-def test_no_class_has_a_name_that_says_nothing() -> None:
+def test_no_class_has_a_vague_name() -> None:
     vague = [
         f"{path}:{number}: {name}"
         for path in FILES
@@ -114,7 +114,7 @@ def test_no_class_has_a_name_that_says_nothing() -> None:
     assert vague == []
 
 
-def test_time_and_chance_come_through_the_clock_module() -> None:
+def test_time_and_randomness_come_from_the_clock_module() -> None:
     found = {path: list(uses_of_clocks(tree(path))) for path in FILES if path != CLOCK_DOOR}
     assert {path: uses for path, uses in found.items() if uses} == {}
 
@@ -160,7 +160,7 @@ def test_no_modules_import_each_other() -> None:
         pytest.fail(" -> ".join(cycle.args[1]))
 
 
-def test_nothing_is_left_for_later() -> None:
+def test_there_are_no_todo_comments() -> None:
     """Check that no comment marks unfinished work."""
     postponed = re.compile(r"#.*\b(TODO|FIXME|XXX|HACK)\b")
     found = [
@@ -298,5 +298,5 @@ def test_every_library_that_is_imported_is_a_dependency() -> None:
     assert missing == {}
 
 
-def test_the_files_that_are_begun_first_exist() -> None:
+def test_the_files_scheduled_first_exist() -> None:
     assert [name for name in LONGEST_FIRST if not (TESTS / name).is_file()] == []

@@ -17,26 +17,26 @@ class Iam:
         self.rig = rig
         self.refused = refused
 
-    async def iam(self, action: str, **told: str) -> Any:
+    async def iam(self, action: str, **parameters: str) -> Any:
         if action == self.refused:
             raise Refused(403, "AccessDenied", "")
         try:
-            return as_texts(await act(self.rig.metadata, "root", action, told))
+            return as_texts(await act(self.rig.metadata, "root", action, parameters))
         except IamRefused as refused:
             code, status = refused.refusal.value
             raise Refused(status, code, refused.message, refused.message) from refused
 
 
-def as_texts(answer: Any) -> Any:
+def as_texts(result: Any) -> Any:
     """Convert all values to strings, as a round trip through XML does."""
-    match answer:
+    match result:
         case dict():
-            return {name: as_texts(value) for name, value in answer.items()}
+            return {name: as_texts(value) for name, value in result.items()}
         case list():
-            return [as_texts(value) for value in answer]
+            return [as_texts(value) for value in result]
         case None:
             return ""
-    return str(answer).lower() if isinstance(answer, bool) else str(answer)
+    return str(result).lower() if isinstance(result, bool) else str(result)
 
 
 def run(scenario: Callable[[Iam], Awaitable[None]], refused: str = "") -> None:

@@ -45,7 +45,7 @@ class FaultyFiles(RealFiles):
                 return faults
         return Faults()
 
-    def _meet(self, call: str, path: str) -> None:
+    def _inject(self, call: str, path: str) -> None:
         faults = self._at(path)
         if call in faults.errors:
             raise OSError(faults.errors[call], os.strerror(faults.errors[call]), path)
@@ -57,13 +57,13 @@ class FaultyFiles(RealFiles):
                 faults.stalled.wait(30)
 
     def open(self, path: str, flags: int) -> int:
-        self._meet("open", path)
+        self._inject("open", path)
         descriptor = super().open(path, flags)
         self._paths[descriptor] = path
         return descriptor
 
     def _read(self, path: str, length: int, offset: int) -> None:
-        self._meet("pread", path)
+        self._inject("pread", path)
         bad = self.unreadable.get(path, range(0))
         if offset < bad.stop and bad.start < offset + length:
             raise OSError(errno.EIO, os.strerror(errno.EIO), path)
@@ -80,32 +80,32 @@ class FaultyFiles(RealFiles):
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         if self._at(self._paths[fd]).stuck is None:  # writes go to the page cache of a stuck disk
-            self._meet("pwritev", self._paths[fd])
+            self._inject("pwritev", self._paths[fd])
         if self._at(self._paths[fd]).full:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         super().pwritev(fd, buffers, offset)
 
     def fdatasync(self, fd: int) -> None:
-        self._meet("fdatasync", self._paths[fd])
+        self._inject("fdatasync", self._paths[fd])
         super().fdatasync(fd)
 
     def fsync(self, fd: int) -> None:
-        self._meet("fsync", self._paths[fd])
+        self._inject("fsync", self._paths[fd])
         super().fsync(fd)
 
     def rename(self, source: str, target: str) -> None:
-        self._meet("rename", target)
+        self._inject("rename", target)
         super().rename(source, target)
 
     def unlink(self, path: str) -> None:
-        self._meet("unlink", path)
+        self._inject("unlink", path)
         super().unlink(path)
 
     def stat(self, path: str) -> os.stat_result:
-        self._meet("stat", path)
+        self._inject("stat", path)
         return super().stat(path)
 
     def space(self, path: str) -> Space:
-        self._meet("space", path)
+        self._inject("space", path)
         found = super().space(path)
         return Space(found.capacity_bytes, 0) if self._at(path).full else found

@@ -12,7 +12,7 @@ def context_of(rig: Rig) -> Context:
     return Context(rig.metadata, nothing, rig.clock, rig.randomness, "us-east-1")
 
 
-def asked(method: str = "GET", key: str | None = "k", **headers: str) -> S3Request:
+def s3_request(method: str = "GET", key: str | None = "k", **headers: str) -> S3Request:
     nothing: Any = None
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return S3Request(method, "bucket", key, {}, named, b"/", b"", nothing, "")

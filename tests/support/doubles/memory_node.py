@@ -96,19 +96,19 @@ class MemoryNode:
         self, shards: Sequence[tuple[DriveId, ShardId]], *, background: bool = False
     ) -> tuple[StagedShard | Outcome, ...]:
         self._called("open")
-        answers: list[StagedShard | Outcome] = []
+        results: list[StagedShard | Outcome] = []
         for drive, shard in shards:
             refused = self.drives[drive].refuses()
             if refused is not None:
-                answers.append(refused)
+                results.append(refused)
                 continue
             self._tokens += 1
             self.staged[self._tokens] = (drive, shard, bytearray())
             path = self._path(self._tokens)
             if path:
                 os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY))
-            answers.append(StagedShard(drive, shard, self._tokens, path))
-        return tuple(answers)
+            results.append(StagedShard(drive, shard, self._tokens, path))
+        return tuple(results)
 
     async def append(self, drive: DriveId, token: int, payload: Sequence[Buffer]) -> Outcome:
         self._called("append")
@@ -120,20 +120,20 @@ class MemoryNode:
 
     async def commit(self, shards: Sequence[CommitShard]) -> tuple[Outcome, ...]:
         self._called("commit")
-        answers = []
+        results = []
         for commit in shards:
             drive = self.drives[commit.drive]
             refused = drive.refuses()
             if refused is not None:
-                answers.append(refused)
+                results.append(refused)
                 continue
             _, shard, body = self.staged.pop(commit.token)
             path = self._path(commit.token)
             data = _taken(path) if path else bytes(body)
             assert len(data) == commit.length
             drive.shards[shard] = (data, commit.envelope)
-            answers.append(Outcome.STORED)
-        return tuple(answers)
+            results.append(Outcome.STORED)
+        return tuple(results)
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
         self._called("abort")
@@ -179,15 +179,15 @@ class MemoryNode:
         self, shards: Sequence[tuple[DriveId, ShardId]], *, verify: bool = False
     ) -> tuple[ShardInfo | Outcome, ...]:
         self._called("stat")
-        answers: list[ShardInfo | Outcome] = []
+        results: list[ShardInfo | Outcome] = []
         for drive, shard in shards:
             found = self.drives[drive].shards.get(shard)
-            answers.append(
+            results.append(
                 Outcome.MISSING
                 if found is None
                 else ShardInfo(drive, shard, len(found[0]), found[1], 0.0)
             )
-        return tuple(answers)
+        return tuple(results)
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
         self._called("delete")
@@ -259,5 +259,5 @@ class ReadyMemoryNode(MemoryNode):
         self.forgotten.add((drive, shard))
 
     def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
-        answers = [self._get(read) for read in reads]
-        return tuple(None if isinstance(answer, Outcome) else answer for answer in answers)
+        results = [self._get(read) for read in reads]
+        return tuple(None if isinstance(result, Outcome) else result for result in results)

@@ -64,44 +64,44 @@ class FaultyMetastore:
     The fraction `lost_responses` of transactions raises OutcomeUnknown. Half of those are applied.
     """
 
-    def __init__(self, inner: MemoryMetastore, seed: int, *, lost_answers: float = 0.0) -> None:
+    def __init__(self, inner: MemoryMetastore, seed: int, *, lost_responses: float = 0.0) -> None:
         self.inner = inner
-        self.lost_answers = lost_answers
+        self.lost_responses = lost_responses
         self.unreachable = False
         self.transactions: list[Txn] = []
         self._random = random.Random(seed)
 
-    async def _dawdle(self) -> None:
+    async def _yield_randomly(self) -> None:
         for _ in range(self._random.randrange(4)):
             await asyncio.sleep(0)
         if self.unreachable:
             raise MetastoreUnavailable("unreachable")
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        await self._dawdle()
+        await self._yield_randomly()
         found = await self.inner.get_many(keys)
-        await self._dawdle()
+        await self._yield_randomly()
         return found
 
     async def range(self, request: Range) -> RangeResult:
-        await self._dawdle()
+        await self._yield_randomly()
         return await self.inner.range(request)
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        await self._dawdle()
+        await self._yield_randomly()
         results = await self.inner.read(requests)
-        await self._dawdle()
+        await self._yield_randomly()
         return results
 
     async def txn(self, txn: Txn) -> TxnResult:
-        await self._dawdle()
+        await self._yield_randomly()
         fate = self._random.random()
-        if fate < self.lost_answers / 2:
+        if fate < self.lost_responses / 2:
             raise OutcomeUnknown("lost before it was applied")
         self.transactions.append(txn)
         result = await self.inner.txn(txn)
-        await self._dawdle()
-        if fate < self.lost_answers:
+        await self._yield_randomly()
+        if fate < self.lost_responses:
             raise OutcomeUnknown("applied, but the response was lost")
         return result
 
@@ -154,11 +154,11 @@ SEALING_KEY = SealingKey(bytes(range(32)))
 class Rig:
     """One in-memory metastore, shared by any number of gateways."""
 
-    def __init__(self, seed: int = 0, *, lost_answers: float = 0.0) -> None:
+    def __init__(self, seed: int = 0, *, lost_responses: float = 0.0) -> None:
         self.clock = TestClock()
         self.randomness = SeededRandomness(seed)
         self.memory = MemoryMetastore(self.clock)
-        self.faulty = FaultyMetastore(self.memory, seed, lost_answers=lost_answers)
+        self.faulty = FaultyMetastore(self.memory, seed, lost_responses=lost_responses)
         self.metadata = self.gateway()
 
     def gateway(self) -> Metadata:
@@ -171,10 +171,10 @@ class Rig:
 
     async def ready(self, bucket: str = "bucket") -> None:
         """Create the root account and one bucket, without injected faults."""
-        lost, self.faulty.lost_answers = self.faulty.lost_answers, 0.0
+        lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
         await self.metadata.accounts.ensure_root("AKIAROOT", "root-secret")
         await self.metadata.create_bucket(bucket, OWNER, "us-east-1")
-        self.faulty.lost_answers = lost
+        self.faulty.lost_responses = lost
 
     async def claim(self, group: bytes, owner_key: bytes) -> Txn | None:
         """Return the transaction with which the keeper claims a group, or None if the group is in

@@ -34,7 +34,7 @@ RULE = ReplicationRule(
 )
 
 
-class FarStore:
+class FakeRemoteStore:
     """A fake destination store that records the requests that it accepts."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class FarStore:
         self.is_down = False
         self.refused: set[str] = set()
         self.failing: set[str] = set()
-        self.answer: RemoteAnswer | None = None
+        self.response: RemoteAnswer | None = None
         self.unseen: dict[str, RemoteAnswer] = {}
         """The response to every request for a key. HEAD requests get it without the body."""
         self.server = "Ostraka"
@@ -75,11 +75,11 @@ class FarStore:
             return RemoteAnswer(403, {}, b"<Error><Code>AccessDenied</Code></Error>")
         if key in self.failing:
             return RemoteAnswer(500, {}, b"")
-        if self.answer is not None:
-            return self.answer
+        if self.response is not None:
+            return self.response
         if key in self.unseen:
-            told = self.unseen[key]
-            return told._replace(body=b"") if method == "HEAD" else told
+            response = self.unseen[key]
+            return response._replace(body=b"") if method == "HEAD" else response
         if method == "PUT" and not query and key in self.known:
             return RemoteAnswer(412, {}, b"")
         if method != "HEAD":
@@ -92,22 +92,22 @@ class FarStore:
 
     def close(self) -> None: ...
 
-    def told(self) -> list[tuple[str, str]]:
+    def methods_and_keys(self) -> list[tuple[str, str]]:
         return [(method, key) for method, key, _ in self.taken]
 
 
-class Scene:
+class ReplicatedBucket:
     """A replicated bucket, the replication job and two destination stores."""
 
     def __init__(self) -> None:
-        self.rig, self.far, self.other = Rig(), FarStore(), FarStore()
+        self.rig, self.far, self.other = Rig(), FakeRemoteStore(), FakeRemoteStore()
         stores = {"far": self.far, "other": self.other}
         context: Any = SimpleNamespace(
             metadata=self.rig.metadata, clock=self.rig.clock, objects=None, encryption=None
         )
         self.duty = Replications(context, lambda remote, _: stores[remote.name])
 
-    async def ready(self, rule: ReplicationRule | None = RULE) -> "Scene":
+    async def ready(self, rule: ReplicationRule | None = RULE) -> "ReplicatedBucket":
         await self.rig.ready()
         for name in ("far", "other"):
             await self.rig.metadata.remotes.create(name, f"http://{name}", "AKIA", "secret")
@@ -115,9 +115,9 @@ class Scene:
         return self
 
     async def configure(self, *rules: ReplicationRule | None, earlier: str = "") -> None:
-        asked = tuple(rule for rule in rules if rule is not None)
-        replication = Replication(role="r", rules=asked, earlier=earlier)
-        packed = pack_replication(replication) if asked else b""
+        given = tuple(rule for rule in rules if rule is not None)
+        replication = Replication(role="r", rules=given, earlier=earlier)
+        packed = pack_replication(replication) if given else b""
 
         def change(record: BucketRecord) -> BucketRecord:
             return msgspec.structs.replace(record, versioning="Enabled", replication=packed)
@@ -159,14 +159,14 @@ class Scene:
         while await self.duty.work():
             pass
 
-    async def look_for_existing(self, rule: ReplicationRule = RULE) -> None:
+    async def start_backfill(self, rule: ReplicationRule = RULE) -> None:
         """Start a backfill, as a rule that replicates existing objects does."""
         entry = await self.rig.metadata.bucket("bucket", OWNER)
         queue = keys.replication_queue(entry.bucket_id, destination_id(rule.destination))
         begun = Put(keys.existing(queue), encode(ExistingRecord(bucket="bucket")))
         await self.rig.memory.txn(Txn((), (begun,)))
 
-    def headway(self, rule: ReplicationRule = RULE) -> Headway:
+    def progress(self, rule: ReplicationRule = RULE) -> Headway:
         return self.duty.headways["bucket", rule.destination]
 
     async def waiting(self) -> int:
@@ -174,8 +174,8 @@ class Scene:
         return (await self.rig.memory.range(every)).count
 
 
-def play(scene: Callable[[Scene], Awaitable[None]]) -> None:
+def play(scene: Callable[[ReplicatedBucket], Awaitable[None]]) -> None:
     async def run() -> None:
-        await scene(await Scene().ready())
+        await scene(await ReplicatedBucket().ready())
 
     asyncio.run(run())

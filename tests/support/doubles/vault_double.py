@@ -8,14 +8,14 @@ from typing import Any
 TOKEN = "s.token-of-the-store"
 
 
-class Double(ThreadingHTTPServer):
+class FakeVault(ThreadingHTTPServer):
     """Serves `encrypt` and `decrypt` as Vault 1.15 does. `failing` replaces the response."""
 
     daemon_threads = True
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.asked: list[tuple[str, dict[str, str]]] = []
+        self.requests: list[tuple[str, dict[str, str]]] = []
         self.failing: tuple[int, bytes] | None = None
         self.drop = False
         self.keys = {"team-a", "aws-s3"}
@@ -29,7 +29,7 @@ class Double(ThreadingHTTPServer):
         return f"http://127.0.0.1:{self.server_address[1]}"
 
 
-def _answer(data: dict[str, Any]) -> bytes:
+def _response_body(data: dict[str, Any]) -> bytes:
     """Wrap data in the envelope of a successful response."""
     frame = {
         "request_id": "2b52a1c6-6a2b-0c9c-bd6b-0e1e3b1c4f1d", "lease_id": "", "renewable": False,
@@ -41,15 +41,15 @@ def _answer(data: dict[str, Any]) -> bytes:
 
 class _Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    server: Double
+    server: FakeVault
 
     def log_message(self, format: str, *args: Any) -> None:
         pass
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        self.server.asked.append((self.path, body))
-        status, content = self._judge(body)
+        self.server.requests.append((self.path, body))
+        status, content = self._respond(body)
         if self.server.failing is not None:
             status, content = self.server.failing
         if self.server.active:
@@ -64,7 +64,7 @@ class _Handler(BaseHTTPRequestHandler):
         if self.server.drop:
             self.close_connection = True
 
-    def _judge(self, body: dict[str, str]) -> tuple[int, bytes]:
+    def _respond(self, body: dict[str, str]) -> tuple[int, bytes]:
         if self.headers["X-Vault-Token"] != TOKEN:
             return 403, b'{"errors":["permission denied"]}\n'
         _, _, mount, verb, name = self.path.split("/")
@@ -76,9 +76,9 @@ class _Handler(BaseHTTPRequestHandler):
         if verb == "encrypt":
             sealed = json.dumps([body["plaintext"], body["associated_data"]]).encode()
             text = "vault:v1:" + base64.b64encode(sealed).decode()
-            return 200, _answer({"ciphertext": text, "key_version": 1})
+            return 200, _response_body({"ciphertext": text, "key_version": 1})
         sealed = base64.b64decode(body["ciphertext"].removeprefix("vault:v1:"))
         plain, bound = json.loads(sealed) if sealed[:1] == b"[" else ("", None)
         if bound != body.get("associated_data", ""):
             return 400, b'{"errors":["cipher: message authentication failed"]}\n'
-        return 200, _answer({"plaintext": plain})
+        return 200, _response_body({"plaintext": plain})

@@ -33,7 +33,7 @@ from gateway.s3.message import NO_FAST_PATH, Principal, S3Response
 from gateway.s3.payload import BytesBody
 from gateway.s3.signature import UNSIGNED_PAYLOAD
 from gateway.s3.signing import SigningCredentials, authorization_header, presign_target
-from tests.support.doubles.gateway_app import asked, context_of
+from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.doubles.multipart_service import Service, text_of
 from tests.support.doubles.post_forms import FORM_TYPE, form, signed_v2, signed_v4
@@ -102,14 +102,16 @@ def test_the_owners_root_in_a_plain_bucket_needs_no_admission() -> None:
     async def scenario(rig: Rig) -> None:
         await put(rig, "k")
         context = context_of(rig)
-        assert can_use_owner_fast_path(context, asked(), OWNER)
-        assert not can_use_owner_fast_path(context, asked(), OTHER)
-        assert not can_use_owner_fast_path(context, asked(x_amz_expected_bucket_owner="1"), OWNER)
+        assert can_use_owner_fast_path(context, s3_request(), OWNER)
+        assert not can_use_owner_fast_path(context, s3_request(), OTHER)
+        assert not can_use_owner_fast_path(
+            context, s3_request(x_amz_expected_bucket_owner="1"), OWNER
+        )
         user = msgspec.structs.replace(OWNER, user="u", fast_path_account="")
         assert user.fast_path_account == NO_FAST_PATH
-        assert not can_use_owner_fast_path(context, asked(), user)
+        assert not can_use_owner_fast_path(context, s3_request(), user)
         await open_up(rig)
-        assert not can_use_owner_fast_path(context, asked(), OWNER)
+        assert not can_use_owner_fast_path(context, s3_request(), OWNER)
 
     run(scenario)
 
@@ -134,11 +136,11 @@ def test_anothers_object_in_ones_own_bucket_needs_an_admission() -> None:
         with pytest.raises(NotBucketOwner):
             await rig.metadata.lookup("bucket", "theirs", OWNER)
         context = context_of(rig)
-        reading = attach_authorizer(context, asked(key="theirs"), OWNER, "s3:GetObject")
+        reading = attach_authorizer(context, s3_request(key="theirs"), OWNER, "s3:GetObject")
         with pytest.raises(S3Error) as caught:
             await rig.metadata.lookup("bucket", "theirs", reading)
         assert caught.value.code is ErrorCode.ACCESS_DENIED
-        deleting = attach_authorizer(context, asked(key="theirs"), OWNER, "s3:DeleteObject")
+        deleting = attach_authorizer(context, s3_request(key="theirs"), OWNER, "s3:DeleteObject")
         assert (await rig.metadata.lookup("bucket", "theirs", deleting))[1] is not None
 
     run(scenario)
@@ -151,7 +153,7 @@ def test_a_version_is_judged_by_whose_it_is_before_its_new_list_is_read() -> Non
         context = context_of(rig)
         for key, is_let in (("theirs", True), ("mine", False), ("missing", False)):
             for version in ({}, {"versionId": "null"}):
-                request = asked("PUT", key)
+                request = s3_request("PUT", key)
                 request.query = {"acl": "", **version}
                 principal = attach_authorizer(context, request, OTHER, "s3:PutObjectAcl")
                 with nullcontext() if is_let else pytest.raises(S3Error):
@@ -286,12 +288,12 @@ def test_what_nobody_uploaded_before_it_became_the_bucket_owners_is_judged_as_th
         await open_up(rig)
         context = context_of(rig)
         for principal in (ANONYMOUS, OTHER, OWNER):
-            reading = attach_authorizer(context, asked(key="pub/k"), principal, "s3:GetObject")
+            reading = attach_authorizer(context, s3_request(key="pub/k"), principal, "s3:GetObject")
             assert (await rig.metadata.lookup("bucket", "pub/k", reading))[1] is not None
-        reading = attach_authorizer(context, asked(key="k"), OWNER, "s3:GetObject")
+        reading = attach_authorizer(context, s3_request(key="k"), OWNER, "s3:GetObject")
         assert (await rig.metadata.lookup("bucket", "k", reading))[1] is not None
         for principal in (ANONYMOUS, OTHER):
-            reading = attach_authorizer(context, asked(key="k"), principal, "s3:GetObject")
+            reading = attach_authorizer(context, s3_request(key="k"), principal, "s3:GetObject")
             with pytest.raises(S3Error):
                 await rig.metadata.lookup("bucket", "k", reading)
 
@@ -302,9 +304,9 @@ def test_what_is_missing_is_told_to_those_who_may_list() -> None:
     async def scenario(rig: Rig) -> None:
         await open_up(rig)
         context = context_of(rig)
-        owner = attach_authorizer(context, asked(key="pub/k"), OWNER, "s3:GetObject")
+        owner = attach_authorizer(context, s3_request(key="pub/k"), OWNER, "s3:GetObject")
         assert (await rig.metadata.lookup("bucket", "pub/k", owner))[1] is None
-        nobody = attach_authorizer(context, asked(key="pub/k"), ANONYMOUS, "s3:GetObject")
+        nobody = attach_authorizer(context, s3_request(key="pub/k"), ANONYMOUS, "s3:GetObject")
         with pytest.raises(S3Error):
             await rig.metadata.lookup("bucket", "pub/k", nobody)
 
@@ -317,7 +319,7 @@ def test_a_copy_and_each_key_are_asked_apart() -> None:
         await put(rig, "k")
         await open_up(rig)
         context = context_of(rig)
-        principal = attach_authorizer(context, asked("PUT", "pub/new"), OTHER, "s3:PutObject")
+        principal = attach_authorizer(context, s3_request("PUT", "pub/new"), OTHER, "s3:PutObject")
         admission = get_authorizer(principal)
         assert admission is not None
         await rig.metadata.lookup("bucket", "pub/new", principal)

@@ -44,4 +44,4 @@ def test_a_member_that_ends_is_not_taken_for_a_ready_one(tmp_path: Path) -> None
     member = Member("node1", "node", command, tmp_path / "log", dict(os.environ))
     member.start()
     with pytest.raises(ClusterFailed, match="node1 is not ready:\naddress already in use"):
-        member.await_words("ready ", 30)
+        member.await_output("ready ", 30)

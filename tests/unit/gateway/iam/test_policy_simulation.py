@@ -11,7 +11,7 @@ from gateway.iam.action import Call, Wire
 from gateway.iam.operator_actions import act
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form
-from tests.support.doubles.gateway_app import asked, context_of
+from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
 TRUST = {
@@ -56,7 +56,7 @@ def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
             "ResourceArns.member.1": "arn:aws:s3:::b/red/k",
             "ResourceArns.member.2": "arn:aws:s3:::b/blue/k",
         }
-        wire = Wire(context_of(rig), asked(), nothing)
+        wire = Wire(context_of(rig), s3_request(), nothing)
         call = Call(rig.metadata, OWNER, Form(form), wire)
         answer: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
@@ -82,7 +82,7 @@ def test_policies_that_nobody_has_yet_are_not_tried_as_who_asks(kind: str, is_le
             "ResourceArns.member.3": "arn:aws:s3:::b/admin/k",
         }
         admin = msgspec.structs.replace(OWNER, user="admin", fast_path_account="")
-        call = Call(rig.metadata, admin, Form(form), Wire(context_of(rig), asked(), nothing))
+        call = Call(rig.metadata, admin, Form(form), Wire(context_of(rig), s3_request(), nothing))
         answer: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
         assert decisions == ["allowed", "allowed" if is_let else "implicitDeny", "implicitDeny"]

@@ -11,7 +11,7 @@ from gateway.iam.operator_actions import act
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form
 from gateway.s3.headers import format_iso8601, parse_iso8601
-from tests.support.doubles.gateway_app import asked, context_of
+from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
 ROLE = f"arn:aws:iam::{OWNER.account_id}:role/r"
@@ -48,7 +48,7 @@ def test_they_end_with_the_access_key_that_asked_for_them(
         identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
         assert identity is not None
         nothing: Any = None
-        wire = Wire(context_of(rig), asked(), nothing)
+        wire = Wire(context_of(rig), s3_request(), nothing)
         call = Call(rig.metadata, identity.principal, Form(parameters), wire)
         answer: Any = await ACTIONS[action].handle(call)
         expires_ms = parse_iso8601(answer["Credentials"]["Expiration"])
@@ -78,7 +78,7 @@ def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> Non
         made: Any = await act(rig.metadata, "root", "CreateAccessKey", until)
         identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
         nothing: Any = None
-        wire = Wire(context_of(rig), asked(), nothing)
+        wire = Wire(context_of(rig), s3_request(), nothing)
         role = {"RoleArn": ROLE, "RoleSessionName": "me"}
         for action, parameters in (
             ("GetSessionToken", {}),

@@ -25,8 +25,8 @@ class Rings:
     def __init__(self) -> None:
         self.metastore = MemoryMetastore(SystemClock())
 
-    def ring(self, cluster_key: bytes = b"c" * 32, *, lost_answers: float = 0.0) -> KeyRing:
-        store = FaultyMetastore(self.metastore, 1, lost_answers=lost_answers)
+    def ring(self, cluster_key: bytes = b"c" * 32, *, lost_responses: float = 0.0) -> KeyRing:
+        store = FaultyMetastore(self.metastore, 1, lost_responses=lost_responses)
         return KeyRing(
             store,
             sealing_key=SealingKey(cluster_key),
@@ -115,7 +115,7 @@ def test_the_stores_own_key_is_made_once_by_many_gateways() -> None:
 
 def test_lost_answers_make_no_second_version() -> None:
     async def scenario(rings: Rings) -> None:
-        ring = rings.ring(lost_answers=0.3)
+        ring = rings.ring(lost_responses=0.3)
         await ring.create("a")
         for versions in range(2, 12):
             assert (await ring.rotate("a")).versions == versions

@@ -22,7 +22,7 @@ from gateway.kms.port import (
 from gateway.kms.settings import VaultSettings
 from gateway.kms.vault import VaultTransit
 from placement.runtime.clock import SystemRandomness
-from tests.support.doubles.vault_double import TOKEN, Double
+from tests.support.doubles.vault_double import TOKEN, FakeVault
 
 
 class Elsewhere:
@@ -58,14 +58,14 @@ class HandClock:
 
 
 @pytest.fixture
-def double() -> Iterator[Double]:
+def double() -> Iterator[FakeVault]:
     with serving() as server:
         yield server
 
 
 @contextmanager
-def serving() -> Iterator[Double]:
-    server = Double()
+def serving() -> Iterator[FakeVault]:
+    server = FakeVault()
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     yield server
@@ -77,7 +77,7 @@ def serving() -> Iterator[Double]:
 class Bench:
     """A client of the double."""
 
-    def __init__(self, double: Double, folder: Path) -> None:
+    def __init__(self, double: FakeVault, folder: Path) -> None:
         self.token = folder / "token"
         self.token.write_text(TOKEN + "\n")
         self.clock = HandClock()
@@ -87,7 +87,7 @@ class Bench:
         )
 
 
-def run(double: Double, folder: Path, scenario: Callable[[Bench], Awaitable[None]]) -> None:
+def run(double: FakeVault, folder: Path, scenario: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
         bench = Bench(double, folder)
         try:
@@ -105,7 +105,9 @@ class Emptied(deque[http.client.HTTPConnection]):
         return True
 
 
-def test_threads_that_want_the_same_connection_open_another(double: Double, tmp_path: Path) -> None:
+def test_threads_that_want_the_same_connection_open_another(
+    double: FakeVault, tmp_path: Path
+) -> None:
     async def scenario(bench: Bench) -> None:
         bench.vault._idle = Emptied()
         made = await bench.vault.new_data_key("team-a", b"")
@@ -115,7 +117,7 @@ def test_threads_that_want_the_same_connection_open_another(double: Double, tmp_
     run(double, tmp_path, scenario)
 
 
-def test_a_data_key_is_wrapped_and_opened_by_vault(double: Double, tmp_path: Path) -> None:
+def test_a_data_key_is_wrapped_and_opened_by_vault(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("team-a", b'{"a":"b"}')
         assert made.wrapped.startswith(b"vault:v1:")
@@ -125,7 +127,7 @@ def test_a_data_key_is_wrapped_and_opened_by_vault(double: Double, tmp_path: Pat
         with pytest.raises(KeyUnusable):
             await fresh.vault.open_data_key("team-a", made.wrapped, b"")
         await fresh.vault.close()
-        path, body = double.asked[0]
+        path, body = double.requests[0]
         assert path == "/v1/transit/encrypt/team-a"
         assert base64.b64decode(body["plaintext"]) == made.key
         assert base64.b64decode(body["associated_data"]) == b'{"a":"b"}'
@@ -133,19 +135,21 @@ def test_a_data_key_is_wrapped_and_opened_by_vault(double: Double, tmp_path: Pat
     run(double, tmp_path, scenario)
 
 
-def test_requests_without_a_key_use_one_that_vault_can_have(double: Double, tmp_path: Path) -> None:
+def test_requests_without_a_key_use_one_that_vault_can_have(
+    double: FakeVault, tmp_path: Path
+) -> None:
     """Vault's names have no slash, and AWS calls that key aws/s3."""
 
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("aws/s3", b"")
         bench.clock.seconds += 61
         assert await bench.vault.open_data_key("aws/s3", made.wrapped, b"") == made.key
-        assert {path.rpartition("/")[2] for path, _ in double.asked} == {"aws-s3"}
+        assert {path.rpartition("/")[2] for path, _ in double.requests} == {"aws-s3"}
 
     run(double, tmp_path, scenario)
 
 
-def test_a_standby_sends_us_to_the_active_server(double: Double, tmp_path: Path) -> None:
+def test_a_standby_sends_us_to_the_active_server(double: FakeVault, tmp_path: Path) -> None:
     with serving() as standby:
         standby.active = double.url
 
@@ -153,7 +157,7 @@ def test_a_standby_sends_us_to_the_active_server(double: Double, tmp_path: Path)
             made = await bench.vault.new_data_key("team-a", b"")
             bench.clock.seconds += 61
             assert await bench.vault.open_data_key("team-a", made.wrapped, b"") == made.key
-            assert len(double.asked) == len(standby.asked) == 2
+            assert len(double.requests) == len(standby.requests) == 2
             # Neither in circles, nor in the clear to another host.
             for elsewhere in (standby.url, "http://vault.example.com", "https://127.0.0.1:9", ""):
                 standby.active = elsewhere or "/v1"
@@ -163,20 +167,20 @@ def test_a_standby_sends_us_to_the_active_server(double: Double, tmp_path: Path)
         run(standby, tmp_path, scenario)
 
 
-def test_an_opened_key_serves_again_for_a_minute(double: Double, tmp_path: Path) -> None:
+def test_an_opened_key_serves_again_for_a_minute(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("team-a", b"")
         for _ in range(3):
             assert await bench.vault.open_data_key("team-a", made.wrapped, b"") == made.key
-        assert len(double.asked) == 1
+        assert len(double.requests) == 1
         bench.clock.seconds += 61
         await bench.vault.open_data_key("team-a", made.wrapped, b"")
-        assert [path for path, _ in double.asked][1:] == ["/v1/transit/decrypt/team-a"]
+        assert [path for path, _ in double.requests][1:] == ["/v1/transit/decrypt/team-a"]
 
     run(double, tmp_path, scenario)
 
 
-def test_a_closed_connection_is_made_anew(double: Double, tmp_path: Path) -> None:
+def test_a_closed_connection_is_made_anew(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         double.drop = True
         for _ in range(12):
@@ -185,15 +189,15 @@ def test_a_closed_connection_is_made_anew(double: Double, tmp_path: Path) -> Non
     run(double, tmp_path, scenario)
 
 
-def test_what_the_ring_wrapped_is_opened_by_the_ring(double: Double, tmp_path: Path) -> None:
+def test_what_the_ring_wrapped_is_opened_by_the_ring(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         assert await bench.vault.open_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
-        assert double.asked == []
+        assert double.requests == []
 
     run(double, tmp_path, scenario)
 
 
-def test_a_renewed_token_is_used_at_once(double: Double, tmp_path: Path) -> None:
+def test_a_renewed_token_is_used_at_once(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         bench.token.write_text("expired")
         with pytest.raises(KeyServiceDenied):
@@ -207,7 +211,7 @@ def test_a_renewed_token_is_used_at_once(double: Double, tmp_path: Path) -> None
     run(double, tmp_path, scenario)
 
 
-def test_a_key_that_may_not_be_created_is_unknown(double: Double, tmp_path: Path) -> None:
+def test_a_key_that_may_not_be_created_is_unknown(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
         double.denied = {("encrypt", "invented"), ("encrypt", "team-a")}
         with pytest.raises(KeyNotFound):
@@ -235,7 +239,7 @@ def test_a_key_that_may_not_be_created_is_unknown(double: Double, tmp_path: Path
     ],
 )
 def test_what_vault_refuses(
-    double: Double, tmp_path: Path, status: int, content: bytes, error: type[Exception]
+    double: FakeVault, tmp_path: Path, status: int, content: bytes, error: type[Exception]
 ) -> None:
     async def scenario(bench: Bench) -> None:
         double.failing = (status, content)
@@ -246,7 +250,7 @@ def test_what_vault_refuses(
 
 
 def test_nobody_queues_for_long_while_vault_hangs(
-    double: Double, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    double: FakeVault, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(vault, "WAIT_SECONDS", 0.1)
 

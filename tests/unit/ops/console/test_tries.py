@@ -15,8 +15,8 @@ class Iam(Store):
     def __init__(self) -> None:
         self.asked: dict[str, str] = {}
 
-    async def iam(self, action: str, **told: str) -> Any:
-        self.asked = told
+    async def iam(self, action: str, **parameters: str) -> Any:
+        self.asked = parameters
         return {"User": {"Arn": "arn"}, "EvaluationResults": [{}]}
 
     async def setting(self, bucket: str, name: str) -> str:

@@ -52,7 +52,7 @@ KEYS = 450
 class Move:
     """A stopped store with some hundred keys, and an empty target."""
 
-    def __init__(self, folder: Path, lost_answers: float) -> None:
+    def __init__(self, folder: Path, lost_responses: float) -> None:
         made = open_directory(folder, (), SystemRandomness())
         write_marker(made)
         self.folder = folder
@@ -62,7 +62,7 @@ class Move:
             str(made.metadata / "metadata.sqlite"), self.clock, cluster_id=made.cluster_id
         )
         self.target = MemoryMetastore(self.clock)
-        self.faulty = FaultyMetastore(self.target, 5, lost_answers=lost_answers)
+        self.faulty = FaultyMetastore(self.target, 5, lost_responses=lost_responses)
         self.told: list[str] = []
 
     async def fill(self) -> None:
@@ -106,10 +106,10 @@ class Move:
 
 
 def run(
-    folder: Path, story: Callable[[Move], Awaitable[None]], *, lost_answers: float = 0.0
+    folder: Path, story: Callable[[Move], Awaitable[None]], *, lost_responses: float = 0.0
 ) -> None:
     async def main() -> None:
-        move = Move(folder, lost_answers)
+        move = Move(folder, lost_responses)
         await move.fill()
         try:
             await story(move)
@@ -164,7 +164,7 @@ def test_lost_answers_neither_lose_nor_repeat_a_batch(tmp_path: Path) -> None:
         assert MIGRATION not in there
         assert done.epoch == 5
 
-    run(tmp_path, story, lost_answers=0.4)
+    run(tmp_path, story, lost_responses=0.4)
 
 
 def test_a_copy_that_differs_is_not_finished(tmp_path: Path) -> None:

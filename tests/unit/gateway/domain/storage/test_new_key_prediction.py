@@ -132,10 +132,10 @@ def test_a_body_that_is_not_what_it_was_said_to_be_is_refused_once_looked(tmp_pa
 
 def test_a_lost_answer_is_settled(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
-        service.rig.faulty.lost_answers = 0.2  # none is lost five times
+        service.rig.faulty.lost_responses = 0.2  # none is lost five times
         for number in range(20):
             await service.put(f"key-{number}", BODY)
-        service.rig.faulty.lost_answers = 0.0
+        service.rig.faulty.lost_responses = 0.0
         for number in range(20):
             assert await bytes_of(await service.get(f"key-{number}")) == BODY
 

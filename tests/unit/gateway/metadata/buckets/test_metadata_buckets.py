@@ -76,7 +76,7 @@ def test_a_bucket_is_its_owners_alone() -> None:
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.3]))
 def test_of_racing_creations_one_gateway_gets_the_bucket(seed: int, lost: float) -> None:
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
 
     async def attempt() -> bytes | None:
         try:
@@ -169,7 +169,7 @@ def test_uploads_in_progress_end_with_their_bucket(count: int) -> None:
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.3]))
 def test_deleting_a_bucket_and_writing_into_it_do_not_both_succeed(seed: int, lost: float) -> None:
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
 
     async def write() -> bool | None:
         try:

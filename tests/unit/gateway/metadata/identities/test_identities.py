@@ -31,7 +31,7 @@ class World(Rig):
     account = ""
 
     async def begin(self) -> "World":
-        lost, self.faulty.lost_answers = self.faulty.lost_answers, 0.0
+        lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
         made = await self.metadata.accounts.create("alice")
         self.account = made.record.account_id
         self.identities = self.metadata.identities
@@ -39,7 +39,7 @@ class World(Rig):
         await self.identities.create(self.account, GROUP, "team", BLANK)
         document = msgspec.structs.replace(BLANK, document=pack_policy(ALLOW.encode()))
         await self.identities.create(self.account, POLICY, "all", document)
-        self.faulty.lost_answers = lost
+        self.faulty.lost_responses = lost
         return self
 
     @property
@@ -47,9 +47,9 @@ class World(Rig):
         return iam.arn(self.account, POLICY, "/", "all")
 
 
-def run(test: Callable[[World], Awaitable[None]], *, lost_answers: float = 0.0) -> None:
+def run(test: Callable[[World], Awaitable[None]], *, lost_responses: float = 0.0) -> None:
     async def main() -> None:
-        await test(await World(lost_answers=lost_answers).begin())
+        await test(await World(lost_responses=lost_responses).begin())
 
     asyncio.run(main())
 
@@ -116,7 +116,7 @@ def test_a_group_with_a_member_that_comes_just_now_is_not_deleted() -> None:
 @pytest.mark.parametrize("seed", range(8))
 def test_lost_answers_do_not_double_or_lose_a_change(seed: int) -> None:
     async def main() -> None:
-        world = await World(seed, lost_answers=0.25).begin()
+        world = await World(seed, lost_responses=0.25).begin()
         identities, account = world.identities, world.account
         made = await grants.create_access_key(identities, account, "bob")
         await grants.attach(identities, account, USER, "bob", world.policy)

@@ -125,14 +125,14 @@ class World(Rig):
     """An account with a user, and a policy that permits all."""
 
     async def begin(self) -> "World":
-        lost, self.faulty.lost_answers = self.faulty.lost_answers, 0.0
+        lost, self.faulty.lost_responses = self.faulty.lost_responses, 0.0
         self.account = (await self.metadata.accounts.create("alice")).record.account_id
         self.identities = self.metadata.identities
         await self.identities.create(self.account, USER, "bob", BLANK)
         record = msgspec.structs.replace(BLANK, document=ALLOW)
         await self.identities.create(self.account, POLICY, "all", record)
         self.arn = iam.arn(self.account, POLICY, "/", "all")
-        self.faulty.lost_answers = lost
+        self.faulty.lost_responses = lost
         return self
 
     async def numbers(self) -> list[int]:
@@ -140,9 +140,9 @@ class World(Rig):
         return [each.number for each in versions_of(policy.record).newest_first]
 
 
-def run(test: Callable[[World], Awaitable[None]], *, lost_answers: float = 0.0) -> None:
+def run(test: Callable[[World], Awaitable[None]], *, lost_responses: float = 0.0) -> None:
     async def main() -> None:
-        await test(await World(lost_answers=lost_answers).begin())
+        await test(await World(lost_responses=lost_responses).begin())
 
     asyncio.run(main())
 
@@ -188,7 +188,7 @@ def test_versions_made_at_once_all_get_a_number() -> None:
 @pytest.mark.parametrize("seed", range(8))
 def test_lost_answers_make_no_version_twice(seed: int) -> None:
     async def main() -> None:
-        world = await World(seed, lost_answers=0.25).begin()
+        world = await World(seed, lost_responses=0.25).begin()
         identities, account, arn = world.identities, world.account, world.arn
         for number in (2, 3):
             made = await create_version(identities, account, arn, DENY, as_default=True)

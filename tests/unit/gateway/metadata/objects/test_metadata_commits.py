@@ -195,7 +195,7 @@ def test_conditions_of_deletes() -> None:
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 2**32), st.integers(2, 6), st.sampled_from([0.0, 0.3]))
 def test_of_racing_creations_exactly_one_wins(seed: int, writers: int, lost: float) -> None:
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
 
     async def attempt(record: ObjectRecord) -> bool | None:
         try:
@@ -225,7 +225,7 @@ def test_racing_writes_and_deletes_leave_every_group_current_or_queued(
     seed: int, writers: int, lost: float
 ) -> None:
     """Invariant: nothing is leaked, nothing in use is reclaimed, an acknowledged write counted."""
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
 
     async def attempt(number: int) -> bytes | None:
         try:
@@ -602,7 +602,7 @@ def test_one_refused_key_fails_no_other() -> None:
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 2**32), st.sampled_from([0.0, 0.2]))
 def test_batches_racing_with_overwrites_leak_nothing(seed: int, lost: float) -> None:
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
 
     async def overwrite(name: str) -> None:
         with contextlib.suppress(OutcomeUnknown):

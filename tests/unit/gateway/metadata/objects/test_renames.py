@@ -183,7 +183,7 @@ def test_an_inventory_finds_what_was_renamed_behind_its_back(
 def test_whatever_races_an_object_is_never_lost_and_never_under_two_keys(
     seed: int, state: str, lost: float
 ) -> None:
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
     choose = random.Random(seed)
     made: set[bytes] = set()
 
@@ -204,13 +204,13 @@ def test_whatever_races_an_object_is_never_lost_and_never_under_two_keys(
                 await step(metadata)
 
     async def main() -> None:
-        rig.faulty.lost_answers = 0.0
+        rig.faulty.lost_responses = 0.0
         await ready(rig, state)
         for key in "ab":
             made.add((await put(rig, key)).group)
-        rig.faulty.lost_answers = lost
+        rig.faulty.lost_responses = lost
         await asyncio.gather(*(client() for _ in range(4)))
-        rig.faulty.lost_answers = 0.0
+        rig.faulty.lost_responses = 0.0
         space = dict(records(await everything(rig)))
         current = [r.group for key, r in space.items() if key.startswith(keys.OBJECTS)]
         assert len(current) == len(set(current)), "an object is under two keys"

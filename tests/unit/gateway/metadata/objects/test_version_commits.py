@@ -51,10 +51,10 @@ async def set_state(metadata: Metadata, state: str) -> None:
 
 async def ready(rig: Rig, state: str = ENABLED) -> None:
     await rig.ready()
-    lost, rig.faulty.lost_answers = rig.faulty.lost_answers, 0.0
+    lost, rig.faulty.lost_responses = rig.faulty.lost_responses, 0.0
     if state:
         await set_state(rig.metadata, state)
-    rig.faulty.lost_answers = lost
+    rig.faulty.lost_responses = lost
 
 
 async def put(
@@ -455,7 +455,7 @@ def test_deleting_the_current_version_and_the_one_below_it_at_once_ends_both() -
 def test_whatever_races_nothing_acknowledged_is_lost_and_nothing_leaks(
     seed: int, lost: float
 ) -> None:
-    rig = Rig(seed, lost_answers=lost)
+    rig = Rig(seed, lost_responses=lost)
     choose = random.Random(seed)
     elsewhere = [  # versions of another store, some older than what is here
         new_stamp(ENABLED, above=0, now_ns=at, random=rig.randomness.token(16)).version_id
@@ -525,7 +525,7 @@ def test_whatever_races_nothing_acknowledged_is_lost_and_nothing_leaks(
     async def main() -> None:
         await ready(rig, choose.choice(["", ENABLED, SUSPENDED]))
         await asyncio.gather(*(client() for _ in range(4)))
-        rig.faulty.lost_answers = 0.0
+        rig.faulty.lost_responses = 0.0
         entry = await rig.metadata.bucket("bucket", OWNER)
         for (key, version), group in kept.items():
             if (key, version) not in doomed:

@@ -12,7 +12,7 @@ from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
 from gateway.operations.buckets import listen
 from gateway.operations.buckets.listen import BUCKET_SECONDS, EventStream, Listen
-from tests.support.doubles.gateway_app import asked, context_of
+from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
 ALLOW = {
@@ -49,7 +49,7 @@ def test_a_stream_ends_with_the_key_or_the_permission(
         key = (await grants.create_access_key(metadata.identities, account, "u")).record.access_key
         identity = await metadata.identity(key)
         assert identity is not None
-        request = asked(key=None)
+        request = s3_request(key=None)
         request.bucket = bucket
         action = "s3:ListenNotification" if bucket is None else "s3:ListenBucketNotification"
         principal = attach_authorizer(context, request, identity.principal, action)

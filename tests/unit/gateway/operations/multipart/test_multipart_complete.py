@@ -129,15 +129,15 @@ def test_lost_answers_do_not_break_a_completion(run: Run) -> None:
 
     async def scenario(service: Service) -> None:
         for _ in range(12):
-            service.rig.faulty.lost_answers = 0.0
+            service.rig.faulty.lost_responses = 0.0
             upload_id = await service.create()
-            service.rig.faulty.lost_answers = 0.5
+            service.rig.faulty.lost_responses = 0.5
             parts = [
                 (n, await told(partial(service.part, upload_id, n, body)))
                 for n, body in enumerate(BODIES, 1)
             ]
             await told(partial(service.complete, upload_id, parts))
-            service.rig.faulty.lost_answers = 0.0
+            service.rig.faulty.lost_responses = 0.0
             assert await service.body() == b"".join(BODIES)
             assert await service.under(keys.PARTS) == []
 

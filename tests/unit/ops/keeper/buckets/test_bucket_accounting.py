@@ -52,8 +52,8 @@ class SlowAnswers(FaultyMetastore):
 
     async def range(self, request: Range) -> RangeResult:
         result = await super().range(request)
-        await self._dawdle()
-        await self._dawdle()
+        await self._yield_randomly()
+        await self._yield_randomly()
         return result
 
 

@@ -21,7 +21,7 @@ from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import KeyValue, Put, Range, RangeResult, Txn, TxnResult
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
-from tests.support.doubles.replicated_bucket import RULE, Scene, play
+from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket, play
 
 RULES = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_days=1, noncurrent_days=1),))
 
@@ -155,7 +155,7 @@ def test_a_lone_marker_stays_until_it_is_replicated() -> None:
     """Else the other store would keep the object that it deletes."""
     rules = pack_lifecycle((LifecycleRule(id="r", enabled=True, expire_lone_markers=True),))
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         metadata = it.rig.metadata
         entry = await metadata.change_bucket(
             "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=rules)
@@ -171,7 +171,7 @@ def test_a_lone_marker_stays_until_it_is_replicated() -> None:
         assert duty.progress.markers == 0
         it.far.is_down = False
         await it.later(PAUSE_SECONDS[1])
-        assert it.far.told() == [("PUT", "a"), ("DELETE", "a")]
+        assert it.far.methods_and_keys() == [("PUT", "a"), ("DELETE", "a")]
         await _pass(duty)
         assert duty.progress.markers == 1
 
@@ -181,7 +181,7 @@ def test_a_lone_marker_stays_until_it_is_replicated() -> None:
 def test_what_expired_is_not_deleted_in_the_other_store_either() -> None:
     """Not even when what was there before is replicated: an archive keeps for longer."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.rig.metadata.change_bucket(
             "bucket", OWNER, lambda record: msgspec.structs.replace(record, lifecycle=RULES)
         )
@@ -192,9 +192,9 @@ def test_what_expired_is_not_deleted_in_the_other_store_either() -> None:
         await _pass(duty)
         assert duty.progress.expired == 1
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
-        assert it.far.told() == [("PUT", "a")]
+        assert it.far.methods_and_keys() == [("PUT", "a")]
 
     play(scene)
 

@@ -57,17 +57,17 @@ class Case:
     upload_id: bytes
 
     @classmethod
-    async def begin(cls, seed: int = 0, *, lost_answers: float = 0.0) -> "Case":
-        rig = Rig(seed, lost_answers=lost_answers)
+    async def begin(cls, seed: int = 0, *, lost_responses: float = 0.0) -> "Case":
+        rig = Rig(seed, lost_responses=lost_responses)
         await rig.ready()
-        lost, rig.faulty.lost_answers = rig.faulty.lost_answers, 0.0
+        lost, rig.faulty.lost_responses = rig.faulty.lost_responses, 0.0
         bucket = await rig.metadata.bucket("bucket", OWNER)
         upload_id = uploads.new_upload_id(rig.clock.wall_ms, rig.randomness)
         record = UploadRecord(
             upload_id=upload_id, owner="o", initiator="o", created_ms=rig.clock.wall_ms
         )
         await upload_commits.create(rig.metadata, bucket, KEY, record)
-        rig.faulty.lost_answers = lost
+        rig.faulty.lost_responses = lost
         return cls(rig, bucket, upload_id)
 
     @property
@@ -388,7 +388,7 @@ def test_no_interleaving_loses_a_used_blob_or_leaks_a_part(seed: int) -> None:
             return error
 
     async def main() -> None:
-        case = await Case.begin(seed, lost_answers=0.2 if seed % 2 else 0.0)
+        case = await Case.begin(seed, lost_responses=0.2 if seed % 2 else 0.0)
         upload = await case.upload()
         parts = [case.part(number) for number in (1, 1, 2, 3)]
         results = await asyncio.gather(
@@ -397,7 +397,7 @@ def test_no_interleaving_loses_a_used_blob_or_leaks_a_part(seed: int) -> None:
             attempt(case.complete()),
             *([attempt(case.abort())] if seed % 3 == 0 else []),
         )
-        case.rig.faulty.lost_answers = 0.0
+        case.rig.faulty.lost_responses = 0.0
         used = await case.used_blobs()
         garbage = await case.garbage()
         claimed = {

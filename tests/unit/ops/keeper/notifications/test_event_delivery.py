@@ -360,7 +360,7 @@ def test_there_is_an_event_exactly_for_each_change_that_took_place(seed: int) ->
     """Two gateways write and delete one key while answers get lost."""
 
     async def scene() -> None:
-        rig = Rig(seed, lost_answers=0.3)
+        rig = Rig(seed, lost_responses=0.3)
         await rig.ready()
         rule = NotificationRule(
             id="r",
@@ -372,9 +372,9 @@ def test_there_is_an_event_exactly_for_each_change_that_took_place(seed: int) ->
         def notifying(record: BucketRecord) -> BucketRecord:
             return msgspec.structs.replace(record, notifications=pack_notifications((rule,)))
 
-        rig.faulty.lost_answers = 0.0
+        rig.faulty.lost_responses = 0.0
         await rig.metadata.change_bucket("bucket", OWNER, notifying)
-        rig.faulty.lost_answers = 0.3
+        rig.faulty.lost_responses = 0.3
 
         async def gateway() -> None:
             metadata = rig.gateway()

@@ -318,11 +318,11 @@ def test_a_lost_answer_loses_nothing(run: Run, seed: int) -> None:
             rig.faulty, service.store, rig.clock, rig.randomness, lambda: 6
         )
         duty = Lifecycle(rig.metadata, rig.clock, scheme_change)
-        rig.faulty.lost_answers = 0.5
+        rig.faulty.lost_responses = 0.5
         for _ in range(6):
             await whole_pass(duty, service)
             assert await service.body() == BODY
-        rig.faulty.lost_answers = 0
+        rig.faulty.lost_responses = 0
         await whole_pass(duty, service)
         await demand_moved(service, before)
         assert await service.body() == BODY

@@ -23,11 +23,11 @@ from ops.keeper.replication.replicator import REFUSED_SECONDS
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
-from tests.support.doubles.replicated_bucket import RULE, Scene, play
+from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket, play
 
 
 def test_versions_of_a_key_go_in_order_and_only_once() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         made = [await it.put(key) for _ in range(40) for key in ("a", "b")]
         await it.delete("a")
         await it.later()
@@ -46,40 +46,40 @@ def test_versions_of_a_key_go_in_order_and_only_once() -> None:
 
 
 def test_a_store_that_is_down_gets_all_later() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
         for _ in range(5):
             await it.later(PAUSE_SECONDS[1])
         assert await it.status("a") == "PENDING"
-        assert it.headway().failed == 5
+        assert it.progress().failed == 5
         it.far.is_down = False
         await it.later(1)
         assert it.far.taken == []  # not before its pause is over
         await it.later(PAUSE_SECONDS[1])
-        assert it.far.told() == [("PUT", "a")]
+        assert it.far.methods_and_keys() == [("PUT", "a")]
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_what_is_refused_is_marked_and_tried_again_behind_the_others() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         for key in "abc":
             await it.put(key)
         await it.later()
-        assert sorted(it.far.told()) == [("PUT", "b"), ("PUT", "c")]
+        assert sorted(it.far.methods_and_keys()) == [("PUT", "b"), ("PUT", "c")]
         assert await it.status("a") == "FAILED"
         await it.later(1)
-        assert (it.headway().waiting, it.headway().refused) == (0, 1)
+        assert (it.progress().waiting, it.progress().refused) == (0, 1)
         await it.later(REFUSED_SECONDS)
         assert await it.waiting() == 1
         it.far.refused.clear()
         await it.later(10)
         assert len(it.far.taken) == 2
         await it.later(REFUSED_SECONDS)
-        assert it.far.told()[-1] == ("PUT", "a")
+        assert it.far.methods_and_keys()[-1] == ("PUT", "a")
         assert await it.status("a") == "COMPLETED"
         assert await it.waiting() == 0
 
@@ -87,7 +87,7 @@ def test_what_is_refused_is_marked_and_tried_again_behind_the_others() -> None:
 
 
 def test_the_event_of_a_refused_version_tells_the_destination_and_the_reason() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         rule = NotificationRule(
             id="r", kind="Queue", arn=destination_arn("hook"), events=("s3:Replication:*",)
         )
@@ -112,7 +112,7 @@ def test_the_event_of_a_refused_version_tells_the_destination_and_the_reason() -
 
 @pytest.mark.parametrize("server", ["Ostraka", "MinIO"])
 def test_what_was_refused_does_not_come_in_front_of_what_is_newer(server: str) -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.server = server
         it.far.refused.add("a")
         old = await it.put("a")
@@ -130,20 +130,20 @@ def test_what_was_refused_does_not_come_in_front_of_what_is_newer(server: str) -
 
 
 def test_a_change_while_the_version_is_sent_follows_it() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         it.far.before = lambda: it.tag("a")
         await it.later()
         assert await it.status("a") == "PENDING"
         await it.later()
-        assert it.far.told() == [("PUT", "a"), ("PUT?tagging?versionId", "a")]
+        assert it.far.methods_and_keys() == [("PUT", "a"), ("PUT?tagging?versionId", "a")]
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_what_is_amended_before_the_version_is_sent_follows_it() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         names = [f"{number}" for number in range(10)]
         for name in names:
@@ -153,7 +153,7 @@ def test_what_is_amended_before_the_version_is_sent_follows_it() -> None:
         it.far.is_down = False
         await it.later(PAUSE_SECONDS[1])
         for name in names:
-            assert [method for method, key in it.far.told() if key == name] == [
+            assert [method for method, key in it.far.methods_and_keys() if key == name] == [
                 "PUT",
                 "PUT?tagging?versionId",
             ]
@@ -162,7 +162,7 @@ def test_what_is_amended_before_the_version_is_sent_follows_it() -> None:
 
 
 def test_what_is_amended_of_a_refused_version_goes_with_it() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
         it.far.before = lambda: it.tag("a")
@@ -174,7 +174,7 @@ def test_what_is_amended_of_a_refused_version_goes_with_it() -> None:
         it.far.refused.clear()
         await it.tag("a")
         await it.later()
-        assert (it.far.told(), it.far.tags) == ([("PUT", "a")], {"a": "a=b"})
+        assert (it.far.methods_and_keys(), it.far.tags) == ([("PUT", "a")], {"a": "a=b"})
         await it.later(2 * REFUSED_SECONDS)
         assert len(it.far.taken) == 1
         assert await it.status("a") == "COMPLETED"
@@ -186,7 +186,7 @@ def test_what_is_amended_of_a_refused_version_goes_with_it() -> None:
 def test_a_bucket_whose_rules_are_gone_is_not_told_of_any_more() -> None:
     """Alerts would go on."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
         await it.later()
@@ -199,7 +199,7 @@ def test_a_bucket_whose_rules_are_gone_is_not_told_of_any_more() -> None:
 
 
 def test_a_bucket_whose_rules_are_gone_sends_nothing_more() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.configure(None)
         await it.put("b")
@@ -211,11 +211,11 @@ def test_a_bucket_whose_rules_are_gone_sends_nothing_more() -> None:
 
 
 def test_what_changes_its_place_is_sent_where_a_rule_is_for_what_was_there() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         made = {name: [await it.put(name) for _ in range(2)] for name in "abcd"}
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.duty.work()
         await it.put("a")
         entry = await it.rig.metadata.bucket("bucket", OWNER)
@@ -229,7 +229,7 @@ def test_what_changes_its_place_is_sent_where_a_rule_is_for_what_was_there() -> 
 
 @pytest.mark.parametrize("rule", [None, msgspec.structs.replace(RULE, prefix="other")])
 def test_what_no_rule_asks_for_any_more_does_not_stay_pending(rule: ReplicationRule | None) -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.configure(rule)
         await it.later()
@@ -240,7 +240,7 @@ def test_what_no_rule_asks_for_any_more_does_not_stay_pending(rule: ReplicationR
 
 
 def test_what_was_refused_is_tried_again_however_much_is_new() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
         await it.later()
@@ -248,13 +248,13 @@ def test_what_was_refused_is_tried_again_however_much_is_new() -> None:
         it.rig.clock.wall_ms += int(REFUSED_SECONDS * 1000) + 1
         await it.put("b")
         await it.duty.work()
-        assert sorted(it.far.told()) == [("PUT", "a"), ("PUT", "b")]
+        assert sorted(it.far.methods_and_keys()) == [("PUT", "a"), ("PUT", "b")]
 
     play(scene)
 
 
 def test_a_bucket_may_be_deleted_while_it_is_replicated() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         made = await it.put("a")
 
         async def delete() -> None:
@@ -271,7 +271,7 @@ def test_a_bucket_may_be_deleted_while_it_is_replicated() -> None:
 
 
 def test_a_bucket_that_was_made_again_is_told_of() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         old, entry = await it.put("a"), await it.rig.metadata.bucket("bucket", OWNER)
         await it.later()
@@ -286,20 +286,20 @@ def test_a_bucket_that_was_made_again_is_told_of() -> None:
         await it.later(PAUSE_SECONDS[1])
         await it.rig.memory.txn(Txn((), tuple(Put(kv.key, kv.value) for kv in left)))
         await it.later()
-        assert it.headway().waiting == 1
+        assert it.progress().waiting == 1
 
     play(scene)
 
 
 def test_what_cannot_be_read_or_taken_now_holds_up_no_other() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         names = [f"{number:02}" for number in range(40)]
         it.far.failing = set(names[30:])
         for name in names:
             await it.put(name)
         for _ in range(4):
             await it.later(PAUSE_SECONDS[1])
-        assert sorted(key for _, key in it.far.told()) == names[:30]
+        assert sorted(key for _, key in it.far.methods_and_keys()) == names[:30]
         assert await it.waiting() == 10
         it.far.failing.clear()
         await it.later(PAUSE_SECONDS[1])
@@ -309,7 +309,7 @@ def test_what_cannot_be_read_or_taken_now_holds_up_no_other() -> None:
 
 
 def test_however_many_never_go_the_others_do() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         names = [f"{number:03}" for number in range(3 * replication.ROUND_VERSIONS)]
         stuck, others = names[: -replication.ROUND_VERSIONS], names[-replication.ROUND_VERSIONS :]
         it.far.failing = set(stuck)
@@ -317,7 +317,7 @@ def test_however_many_never_go_the_others_do() -> None:
             await it.put(name)
         for _ in stuck:
             await it.later(PAUSE_SECONDS[1])
-        assert sorted(key for _, key in it.far.told()) == others
+        assert sorted(key for _, key in it.far.methods_and_keys()) == others
         it.far.failing.clear()
         await it.later(PAUSE_SECONDS[1])
         assert await it.waiting() == 0
@@ -340,8 +340,8 @@ def test_however_many_never_go_the_others_do() -> None:
     ],
 )
 def test_what_is_wrong_with_every_version_refuses_none(status: int, code: str, told: str) -> None:
-    async def scene(it: Scene) -> None:
-        it.far.answer = RemoteAnswer(status, {}, f"<Error><Code>{code}</Code></Error>".encode())
+    async def scene(it: ReplicatedBucket) -> None:
+        it.far.response = RemoteAnswer(status, {}, f"<Error><Code>{code}</Code></Error>".encode())
         await it.put("a")
         await it.later()
         assert await it.status("a") == told
@@ -361,11 +361,11 @@ def test_what_answers_in_place_of_the_store_takes_and_refuses_nothing(
 ) -> None:
     """A proxy's page: it says something of the version only where it says that it is too large."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.put("marked")
         await it.delete("marked")
-        it.far.answer = RemoteAnswer(status, {"server": "proxy"}, b"<html>Back soon</html>")
+        it.far.response = RemoteAnswer(status, {"server": "proxy"}, b"<html>Back soon</html>")
         await it.later()
         assert await it.status("a") == told
         assert await it.waiting() == 3
@@ -389,7 +389,7 @@ def test_a_change_of_what_cannot_be_looked_at_is_told_all_the_same(
 ) -> None:
     """Only that answer says whether it was deleted there, or may not be seen."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
         await it.tag("a")
@@ -406,7 +406,7 @@ def test_a_change_of_what_cannot_be_looked_at_is_told_all_the_same(
 def test_what_was_there_after_all_is_told_what_changed_since() -> None:
     """The answer to the first try was lost, the second one was refused."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
         await it.later()
@@ -418,27 +418,27 @@ def test_what_was_there_after_all_is_told_what_changed_since() -> None:
         it.far.refused.clear()
         it.far.known.add("a")
         await it.later(2 * REFUSED_SECONDS)
-        assert it.far.told() == [("PUT?tagging?versionId", "a")]
+        assert it.far.methods_and_keys() == [("PUT?tagging?versionId", "a")]
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_an_upload_that_a_keeper_left_behind_is_ended() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         every = Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS))
         (kv,) = (await it.rig.memory.range(every)).kvs
         task = msgspec.structs.replace(decode(ReplicationTask, kv.value), upload_id="x")
         await it.rig.memory.txn(Txn((), (Put(kv.key, encode(task)),)))
         await it.later()
-        assert it.far.told() == [("DELETE?uploadId", "a"), ("PUT", "a")]
+        assert it.far.methods_and_keys() == [("DELETE?uploadId", "a"), ("PUT", "a")]
 
     play(scene)
 
 
 def test_a_damaged_version_is_refused_unless_it_was_stored_anew_or_deleted() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         def failing(meanwhile: Callable[[], Awaitable[Any]]) -> Callable[[], Awaitable[None]]:
             async def fail() -> None:
                 await meanwhile()
@@ -469,7 +469,7 @@ def test_a_damaged_version_is_refused_unless_it_was_stored_anew_or_deleted() -> 
 
 
 def test_only_what_a_rule_asks_for_is_queued() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(msgspec.structs.replace(RULE, prefix="p/", replicates_markers=False))
         await it.put("a")
         await it.put("p/a")
@@ -487,7 +487,7 @@ def test_only_what_a_rule_asks_for_is_queued() -> None:
 def test_too_many_are_put_off_and_found_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replication, "WAITING_MAX", 150)
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         names = [f"{number:03}" for number in range(220)]
         for name in names:
@@ -496,25 +496,25 @@ def test_too_many_are_put_off_and_found_again(monkeypatch: pytest.MonkeyPatch) -
         assert await it.waiting() < 220
         it.far.is_down = False
         await it.later(PAUSE_SECONDS[1])
-        assert sorted({key for _, key in it.far.told()}) == names
+        assert sorted({key for _, key in it.far.methods_and_keys()}) == names
         assert {await it.status(name) for name in names} == {"COMPLETED"}
 
     play(scene)
 
 
 def test_what_was_there_before_is_sent_where_a_rule_is_for_it() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         for _ in range(3):
             await it.put("a")
         await it.configure(RULE)
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
         assert it.far.taken == []
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
-        assert it.far.told().count(("PUT", "a")) == 3
+        assert it.far.methods_and_keys().count(("PUT", "a")) == 3
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
@@ -525,25 +525,25 @@ def test_a_retention_that_the_other_bucket_gave_stays(has_lock: bool) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, object_lock=has_lock)
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.kept = {MODE: "GOVERNANCE", UNTIL: "2099-01-01T00:00:00.000Z"}
         await it.configure(None)
         await it.put("a")
         await it.rig.metadata.change_bucket("bucket", OWNER, change)
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
         if not has_lock:  # else it might have been given here, and ended since
             await it.tag("a")
             await it.later()
-        assert ("PUT", "a") in it.far.told()
-        assert ("PUT?retention?versionId", "a") not in it.far.told()
+        assert ("PUT", "a") in it.far.methods_and_keys()
+        assert ("PUT?retention?versionId", "a") not in it.far.methods_and_keys()
 
     play(scene)
 
 
 def test_what_was_put_under_a_master_key_before_it_left_is_not_sent() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
         await it.later()
@@ -562,51 +562,51 @@ def test_what_was_put_under_a_master_key_before_it_left_is_not_sent() -> None:
 def test_what_was_deleted_before_does_not_come_behind_its_marker() -> None:
     """Alone a marker may be ended there, and the object would be there again."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         for _ in range(2):
             await it.put("a")
         await it.delete("a")
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
-        assert it.far.told() == [("PUT", "a"), ("DELETE", "a"), ("PUT", "a")]
+        assert it.far.methods_and_keys() == [("PUT", "a"), ("DELETE", "a"), ("PUT", "a")]
 
     play(scene)
 
 
 def test_a_store_behind_a_proxy_that_hides_its_name_gets_every_version() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.server, it.far.kept = "nginx", {REPLICA_HEADER: "known"}
         await it.configure(None)
         for _ in range(3):
             await it.put("a")
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
-        assert it.far.told().count(("PUT", "a")) == 3
+        assert it.far.methods_and_keys().count(("PUT", "a")) == 3
 
     play(scene)
 
 
 def test_what_was_amended_while_no_rule_asked_for_it_is_sent_where_one_is_for_it() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
         await it.configure(None)
         await it.tag("a")
         it.far.known.add("a")
         await it.configure(msgspec.structs.replace(RULE, existing=True))
-        await it.look_for_existing()
+        await it.start_backfill()
         await it.later()
-        assert ("PUT?tagging?versionId", "a") in it.far.told()
+        assert ("PUT?tagging?versionId", "a") in it.far.methods_and_keys()
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_a_store_that_is_another_accounts_now_gets_nothing_more() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.rig.metadata.remotes.create(
             "far", "http://far", "AKIA", "secret", account_id="9" * 12, replace=True

@@ -12,14 +12,14 @@ from ops.keeper.replication.replicator import REFUSED_SECONDS
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
-from tests.support.doubles.replicated_bucket import RULE, Scene, play
+from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket, play
 
 OTHER = msgspec.structs.replace(RULE, id="other", arn="arn:aws:s3:::other/copies", priority=2)
 EXISTING = msgspec.structs.replace(OTHER, existing=True)
 
 
 def test_a_destination_that_is_away_holds_up_no_other() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.is_down = True
         made = [await it.put("a") for _ in range(3)]
@@ -27,7 +27,7 @@ def test_a_destination_that_is_away_holds_up_no_other() -> None:
         in_order = [version_text(each.version_id) for each in made]
         assert [version for _, _, version in it.far.taken] == in_order
         assert await it.status("a") == "PENDING"
-        assert (it.headway().waiting, it.headway(OTHER).waiting) == (0, 3)
+        assert (it.progress().waiting, it.progress(OTHER).waiting) == (0, 3)
         it.other.is_down = False
         await it.later(PAUSE_SECONDS[1])
         assert [version for _, _, version in it.other.taken] == in_order
@@ -39,14 +39,14 @@ def test_a_destination_that_is_away_holds_up_no_other() -> None:
 
 
 def test_what_one_destination_refuses_has_failed_until_it_takes_it() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.refused.add("a")
         await it.put("a")
         await it.put("b")
         await it.later()
         assert (await it.status("a"), await it.status("b")) == ("FAILED", "COMPLETED")
-        assert sorted(it.far.told()) == [("PUT", "a"), ("PUT", "b")]
+        assert sorted(it.far.methods_and_keys()) == [("PUT", "a"), ("PUT", "b")]
         it.other.refused.clear()
         await it.later(2 * REFUSED_SECONDS)
         assert await it.status("a") == "COMPLETED"
@@ -56,7 +56,7 @@ def test_what_one_destination_refuses_has_failed_until_it_takes_it() -> None:
 
 
 def test_changes_go_to_each_destination_in_its_order() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.is_down = True
         await it.put("a")
@@ -67,34 +67,34 @@ def test_changes_go_to_each_destination_in_its_order() -> None:
         it.other.is_down = False
         await it.later(PAUSE_SECONDS[1])
         expected = [("PUT", "a"), ("PUT?tagging?versionId", "a")]
-        assert it.far.told() == it.other.told() == expected
+        assert it.far.methods_and_keys() == it.other.methods_and_keys() == expected
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_only_the_destinations_whose_rules_ask_for_it_get_a_version() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, msgspec.structs.replace(OTHER, prefix="p/"))
         await it.put("a")
         await it.put("p/a")
         await it.later()
-        assert sorted(it.far.told()) == [("PUT", "a"), ("PUT", "p/a")]
-        assert it.other.told() == [("PUT", "p/a")]
+        assert sorted(it.far.methods_and_keys()) == [("PUT", "a"), ("PUT", "p/a")]
+        assert it.other.methods_and_keys() == [("PUT", "p/a")]
 
     play(scene)
 
 
 def test_a_destination_that_is_added_gets_what_was_there_and_the_first_nothing_again() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         for _ in range(3):
             await it.put("a")
         await it.later()
         await it.configure(msgspec.structs.replace(RULE, existing=True), EXISTING)
-        await it.look_for_existing()
-        await it.look_for_existing(OTHER)
+        await it.start_backfill()
+        await it.start_backfill(OTHER)
         await it.later()
-        assert (len(it.far.taken), it.other.told().count(("PUT", "a"))) == (3, 3)
+        assert (len(it.far.taken), it.other.methods_and_keys().count(("PUT", "a"))) == (3, 3)
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
@@ -103,18 +103,21 @@ def test_a_destination_that_is_added_gets_what_was_there_and_the_first_nothing_a
 def test_what_is_amended_while_it_is_sent_late_is_sent_again() -> None:
     """The record did not say yet that it is for that destination, so the change was not queued for it."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
         await it.configure(RULE, EXISTING)
-        await it.look_for_existing(OTHER)
+        await it.start_backfill(OTHER)
         it.other.server = "MinIO"  # of which the bucket is looked through once only
         while not await it.waiting():
             await it.duty.work()
         it.other.before = lambda: it.tag("a")
         await it.later()
-        assert (it.other.told(), it.other.tags) == ([("PUT", "a"), ("PUT", "a")], {"a": "a=b"})
-        assert it.far.told() == [("PUT", "a"), ("PUT?tagging?versionId", "a")]
+        assert (it.other.methods_and_keys(), it.other.tags) == (
+            [("PUT", "a"), ("PUT", "a")],
+            {"a": "a=b"},
+        )
+        assert it.far.methods_and_keys() == [("PUT", "a"), ("PUT?tagging?versionId", "a")]
         assert await it.status("a") == "COMPLETED"
         assert await it.waiting() == 0
 
@@ -123,7 +126,7 @@ def test_what_is_amended_while_it_is_sent_late_is_sent_again() -> None:
 
 @pytest.mark.parametrize("is_refused", [False, True])
 def test_a_destination_that_is_taken_out_is_waited_for_no_more(is_refused: bool) -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(RULE, OTHER)
         it.other.is_down = not is_refused
         it.other.refused.add("a")
@@ -138,7 +141,7 @@ def test_a_destination_that_is_taken_out_is_waited_for_no_more(is_refused: bool)
     play(scene)
 
 
-async def make_earlier(it: Scene) -> None:
+async def make_earlier(it: ReplicatedBucket) -> None:
     """What is stored as it was when buckets had one destination: neither records nor keys name it."""
     queues = await it.rig.memory.range(Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS)))
     objects = await it.rig.memory.range(Range(keys.OBJECTS, prefix_end(keys.OBJECTS)))
@@ -153,7 +156,7 @@ async def make_earlier(it: Scene) -> None:
 
 
 def test_what_was_queued_for_the_only_destination_goes_there_in_order() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("refused")
         await it.put("refused")
         await it.later()
@@ -164,7 +167,7 @@ def test_what_was_queued_for_the_only_destination_goes_there_in_order() -> None:
         sent = [version for _, _, version in it.far.taken]
         assert sent == [version_text(each.version_id) for each in made]
         assert (await it.status("a"), await it.status("refused")) == ("COMPLETED", "FAILED")
-        assert it.headway().refused == 1
+        assert it.progress().refused == 1
         it.far.refused.clear()
         await it.later(2 * REFUSED_SECONDS)
         assert await it.status("refused") == "COMPLETED"
@@ -174,13 +177,13 @@ def test_what_was_queued_for_the_only_destination_goes_there_in_order() -> None:
 
 
 def test_nothing_else_of_a_bucket_is_sent_before_what_is_in_no_queue() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
         await it.later()
         await make_earlier(it)
         await it.put("b")
-        await it.look_for_existing()
+        await it.start_backfill()
         entry = await it.rig.metadata.bucket("bucket", OWNER)
         first = keys.replications_of(entry.bucket_id)
         assert await queues_waited_for(it.rig.memory) == [first]
@@ -189,38 +192,38 @@ def test_nothing_else_of_a_bucket_is_sent_before_what_is_in_no_queue() -> None:
 
 
 def test_what_was_sent_to_the_only_destination_is_known_to_be_there() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
         await make_earlier(it)
         rule = msgspec.structs.replace(RULE, existing=True)
         await it.configure(rule, EXISTING, earlier=RULE.destination)
-        await it.look_for_existing()
-        await it.look_for_existing(OTHER)
+        await it.start_backfill()
+        await it.start_backfill(OTHER)
         await it.later()
-        assert (len(it.far.taken), it.other.told().count(("PUT", "a"))) == (1, 1)
+        assert (len(it.far.taken), it.other.methods_and_keys().count(("PUT", "a"))) == (1, 1)
         await it.tag("a")
         await it.later()
-        assert it.far.told()[1:] == [("PUT?tagging?versionId", "a")]
+        assert it.far.methods_and_keys()[1:] == [("PUT?tagging?versionId", "a")]
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_what_was_queued_for_a_destination_that_was_replaced_goes_to_the_new_one() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await make_earlier(it)
         await it.configure(OTHER, earlier=RULE.destination)
         await it.later()
-        assert (it.far.told(), it.other.told()) == ([], [("PUT", "a")])
+        assert (it.far.methods_and_keys(), it.other.methods_and_keys()) == ([], [("PUT", "a")])
         assert await it.status("a") == "COMPLETED"
 
     play(scene)
 
 
 def test_what_was_queued_and_is_not_asked_for_any_more_is_forgotten() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await make_earlier(it)
         await it.configure(None)
@@ -231,7 +234,7 @@ def test_what_was_queued_and_is_not_asked_for_any_more_is_forgotten() -> None:
 
 
 def test_a_search_for_what_was_there_goes_on_where_it_was() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         for name in "abc":
             await it.put(name)
@@ -241,7 +244,10 @@ def test_a_search_for_what_was_there_goes_on_where_it_was() -> None:
         key = keys.existing(keys.replications_of(entry.bucket_id))
         await it.rig.memory.txn(Txn((), (Put(key, encode(begun)),)))
         await it.later()
-        assert [key for method, key in sorted(it.far.told()) if method == "PUT"] == ["b", "c"]
+        assert [key for method, key in sorted(it.far.methods_and_keys()) if method == "PUT"] == [
+            "b",
+            "c",
+        ]
         left = await it.rig.memory.range(Range(keys.EXISTING, prefix_end(keys.EXISTING)))
         assert left.kvs == ()
 

@@ -14,12 +14,12 @@ from ops.keeper.replication import replicator as replication
 from ops.keeper.target_workers import PAUSE_SECONDS
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from tests.support.doubles.metadata_doubles import OWNER
-from tests.support.doubles.replicated_bucket import RULE, Scene, play
+from tests.support.doubles.replicated_bucket import RULE, ReplicatedBucket, play
 
 DAMAGED = b"\xff"
 
 
-async def queued(it: Scene) -> list[bytes]:
+async def queued(it: ReplicatedBucket) -> list[bytes]:
     """The keys of what waits."""
     every = Range(keys.REPLICATIONS, prefix_end(keys.REPLICATIONS))
     return [kv.key for kv in (await it.rig.memory.range(every)).kvs]
@@ -29,14 +29,14 @@ async def queued(it: Scene) -> list[bytes]:
 def test_what_waits_and_cannot_be_read_is_looked_for_in_the_bucket(damaged: list[int]) -> None:
     """One such record ended each round of its queue, for good."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         for key in "abc":
             await it.put(key)
         waiting = await queued(it)
         harm = tuple(Put(waiting[number], DAMAGED) for number in damaged)
         await it.rig.memory.txn(Txn((), harm))
         await it.later()
-        assert sorted(it.far.told()) == [("PUT", "a"), ("PUT", "b"), ("PUT", "c")]
+        assert sorted(it.far.methods_and_keys()) == [("PUT", "a"), ("PUT", "b"), ("PUT", "c")]
         assert {await it.status(key) for key in "abc"} == {"COMPLETED"}
         assert await it.waiting() == 0
 
@@ -44,7 +44,7 @@ def test_what_waits_and_cannot_be_read_is_looked_for_in_the_bucket(damaged: list
 
 
 def test_what_was_there_before_is_looked_for_anew_when_nobody_can_read_how_far_that_was() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         await it.put("a")
         await it.configure(msgspec.structs.replace(RULE, existing=True))
@@ -52,13 +52,13 @@ def test_what_was_there_before_is_looked_for_anew_when_nobody_can_read_how_far_t
         queue = keys.replication_queue(entry.bucket_id, destination_id(RULE.destination))
         await it.rig.memory.txn(Txn((), (Put(keys.existing(queue), DAMAGED),)))
         await it.later()
-        assert it.far.told() == [("PUT", "a")]
+        assert it.far.methods_and_keys() == [("PUT", "a")]
 
     play(scene)
 
 
 def test_what_cannot_be_read_of_a_deleted_bucket_goes() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         await it.put("a")
         (key,) = await queued(it)
@@ -78,16 +78,16 @@ def test_what_cannot_be_read_of_a_deleted_bucket_goes() -> None:
 def test_a_version_that_never_goes_does_not_hold_up_what_was_there_before() -> None:
     """Its drives are away, say: nothing older was queued any more."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.configure(None)
         await it.put("old")
         await it.configure(msgspec.structs.replace(RULE, existing=True))
         it.far.failing.add("stuck")
         await it.put("stuck")
-        await it.look_for_existing()
+        await it.start_backfill()
         for _ in range(3):
             await it.later(PAUSE_SECONDS[1])
-        assert it.far.told() == [("PUT", "old")]
+        assert it.far.methods_and_keys() == [("PUT", "old")]
 
     play(scene)
 
@@ -95,7 +95,7 @@ def test_a_version_that_never_goes_does_not_hold_up_what_was_there_before() -> N
 def test_a_condition_that_nobody_made_and_fails_refuses_the_version() -> None:
     """A proxy may answer so. It ended the round of every destination."""
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         await it.put("a")
         await it.later()
         await it.tag("a")
@@ -107,7 +107,7 @@ def test_a_condition_that_nobody_made_and_fails_refuses_the_version() -> None:
 
 
 def test_however_many_never_went_they_are_forgotten_when_nobody_asks_for_them() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         names = [f"{number:03}" for number in range(3 * replication.ROUND_VERSIONS)]
         it.far.failing = set(names)
         for name in names:
@@ -122,7 +122,7 @@ def test_however_many_never_went_they_are_forgotten_when_nobody_asks_for_them() 
 
 
 def test_what_was_refused_by_a_clock_that_was_ahead_is_tried_again() -> None:
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.refused.add("a")
         await it.put("a")
         it.rig.clock.wall_ms += 30 * 86_400_000
@@ -142,7 +142,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
     """A huge object did, until all of it was there."""
     monkeypatch.setattr(replication, "LONG_SECONDS", 0.01)
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         begun, is_there = asyncio.Event(), asyncio.Event()
 
         async def take_long() -> None:
@@ -162,7 +162,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
                 made.append(await it.put("huge"))
                 while await it.status(name) != "COMPLETED":
                     await it.duty.work()
-        assert "huge" not in {key for _, key in it.far.told()}
+        assert "huge" not in {key for _, key in it.far.methods_and_keys()}
         is_there.set()
         async with asyncio.timeout(10):
             while await it.waiting():
@@ -177,7 +177,7 @@ def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.M
     """After an outage of it thousands had as many connections, and bodies in memory."""
     monkeypatch.setattr(replication, "ROUNDS_OF_STORE", 3)
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         under_way = most = 0
         ask = it.far.ask
 
@@ -219,7 +219,7 @@ def test_what_is_queued_beyond_the_most_is_put_off_however_much_came_in_a_pause(
     monkeypatch.setattr(replication, "WAITING_MAX", 10)
     monkeypatch.setattr(replication, "_PUT_OFF_AT_ONCE", 5)
 
-    async def scene(it: Scene) -> None:
+    async def scene(it: ReplicatedBucket) -> None:
         it.far.is_down = True
         for number in range(40):
             await it.put(f"{number}")

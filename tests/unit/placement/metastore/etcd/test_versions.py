@@ -9,7 +9,7 @@ import pytest
 
 from ops.store.clients import _warn_of_etcd
 from placement.metastore.etcd.versions import fault_of, forgets_when_killed
-from tests.support.local_cluster import read_the_log_again
+from tests.support.local_cluster import force_log_replay
 
 
 @pytest.mark.parametrize(
@@ -46,12 +46,12 @@ def test_a_log_that_was_cut_short_is_not_read_again(tmp_path: Path) -> None:
     database.touch()
     snapshot = folder / "0000000000000002-00000000000186a1.snap"
     snapshot.touch()
-    read_the_log_again(tmp_path)
+    force_log_replay(tmp_path)
     assert database.exists()
     snapshot.unlink()
-    read_the_log_again(tmp_path)
+    force_log_replay(tmp_path)
     assert not database.exists()
-    read_the_log_again(tmp_path / "new")
+    force_log_replay(tmp_path / "new")
 
 
 def test_a_keeper_says_so(caplog: pytest.LogCaptureFixture) -> None:
