@@ -54,6 +54,7 @@ rootCredentials:
   existingSecret: ""
 
 clusterKey:
+  # This applies only in mode `cluster`; in mode `single`, the key is on the metadata volume.
   # Secret with the key `cluster.key`: 32 random bytes that encrypt stored secrets and authenticate
   # the processes to each other. If empty, a key is generated at the first install and kept across
   # upgrades and after uninstall. Back it up, because the accounts' secrets are lost without it.

@@ -26,7 +26,7 @@
   {{- end -}}
   {{- $members := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-etcd" (include "ostraka.fullname" .)) -}}
   {{- if and $v.etcd.bundled $members (lt (int $v.etcd.replicas) (int (dig "spec" "replicas" 0 $members))) -}}
-    {{- fail (printf "etcd.replicas is %d, but %d members are running. Remove a member from the etcd cluster before you remove its pod; see ops/docs/kubernetes.md" (int $v.etcd.replicas) (int $members.spec.replicas)) -}}
+    {{- fail (printf "etcd.replicas is %d, but %d members are running. Remove a member from the etcd cluster before you remove its pod; see ops/docs/kubernetes.md#remove-etcd-members" (int $v.etcd.replicas) (int $members.spec.replicas)) -}}
   {{- end -}}
   {{- if and $v.etcd.bundled (not $v.etcd.tls.enabled) (contains "/etc/etcd/tls" (toJson $members)) -}}
     {{- fail "etcd.tls.enabled is off, but etcd runs with TLS. Members with and without TLS cannot connect to each other, so keep etcd.tls.enabled on" -}}
