@@ -120,7 +120,7 @@ def test_a_status_timeout_does_not_abort_a_slow_defragmentation(etcd_cluster):
                 defragmenting = asyncio.ensure_future(etcd.maintenance.defragment(status.address))
                 assert not (await etcd.maintenance.statuses(0.1))[0].reachable
             finally:
-                etcd_cluster.members[0].go_on()
+                etcd_cluster.members[0].resume()
             await defragmenting
         finally:
             await etcd.close()
