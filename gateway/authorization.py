@@ -358,7 +358,7 @@ def access_denied() -> S3Error:
 
 def with_authorizer(principal: Principal, authorizer: RequestAuthorizer) -> Principal:
     """Return a copy of the principal that carries this authorizer and is off the fast path."""
-    return msgspec.structs.replace(principal, admission=authorizer, fast_path_account="")
+    return msgspec.structs.replace(principal, authorizer=authorizer, fast_path_account="")
 
 
 def attach_authorizer(
