@@ -21,7 +21,7 @@ from placement.ids import BlobId, DriveId
 Buffer = bytes | bytearray | memoryview
 
 CHECKSUM_SIZE_BYTES = 8
-SNAPSHOT_MARK = b"metadata"
+SNAPSHOT_ID_SUFFIX = b"metadata"
 """How the ids of blobs end that hold the copy of the metadata: so an index finds them without their
 envelopes."""
 SEGMENT_SHARD_SIZE_BYTES_MAX = 128 << 10
@@ -106,7 +106,7 @@ class ShardInfo(msgspec.Struct, frozen=True, gc=False):
     age_seconds: float
 
 
-Holder = tuple[DriveId, int]
+ShardHolder = tuple[DriveId, int]
 """A drive that has a shard of some blob, and the shard's index."""
 
 
@@ -146,13 +146,13 @@ class DriveReport(msgspec.Struct, frozen=True, gc=False):
     reason: str = ""
     busy: float = 0.0
     """Reads under way there, on the average of about a second."""
-    mended: str = ""
+    repairs: str = msgspec.field(default="", name="mended")
     """What was damaged there and was written anew, since its node began."""
     device: int = 0
     """Of its machine, on which it lies: drives of one device break together. 0: nobody knows."""
 
 
-class NodePort(Protocol):
+class NodeInterface(Protocol):
     """One node. Methods raise `PeerUnavailable` when the node cannot be reached or is late.
 
     Outcomes are in the order of the request.
@@ -190,7 +190,7 @@ class NodePort(Protocol):
         """For each blob all its shards on any drive of the node (envelope left empty)."""
         ...
 
-    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
         """Of the same shards only where they are: this costs a node a small part of that work."""
         ...
 

@@ -14,25 +14,30 @@ from placement.ids import BlobId, DriveId, Slot
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.cpu_pressure import CpuPressure, RunQueueDelay
 from placement.runtime.yielding import Yielding
-from storage_node.drive.committer import Committer, Part, Ticket, awaited_ticket
-from storage_node.drive.drive import Drive, LogFloor, Run
+from storage_node.drive.committer import (
+    Committer,
+    PendingRecord,
+    WriteTicket,
+    make_awaitable_ticket,
+)
+from storage_node.drive.drive import Drive, LogFloor, NodeRun
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.shard_verification import verify_shard
-from storage_node.drive.staging import Stager
+from storage_node.drive.staging import ShardStager
 from storage_node.drive.supervisor import DriveConfig, DriveSupervisor, NodeConfig, OnAdopted
 from storage_node.fencing import FencingTerms
 from storage_node.formats.segment_record import (
-    EVERY_PLACE,
+    ALL_EARLIER_RECORDS,
     NO_PAYLOAD_CHECKSUM,
     RecordKind,
+    parse_shard_key,
     record_size_bytes,
     shard_key,
-    shard_of,
 )
 from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
-from storage_node.index.blob_lookup import BLOBS_AT_ONCE, Rows, bounds_of
-from storage_node.index.index import Entry, IndexDamaged, decode_entry
-from storage_node.index.shard_location import NotTheShard
+from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX, IndexRows, encode_key_ranges
+from storage_node.index.index import IndexDamaged, IndexEntry, decode_entry
+from storage_node.index.shard_location import ShardMismatch
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
     Buffer,
@@ -47,7 +52,7 @@ from storage_node.interface import (
 )
 from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher, open_flusher
-from storage_node.io.flush_deadlines import FlushWatch, Patience
+from storage_node.io.flush_deadlines import DiskTimeouts, FlushWatchdog
 from storage_node.io.offload import Offload, ThreadOffload
 
 log = logging.getLogger("ostraka.node")
@@ -55,8 +60,8 @@ log = logging.getLogger("ostraka.node")
 T = TypeVar("T")
 
 LIST_LIMIT_MAX = 1000
-ENVELOPES_AT_ONCE = 32
-DELETES_AT_ONCE = 16
+ENVELOPE_BATCH_SIZE = 32
+DELETE_BATCH_SIZE = 16
 """Some 0.7 ms of the loop's time, in which clients wait."""
 LOOKUP_BLOBS_MIN = 4
 """Fewer blobs are looked for in the loop's thread: that is shorter than a hop to another."""
@@ -81,7 +86,7 @@ class Node:
         offload: Offload,
         boot_id: str,
         on_adopted: OnAdopted | None,
-        patience: Patience | None,
+        timeouts: DiskTimeouts | None,
         cpu_pressure: CpuPressure,
         keeps_log: bool,
     ) -> None:
@@ -91,13 +96,13 @@ class Node:
         self._clock = clock
         self._flusher = flusher
         self._offload = offload
-        patience = patience or Patience()
-        stalls = FlushWatch(patience)
+        timeouts = timeouts or DiskTimeouts()
+        stalls = FlushWatchdog(timeouts)
         self._committer = Committer(flusher, stalls, cpu_pressure=cpu_pressure)
         self._terms = FencingTerms()
-        run = Run(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
-        self._stager = Stager(files, flusher, stalls, self._committer, run)
-        self._care = DriveSupervisor(
+        run = NodeRun(int.from_bytes(randomness.token(4), "little") | 1, clock.monotonic())
+        self._stager = ShardStager(files, flusher, stalls, self._committer, run)
+        self._supervisor = DriveSupervisor(
             config,
             files,
             clock,
@@ -106,12 +111,12 @@ class Node:
             committer=self._committer,
             boot_id=boot_id,
             run=run,
-            call_seconds=patience.call_seconds,
+            call_seconds=timeouts.call_seconds,
             on_adopted=on_adopted,
             on_dropped=self._stager.drop_drive,
             log_floor=self.log_floor,
         )
-        self._drives: dict[DriveId, Drive] = self._care.drives
+        self._drives: dict[DriveId, Drive] = self._supervisor.drives
         self.leaving: frozenset[DriveId] = frozenset()
         """Drives that are being emptied: the log of the metadata does without them."""
         self.yielding = Yielding(clock, cpu_pressure)
@@ -129,16 +134,16 @@ class Node:
         offload: Offload | None = None,
         boot_id: str | None = None,
         on_adopted: OnAdopted | None = None,
-        tended: bool = True,
-        patience: Patience | None = None,
+        runs_maintenance: bool = True,
+        timeouts: DiskTimeouts | None = None,
         cpu_pressure: CpuPressure | None = None,
         keeps_log: bool = False,
     ) -> "Node":
         """Open every drive that is there. Raises DriveRefused for one that must not be used.
 
         `on_adopted(slot, old, new)` is awaited when a folder got a new identity in the place of a
-        known one. `keeps_log`: the drives hold the log of the metadata. Without `tended` no
-        background care runs: call `tend()` yourself (tests).
+        known one. `keeps_log`: the drives hold the log of the metadata. Without `runs_maintenance` no
+        background care runs: call `run_maintenance()` yourself (tests).
         """
         threads = max(OFFLOAD_THREADS, DRIVE_THREADS * len(config.drives))
         node = cls(
@@ -150,49 +155,49 @@ class Node:
             offload=ThreadOffload(threads) if offload is None else offload,
             boot_id=read_boot_id() if boot_id is None else boot_id,
             on_adopted=on_adopted,
-            patience=patience,
+            timeouts=timeouts,
             cpu_pressure=RunQueueDelay() if cpu_pressure is None else cpu_pressure,
             keeps_log=keeps_log,
         )
         try:
-            await node._care.open()
+            await node._supervisor.open()
         except BaseException:
             await node.close()
             raise
-        if tended:
-            node._care.start()
+        if runs_maintenance:
+            node._supervisor.start()
         return node
 
-    async def take(self, config: DriveConfig) -> str:
+    async def add_drive(self, config: DriveConfig) -> str:
         """Use one drive more; why it cannot be used, or ""."""
-        return await self._care.take(config)
+        return await self._supervisor.add_drive(config)
 
-    async def release(self, slot: Slot) -> None:
+    async def remove_drive(self, slot: Slot) -> None:
         """Use the drive of that slot no longer: it may be pulled out."""
-        await self._care.release(slot)
+        await self._supervisor.remove_drive(slot)
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
         """The drive of each slot, be it there or not; None: it was never made."""
-        return self._care.slots
+        return self._supervisor.slots
 
     def is_in_place(self, drive_id: DriveId) -> bool:
         """Return whether a drive is in use and its path still leads to it. Safe in any thread. Raises OSError."""
         drive = self._drives.get(drive_id)
         return drive is not None and drive.is_in_place()
 
-    async def tend(self) -> None:
+    async def run_maintenance(self) -> None:
         """One round of care: vanished and returned drives, space, write-back, compaction."""
-        await self._care.tend()
+        await self._supervisor.run_maintenance()
 
     async def close(self) -> None:
         """Answer what waits, write the indexes back, and say that they are whole."""
         for task in list(self._tasks):
             await asyncio.wait([task])
-        await self._care.stop()
+        await self._supervisor.stop()
         await self._stager.close()
         await self._committer.close()
-        await self._care.close()
+        await self._supervisor.close()
         self._flusher.close()
         self._offload.close()
 
@@ -206,8 +211,8 @@ class Node:
     ) -> None:
         """Append shards; `done` is called when all are durable or failed. Raises NodeBusy, and
         ValueError for what cannot be stored."""
-        ticket = Ticket(len(shards), done)
-        parts, refused = self.parts_of(shards, payload, ticket)
+        ticket = WriteTicket(len(shards), done)
+        parts, refused = self.prepare_records(shards, payload, ticket)
         if parts:
             self._committer.submit(parts)
         for position in refused:
@@ -215,15 +220,15 @@ class Node:
         if not shards:
             done([])
 
-    def parts_of(
+    def prepare_records(
         self,
         shards: Sequence[PutShard],
         payload: memoryview,
-        ticket: Ticket,
-    ) -> tuple[list[Part], list[int]]:
+        ticket: WriteTicket,
+    ) -> tuple[list[PendingRecord], list[int]]:
         """What the committer is to append for them, and the positions of those whose drive is not in use.
         Raises ValueError for what cannot be stored."""
-        parts: list[Part] = []
+        parts: list[PendingRecord] = []
         refused: list[int] = []
         put, drives = RecordKind.PUT, self._drives
         known_offset = known_length = -1
@@ -243,7 +248,7 @@ class Node:
                 refused.append(position)
                 continue
             parts.append(
-                Part(
+                PendingRecord(
                     drive,
                     put,
                     shard_key(shard.blob, shard.index),
@@ -262,15 +267,15 @@ class Node:
         staying = [d for d in self._drives.values() if not d.failed and d.id not in self.leaving]
         return sorted(staying, key=lambda d: d.full)
 
-    def submit_log(self, parts: Sequence[Part]) -> None:
+    def submit_log(self, parts: Sequence[PendingRecord]) -> None:
         """Append these in one group, however much waits. Raises NodeBusy once the node is closed."""
-        self._committer.submit_bounded(parts)
+        self._committer.submit_without_limit(parts)
 
     async def delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> tuple[Outcome, ...]:
         """See NodePort. Raises NodeBusy."""
         outcomes: list[Outcome] = []
-        for start in range(0, len(shards), DELETES_AT_ONCE):
-            outcomes += await self._delete(shards[start : start + DELETES_AT_ONCE])
+        for start in range(0, len(shards), DELETE_BATCH_SIZE):
+            outcomes += await self._delete(shards[start : start + DELETE_BATCH_SIZE])
         return tuple(outcomes)
 
     async def _delete(self, shards: Sequence[tuple[DriveId, ShardId]]) -> list[Outcome]:
@@ -285,11 +290,11 @@ class Node:
             if entry is not None or drive.recovering or key in drive.index.damaged:
                 # Of a shard in a segment all copies: compaction may be writing one at this moment.
                 in_segment = drive.recovering if entry is None else entry.segment
-                wanted.append((drive, key, EVERY_PLACE if in_segment else (0, 0), position))
+                wanted.append((drive, key, ALL_EARLIER_RECORDS if in_segment else (0, 0), position))
             elif not drive.failed:
                 outcomes[position] = Outcome.MISSING
         if wanted:
-            settled = await self._log(RecordKind.TOMBSTONE, [w[:3] for w in wanted])
+            settled = await self._append_markers(RecordKind.TOMBSTONE, [w[:3] for w in wanted])
             for (_, _, _, position), outcome in zip(wanted, settled, strict=True):
                 outcomes[position] = outcome
         return outcomes
@@ -311,16 +316,16 @@ class Node:
             async with within:
                 return await self.delete(shards)
 
-        return await self._shielded(work())
+        return await self._run_shielded(work())
 
-    async def _log(
+    async def _append_markers(
         self, kind: RecordKind, records: Sequence[tuple[Drive, bytes, tuple[int, int]]]
     ) -> list[Outcome]:
         """Append (drive, key, target) records without a body."""
-        ticket, settled = awaited_ticket(len(records))
+        ticket, settled = make_awaitable_ticket(len(records))
         self._committer.submit(
             [
-                Part(
+                PendingRecord(
                     drive,
                     kind,
                     key,
@@ -372,7 +377,7 @@ class Node:
         """See NodePort. Once begun it is carried out, whether or not somebody waits."""
         if any(len(s.envelope) > ENVELOPE_SIZE_BYTES_MAX for s in shards):
             raise ValueError("the envelope is too long")
-        return await self._shielded(
+        return await self._run_shielded(
             self._stager.commit([(s.token, s.envelope, s.length) for s in shards])
         )
 
@@ -380,7 +385,7 @@ class Node:
         """See NodePort."""
         self._stager.abort(tokens)
 
-    async def _shielded(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _run_shielded(self, work: Coroutine[Any, Any, T]) -> T:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -392,7 +397,7 @@ class Node:
         """See NodePort."""
         if len(reads) == 1:
             return (await self._get(reads[0]),)
-        results: list[Buffer | Outcome | None] = [self._get_now(read) for read in reads]
+        results: list[Buffer | Outcome | None] = [self._try_get_cached(read) for read in reads]
         waiting = [place for place, result in enumerate(results) if result is None]
         # Beside each other: a slow drive must not hold up the others.
         got = await asyncio.gather(*[self._get(reads[place]) for place in waiting])
@@ -400,7 +405,7 @@ class Node:
             results[place] = result
         return tuple([result for result in results if result is not None])
 
-    def _get_now(self, read: GetShard) -> Buffer | None:
+    def _try_get_cached(self, read: GetShard) -> Buffer | None:
         """What is in memory; None for all that has to be waited for, or goes wrong."""
         drive = self._drives.get(read.drive)
         if drive is None:
@@ -410,7 +415,7 @@ class Node:
             return None
         try:
             return drive.read_now(read.shard, entry, read.offset, read.length)
-        except (OSError, NotTheShard):
+        except (OSError, ShardMismatch):
             return None
 
     async def _get(self, read: GetShard) -> Buffer | Outcome:
@@ -422,12 +427,14 @@ class Node:
             return Outcome.DRIVE_FAILED if drive.failed else Outcome.MISSING
         return await self._read(drive, read, entry)
 
-    async def _read(self, drive: Drive, read: GetShard, entry: Entry) -> Buffer | Outcome:
+    async def _read(self, drive: Drive, read: GetShard, entry: IndexEntry) -> Buffer | Outcome:
         began = self._clock.monotonic()
         try:
             return await drive.read(read.shard, entry, read.offset, read.length)
-        except (FileNotFoundError, NotTheShard) as error:
-            return await _missed(drive, read.shard, entry, error) or await self._get(read)
+        except (FileNotFoundError, ShardMismatch) as error:
+            return await _classify_missing_shard(
+                drive, read.shard, entry, error
+            ) or await self._get(read)
         except OSError as error:
             return await drive.unreadable(error)
         finally:
@@ -436,11 +443,11 @@ class Node:
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
         """See NodePort."""
         if len(blobs) < LOOKUP_BLOBS_MIN:
-            return tuple([self._located(blob) for blob in blobs])
+            return tuple([self._locate_inline(blob) for blob in blobs])
         found: dict[BlobId, list[ShardInfo]] = {blob: [] for blob in blobs}
         wanted = sorted(found)  # neighbours share a page of the index
-        for start in range(0, len(wanted), BLOBS_AT_ONCE):
-            page = frozenset(wanted[start : start + BLOBS_AT_ONCE])
+        for start in range(0, len(wanted), LOOKUP_BLOBS_MAX):
+            page = frozenset(wanted[start : start + LOOKUP_BLOBS_MAX])
             for drive in list(self._drives.values()):
                 began = self._clock.monotonic()
                 try:
@@ -450,7 +457,8 @@ class Node:
                     continue
                 for blob in page:
                     found[blob] += [
-                        _info(drive, key, decode_entry(data), b"") for key, data in rows[blob]
+                        _make_shard_info(drive, key, decode_entry(data), b"")
+                        for key, data in rows[blob]
                     ]
                 await self.yielding.rest(began)
         return tuple([tuple(found[blob]) for blob in blobs])
@@ -459,14 +467,14 @@ class Node:
         """See NodePort: the keys of each drive's shards, joined."""
         found: list[tuple[DriveId, bytes]] = []
         wanted = sorted(set(blobs))
-        for start in range(0, len(wanted), BLOBS_AT_ONCE):
-            page = frozenset(wanted[start : start + BLOBS_AT_ONCE])
-            bounds = bounds_of(page)
+        for start in range(0, len(wanted), LOOKUP_BLOBS_MAX):
+            page = frozenset(wanted[start : start + LOOKUP_BLOBS_MAX])
+            bounds = encode_key_ranges(page)
             for drive in list(self._drives.values()):
                 began = self._clock.monotonic()
                 try:
                     if len(page) < LOOKUP_BLOBS_MIN:
-                        rows = [row for blob in page for row in drive.index.of_blob(blob)]
+                        rows = [row for blob in page for row in drive.index.find_blob(blob)]
                         found.append((drive.id, b"".join([key for key, _ in rows])))
                         continue
                     found.append((drive.id, await drive.lookup.keys(page, bounds)))
@@ -475,15 +483,15 @@ class Node:
                 await self.yielding.rest(began)
         return found
 
-    def _located(self, blob: BlobId) -> tuple[ShardInfo, ...]:
+    def _locate_inline(self, blob: BlobId) -> tuple[ShardInfo, ...]:
         found: list[ShardInfo] = []
         for drive in list(self._drives.values()):
             try:
-                rows = drive.index.of_blob(blob)
+                rows = drive.index.find_blob(blob)
             except IndexDamaged as error:
                 drive.index_failed(error)
                 continue
-            found += [_info(drive, key, decode_entry(data), b"") for key, data in rows]
+            found += [_make_shard_info(drive, key, decode_entry(data), b"") for key, data in rows]
         return tuple(found)
 
     async def stat(
@@ -510,12 +518,12 @@ class Node:
             envelope = await drive.read_envelope(shard, entry)
             if verify and not await self._offload(lambda: verify_shard(drive, shard, entry)):
                 return Outcome.DAMAGED
-        except (FileNotFoundError, NotTheShard) as error:
-            missed = await _missed(drive, shard, entry, error)
+        except (FileNotFoundError, ShardMismatch) as error:
+            missed = await _classify_missing_shard(drive, shard, entry, error)
             return missed or await self._stat(drive, shard, verify)
         except OSError as error:
             return await drive.unreadable(error)
-        return _info(drive, key, entry, envelope)
+        return _make_shard_info(drive, key, entry, envelope)
 
     async def list(
         self, drive_id: DriveId, after: ShardId | None, limit: int
@@ -525,38 +533,38 @@ class Node:
         await drive.write_back()
         key = b"" if after is None else shard_key(after.blob, after.index)
         try:
-            rows = await drive.lookup.after(key, min(limit, LIST_LIMIT_MAX))
+            rows = await drive.lookup.list_after(key, min(limit, LIST_LIMIT_MAX))
         except IndexDamaged as error:
             drive.index_failed(error)
             raise KeyError(drive_id) from error
-        return await self._listed(drive, rows)
+        return await self._describe_rows(drive, rows)
 
-    async def list_ending(self, drive_id: DriveId, mark: bytes) -> tuple[ShardInfo, ...]:
+    async def list_by_suffix(self, drive_id: DriveId, mark: bytes) -> tuple[ShardInfo, ...]:
         """The same of the blobs whose ids end like that, all at once. Raises KeyError."""
         drive = self._drives[drive_id]
         await drive.write_back()
         try:
-            rows = await drive.lookup.ending(mark)
+            rows = await drive.lookup.find_by_suffix(mark)
         except IndexDamaged as error:
             drive.index_failed(error)
             raise KeyError(drive_id) from error
-        return await self._listed(drive, rows)
+        return await self._describe_rows(drive, rows)
 
-    async def _listed(self, drive: Drive, rows: Rows) -> tuple[ShardInfo, ...]:
+    async def _describe_rows(self, drive: Drive, rows: IndexRows) -> tuple[ShardInfo, ...]:
         results: list[ShardInfo] = []
         began = self._clock.monotonic()
         for number, (row_key, data) in enumerate(rows):
             entry = decode_entry(data)
             try:
-                envelope = await drive.read_envelope(shard_of(row_key), entry)
-            except (FileNotFoundError, NotTheShard):
+                envelope = await drive.read_envelope(parse_shard_key(row_key), entry)
+            except (FileNotFoundError, ShardMismatch):
                 envelope = b""
             except OSError as error:
                 if await drive.unreadable(error) is not Outcome.DAMAGED:
                     raise KeyError(drive.id) from error
                 envelope = b""
-            results.append(_info(drive, row_key, entry, envelope))
-            if number % ENVELOPES_AT_ONCE == ENVELOPES_AT_ONCE - 1:
+            results.append(_make_shard_info(drive, row_key, entry, envelope))
+            if number % ENVELOPE_BATCH_SIZE == ENVELOPE_BATCH_SIZE - 1:
                 await self.yielding.rest(began)
                 began = self._clock.monotonic()
         return tuple(results)
@@ -596,7 +604,9 @@ class Node:
         # One that is missing may be stored at this moment.
         found, kind = ("damaged", RecordKind.DAMAGED) if entry else ("missing", RecordKind.MARK)
         log.warning("shard %s.%d on %s is %s", shard.blob.hex(), shard.index, drive.root, found)
-        await self._log(kind, [(drive, key, (entry.segment, entry.offset) if entry else (0, 0))])
+        await self._append_markers(
+            kind, [(drive, key, (entry.segment, entry.offset) if entry else (0, 0))]
+        )
         if entry is not None and drive.find(key) is not None:  # the same, at the last moment
             await self.report_damage(drive_id, shard)
 
@@ -607,14 +617,14 @@ class Node:
             for key in drive.index.damaged:
                 if len(found) >= limit:
                     return tuple(found)
-                found.append((drive.id, shard_of(key)))
+                found.append((drive.id, parse_shard_key(key)))
         return tuple(found)
 
     # -- reports --------------------------------------------------------------------------------
 
     def reports(self) -> tuple[DriveReport, ...]:
         """See NodePort."""
-        return self._care.reports()
+        return self._supervisor.reports()
 
     def stats(self) -> dict[str, Any]:
         """Plain counters: of the committer, and of each drive by hex id."""
@@ -640,8 +650,8 @@ def _version() -> str:
     return version("ostraka")
 
 
-async def _missed(
-    drive: Drive, shard: ShardId, entry: Entry, error: FileNotFoundError | NotTheShard
+async def _classify_missing_shard(
+    drive: Drive, shard: ShardId, entry: IndexEntry, error: FileNotFoundError | ShardMismatch
 ) -> Outcome | None:
     """What it means that a shard is not where its index entry says; None: compaction has moved it, and it
     is to be looked for again."""
@@ -649,8 +659,10 @@ async def _missed(
         return Outcome.DRIVE_FAILED
     if drive.find(shard_key(shard.blob, shard.index)) != entry:
         return None
-    return Outcome.DAMAGED if isinstance(error, NotTheShard) else Outcome.MISSING
+    return Outcome.DAMAGED if isinstance(error, ShardMismatch) else Outcome.MISSING
 
 
-def _info(drive: Drive, key: bytes, entry: Entry, envelope: bytes) -> ShardInfo:
-    return ShardInfo(drive.id, shard_of(key), entry.length, envelope, drive.age_seconds(entry))
+def _make_shard_info(drive: Drive, key: bytes, entry: IndexEntry, envelope: bytes) -> ShardInfo:
+    return ShardInfo(
+        drive.id, parse_shard_key(key), entry.length, envelope, drive.age_seconds(entry)
+    )

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from gateway.domain.storage.read_plan import Ask
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.interface import NodePort, ShardId
+from storage_node.interface import NodeInterface, ShardId
 
 REMEMBERED_MAX = 4096
 AGAIN_SECONDS = 600.0
@@ -22,7 +22,7 @@ RUNNING_MAX = 16
 class DamageReports:
     """Sends reports for the readers of one process."""
 
-    def __init__(self, nodes: Mapping[str, NodePort]) -> None:
+    def __init__(self, nodes: Mapping[str, NodeInterface]) -> None:
         self._nodes = nodes
         self._remembered: OrderedDict[tuple[DriveId, ShardId], float] = OrderedDict()
         self._running: set[asyncio.Task[None]] = set()

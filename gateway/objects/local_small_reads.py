@@ -8,7 +8,7 @@ from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
 from placement.codec import checked
 from placement.ids import BlobId, DriveId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, GetShard, NodePort, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, GetShard, NodeInterface, ShardId
 
 READ_NOW_SIZE_BYTES_MAX = 256 << 10
 
@@ -29,9 +29,9 @@ class ReadsNow(Protocol):
 class LocalSmallReader:
     """Reads what is where the newest map says; anything odd is left to `BlobReader`."""
 
-    def __init__(self, nodes: Mapping[str, NodePort], topology: Topology) -> None:
+    def __init__(self, nodes: Mapping[str, NodeInterface], topology: Topology) -> None:
         self._nodes = nodes
-        self._known: dict[str, tuple[NodePort, ReadsNow | None]] = {}
+        self._known: dict[str, tuple[NodeInterface, ReadsNow | None]] = {}
         self._topology = topology
 
     def _reader(self, name: str) -> ReadsNow | None:

@@ -22,7 +22,7 @@ from placement.errors import PeerUnavailable
 from placement.fragment_binding import belongs, place_of
 from placement.ids import BlobId
 from placement.rpc.frames import AnswerLate
-from storage_node.interface import Buffer, GetShard, NodePort, Outcome, ShardId
+from storage_node.interface import Buffer, GetShard, NodeInterface, Outcome, ShardId
 
 STEP_SIZE_BYTES = 2 << 20
 DEADLINE_SECONDS = 30.0
@@ -36,7 +36,7 @@ class Surroundings:
     """What readers share in a process. `report` is told of shards that should be there and are not,
     or are damaged, once the blob was read in spite of it."""
 
-    nodes: Mapping[str, NodePort]
+    nodes: Mapping[str, NodeInterface]
     topology: Topology
     latency: ReadLatency
     report: Callable[[Ask, BlobId], None]
@@ -202,7 +202,9 @@ class _Fetch:
         task = asyncio.ensure_future(self._timed(port, reads))
         self._pending[task] = asks
 
-    async def _timed(self, port: NodePort, reads: Sequence[GetShard]) -> Sequence[Buffer | Outcome]:
+    async def _timed(
+        self, port: NodeInterface, reads: Sequence[GetShard]
+    ) -> Sequence[Buffer | Outcome]:
         """The answers, while the drives' loads are kept."""
         loads, loop = self._around.topology.loads, asyncio.get_running_loop()
         for read in reads:

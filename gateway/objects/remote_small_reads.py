@@ -10,7 +10,7 @@ from gateway.objects.topology import Topology
 from placement.codec import checked
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodePort, Outcome, ShardId
+from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface, Outcome, ShardId
 
 
 class RemoteSmallReader:
@@ -18,7 +18,7 @@ class RemoteSmallReader:
     that is late, or none, a copy that is missing or damaged."""
 
     def __init__(
-        self, nodes: Mapping[str, NodePort], topology: Topology, latency: ReadLatency
+        self, nodes: Mapping[str, NodeInterface], topology: Topology, latency: ReadLatency
     ) -> None:
         self._nodes = nodes
         self._topology = topology

@@ -8,7 +8,7 @@ from gateway.objects.errors import BlobDamaged, BlobOutOfReach
 from gateway.objects.topology import Topology
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
-from storage_node.interface import NodePort, ShardInfo
+from storage_node.interface import NodeInterface, ShardInfo
 
 BLOBS_PER_CALL = 128
 NODE_SECONDS_MAX = 5.0
@@ -16,7 +16,7 @@ NODE_SECONDS_MAX = 5.0
 
 
 async def demand_shards(
-    refs: Sequence[BlobRef], nodes: Mapping[str, NodePort], topology: Topology
+    refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], topology: Topology
 ) -> None:
     """Raises `BlobDamaged` where fewer than k shards of a blob are left, as `BlobOutOfReach` while
     drives are away that may hold the others. Healthy blobs cost a question to the nodes that should
@@ -30,7 +30,7 @@ class _Look:
     """A look for the shards of some blobs."""
 
     def __init__(
-        self, nodes: Mapping[str, NodePort], topology: Topology, refs: Sequence[BlobRef]
+        self, nodes: Mapping[str, NodeInterface], topology: Topology, refs: Sequence[BlobRef]
     ) -> None:
         self._nodes = nodes
         self._topology = topology

@@ -13,7 +13,7 @@ from placement.ids import BlobId, DriveId
 from storage_node.interface import (
     CHECKSUM_SIZE_BYTES,
     Buffer,
-    NodePort,
+    NodeInterface,
     Outcome,
     PutShard,
 )
@@ -25,7 +25,7 @@ ROUNDS_MAX = 4
 async def put_small(
     staged: StagedBytes,
     envelope: Callable[[int], bytes],
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     topology: Topology,
 ) -> set[int]:
     """Store the shards; the indices that are on stable storage. Failed ones are tried on other live
@@ -121,7 +121,7 @@ Message = tuple[list[PutShard], list[Buffer]]
 async def _put(
     seats: Mapping[int, MapDrive],
     shards: _Shards,
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     topology: Topology,
 ) -> dict[int, Outcome]:
     """One message a node, all at once."""
@@ -144,7 +144,7 @@ async def _put(
 
 
 async def _send(
-    name: str, message: Message, nodes: Mapping[str, NodePort], topology: Topology
+    name: str, message: Message, nodes: Mapping[str, NodeInterface], topology: Topology
 ) -> Sequence[Outcome]:
     """A node that does not answer fails its shards."""
     puts, payload = message

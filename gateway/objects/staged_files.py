@@ -16,7 +16,7 @@ from placement.ids import BlobId
 from storage_node.interface import (
     Buffer,
     CommitShard,
-    NodePort,
+    NodeInterface,
     Outcome,
     ShardId,
     StagedShard,
@@ -26,7 +26,9 @@ from storage_node.interface import (
 class FileWrites:
     """Speaks to the nodes about shards that are files of their own."""
 
-    def __init__(self, nodes: Mapping[str, NodePort], topology: Topology, threads: Threads) -> None:
+    def __init__(
+        self, nodes: Mapping[str, NodeInterface], topology: Topology, threads: Threads
+    ) -> None:
         self._nodes = nodes
         self._topology = topology
         self._threads = threads

@@ -43,13 +43,13 @@ from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
 from placement.runtime.clock import Clock, Randomness
 from placement.schemes import Scheme, Schemes
-from storage_node.formats.shard import ShardEnvelope, envelopes_like
+from storage_node.formats.shard import ShardEnvelope, make_envelope_encoder
 from storage_node.interface import (
     CHECKSUM_SIZE_BYTES,
     SEGMENT_SHARD_SIZE_BYTES_MAX,
-    SNAPSHOT_MARK,
+    SNAPSHOT_ID_SUFFIX,
     Buffer,
-    NodePort,
+    NodeInterface,
     ShardId,
 )
 from storage_node.rpc.put_and_commit import PutAndCommitClient
@@ -73,7 +73,7 @@ class ObjectStore:
 
     def __init__(
         self,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         topology: Topology,
         clock: Clock,
         randomness: Randomness,
@@ -312,8 +312,8 @@ class ObjectStore:
             self._ids = self._randomness.token(_BLOB_ID_SIZE_BYTES * _IDS_AT_ONCE)
         blob = BlobId(self._ids[:_BLOB_ID_SIZE_BYTES])
         self._ids = self._ids[_BLOB_ID_SIZE_BYTES:]
-        if group is not None and group.endswith(SNAPSHOT_MARK):
-            blob = BlobId(blob[: -len(SNAPSHOT_MARK)] + SNAPSHOT_MARK)
+        if group is not None and group.endswith(SNAPSHOT_ID_SUFFIX):
+            blob = BlobId(blob[: -len(SNAPSHOT_ID_SUFFIX)] + SNAPSHOT_ID_SUFFIX)
         plan = self._topology.plan_write(blob, size_bytes, scheme)
         if plan is None:
             raise _too_few(self._topology, scheme)
@@ -360,7 +360,7 @@ class ObjectStore:
             record,
             self._clock.now_ms(),
         )
-        return envelopes_like(envelope)
+        return make_envelope_encoder(envelope)
 
     async def _judged(
         self, blob: StagedBlob, stored: Collection[int], *, marks_in_commit: bool = False

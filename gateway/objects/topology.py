@@ -39,7 +39,7 @@ from placement.metastore.interface import (
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import end, supervised
 from placement.schemes import Scheme, widest_that_fits
-from storage_node.interface import LOST, READABLE, DriveCondition, NodePort, Outcome
+from storage_node.interface import LOST, READABLE, DriveCondition, NodeInterface, Outcome
 
 _log = logging.getLogger("ostraka.topology")
 
@@ -72,7 +72,7 @@ class Topology:
 
     def __init__(
         self,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         metastore: Metastore,
         clock: Clock,
         *,
@@ -302,7 +302,7 @@ class Topology:
         self.loads.settle(known)
         self._recount()
 
-    async def _poll_node(self, name: str, node: NodePort) -> None:
+    async def _poll_node(self, name: str, node: NodeInterface) -> None:
         asked_at = self._clock.monotonic()
         try:
             async with asyncio.timeout(POLL_SECONDS_MAX):

@@ -294,7 +294,7 @@ def _shown(
         free_bytes=report.free_bytes if report else record.free_bytes if record else 0,
         shards=report.shards if report else 0,
         reason=report.reason if report else "",
-        mended=report.mended if report else "",
+        mended=report.repairs if report else "",
         device=report.device if report else 0,
     )
 

@@ -17,7 +17,7 @@ from ops.monitoring.metrics import CommitCounts, DriveCounts
 from ops.runtime.mounts import read_mounts
 from placement.errors import PeerUnavailable
 from placement.runtime.clock import SystemClock
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 
 ANSWER_SECONDS: Final = 3.0
 _TIMEX_SIZE_BYTES: Final = 512
@@ -31,7 +31,7 @@ async def gather_facts(
     settings: ProcessSettings,
     status: Mapping[str, Any],
     *,
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     etcd_version: str,
     drives: Iterable[DriveCounts],
     commits: Iterable[CommitCounts],
@@ -67,7 +67,7 @@ async def gather_facts(
     )
 
 
-async def _ask_node(node: NodePort) -> dict[str, Any] | None:
+async def _ask_node(node: NodeInterface) -> dict[str, Any] | None:
     """What it tells of itself, and how fast; None when it does not answer."""
     try:
         async with asyncio.timeout(ANSWER_SECONDS):

@@ -15,7 +15,7 @@ from ops.store.drive_reports import SERVED
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
 from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
-from storage_node.formats.identity import EMPTY_NAMES, DriveIdentity, create_identity
+from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity, create_identity
 from storage_node.io.files import RealFiles, fsync_directory
 
 TAKEN_SECONDS = REOPEN_SECONDS_MAX + 30.0
@@ -105,7 +105,7 @@ def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
     if not folder.is_dir():
         raise AdoptionRefused(f"{folder} is no folder: mount the new drive there first")
     names = {entry.name for entry in folder.iterdir()}
-    if names - EMPTY_NAMES:
+    if names - ALLOWED_IN_EMPTY_DRIVE:
         raise AdoptionRefused(f"{folder} is not empty: a new drive is needed")
     if not no_mount and not is_mount_point(folder):
         raise AdoptionRefused(

@@ -25,7 +25,7 @@ from placement.cluster_map import MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Range, prefix_end
-from storage_node.interface import READABLE, DriveReport, Holder, NodePort
+from storage_node.interface import READABLE, DriveReport, NodeInterface, ShardHolder
 
 OBJECTS_A_PAGE = 5_000
 LOST_A_PAGE = 500
@@ -368,7 +368,9 @@ class Look:
         )
 
 
-async def _told(node: NodePort, wanted: Sequence[BlobId]) -> Sequence[Sequence[Holder]] | None:
+async def _told(
+    node: NodeInterface, wanted: Sequence[BlobId]
+) -> Sequence[Sequence[ShardHolder]] | None:
     """Where the blobs' shards are on a node; None when it does not say."""
     try:
         async with asyncio.timeout(NODE_SECONDS):

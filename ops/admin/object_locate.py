@@ -21,7 +21,7 @@ from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.ids import BlobId, DriveId
-from storage_node.interface import READABLE, DriveReport, NodePort, Outcome, ShardId
+from storage_node.interface import READABLE, DriveReport, NodeInterface, Outcome, ShardId
 
 VERIFY_SECONDS = 60.0
 """How long a node has to read its shards of a blob. One that takes longer counts as away."""
@@ -214,7 +214,7 @@ class Held:
     is_whole: bool
 
 
-async def _on_node(name: str, node: NodePort, blob: BlobId) -> Sequence[Held]:
+async def _on_node(name: str, node: NodeInterface, blob: BlobId) -> Sequence[Held]:
     try:
         async with asyncio.timeout(VERIFY_SECONDS):
             (infos,) = await node.locate([blob])

@@ -22,7 +22,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.metastore.etcd import AlarmKind, MemberStatus, headroom_bytes
 from storage_node.drive.recovery import read_boot_id
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 
 _CLOCKS_MAX_AGE_SECONDS: Final = 15.0
 _FAILED_READS_SECONDS: Final = 60.0
@@ -199,7 +199,7 @@ class NodeSurveyor:
             self._refreshing.cancel()
             await asyncio.wait([self._refreshing])
 
-    async def _query(self, node: NodePort) -> tuple[_NodeStats, float] | None:
+    async def _query(self, node: NodeInterface) -> tuple[_NodeStats, float] | None:
         """Return a node's statistics and how many seconds its clock is ahead of ours."""
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):

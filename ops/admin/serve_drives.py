@@ -70,7 +70,7 @@ class DriveMapOfMachine(DriveMap):
                 free_bytes=report.free_bytes,
                 shards=report.shards,
                 reason=report.reason,
-                mended=report.mended,
+                mended=report.repairs,
                 device=report.device,
             )
             for report in reports

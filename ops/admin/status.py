@@ -55,7 +55,7 @@ def _drive_document(report: DriveReport, state: DriveState, inputs: HealthInputs
         "capacity_bytes": report.capacity_bytes,
         "free_bytes": report.free_bytes,
         "reason": report.reason,
-        "mended": report.mended,
+        "mended": report.repairs,
         "shards": seen.shards if seen else report.shards,
         "last_seen_seconds": seen.at_seconds if seen else None,
         "made_here": report.path in inputs.self_created_paths,

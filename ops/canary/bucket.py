@@ -25,7 +25,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId
 from placement.metastore.interface import KeyValue, Metastore, Put, Txn
 from placement.runtime.clock import Clock, Randomness
-from storage_node.interface import NodePort, Outcome, ShardId
+from storage_node.interface import NodeInterface, Outcome, ShardId
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 OWNER: Final = Principal("canary", "", "", "", "")
@@ -90,7 +90,7 @@ class CanaryObjects(ObjectStore):
 
     def __init__(
         self,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         topology: Topology,
         clock: Clock,
         randomness: Randomness,

@@ -63,7 +63,7 @@ from placement.metastore.transactions import EVERYTHING_AFTER, matches
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 from placement.runtime.yielding import Yielding
-from storage_node.interface import SNAPSHOT_MARK
+from storage_node.interface import SNAPSHOT_ID_SUFFIX
 
 EVERY_SECONDS = 86_400.0
 LOG_SECONDS_MAX = 30.0
@@ -289,7 +289,7 @@ class Snapshot:
         return state, await self._put_state(state, revision)
 
     def _new_chain(self) -> bytes:
-        return self._randomness.token(16 - len(SNAPSHOT_MARK)) + SNAPSHOT_MARK
+        return self._randomness.token(16 - len(SNAPSHOT_ID_SUFFIX)) + SNAPSHOT_ID_SUFFIX
 
     async def _put_state(self, state: SnapshotState, revision: int) -> int:
         done = await self._metastore.txn(

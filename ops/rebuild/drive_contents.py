@@ -13,13 +13,13 @@ from placement.errors import PeerUnavailable
 from placement.fragment_binding import place_of
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
-from storage_node.index.blob_lookup import BLOBS_AT_ONCE
+from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX
 from storage_node.interface import (
     LOST,
-    SNAPSHOT_MARK,
+    SNAPSHOT_ID_SUFFIX,
     Buffer,
     GetShard,
-    NodePort,
+    NodeInterface,
     Outcome,
     ShardId,
     ShardInfo,
@@ -66,7 +66,7 @@ class FoundParts:
 
 
 async def shards(
-    nodes: Mapping[str, NodePort], seen: Callable[[int], None]
+    nodes: Mapping[str, NodeInterface], seen: Callable[[int], None]
 ) -> AsyncIterator[tuple[str, ShardInfo, ShardEnvelope]]:
     """Every shard on every drive that says what it is. `seen` is told how many were looked at."""
     for name in sorted(nodes):
@@ -85,7 +85,7 @@ async def shards(
 
 
 async def find_parts(
-    nodes: Mapping[str, NodePort], cluster_id: bytes, seen: Callable[[int], None]
+    nodes: Mapping[str, NodeInterface], cluster_id: bytes, seen: Callable[[int], None]
 ) -> FoundParts:
     """All parts of this cluster's snapshots, by a look at every shard."""
     collected = _Collected(cluster_id)
@@ -101,7 +101,7 @@ async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundPa
     collected = _Collected(cluster_id)
     for report in node.reports():
         if report.condition not in LOST:
-            for info in await node.list_ending(report.drive, SNAPSHOT_MARK):
+            for info in await node.list_by_suffix(report.drive, SNAPSHOT_ID_SUFFIX):
                 collected.add(name, info, _envelope_of(info))
     found = collected.found()
     while before := sorted(
@@ -110,8 +110,8 @@ async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundPa
         - found.parts.keys()
     ):
         collected.asked.update(before)
-        for start in range(0, len(before), BLOBS_AT_ONCE):
-            page = [BlobId(blob) for blob in before[start : start + BLOBS_AT_ONCE]]
+        for start in range(0, len(before), LOOKUP_BLOBS_MAX):
+            page = [BlobId(blob) for blob in before[start : start + LOOKUP_BLOBS_MAX]]
             places = [(i.drive, i.shard) for infos in await node.locate(page) for i in infos]
             for told in await node.stat(places):
                 if not isinstance(told, Outcome):
@@ -161,7 +161,7 @@ def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
 
 
 async def read_part(
-    part: SnapshotPart, holders: list[Holder], nodes: Mapping[str, NodePort]
+    part: SnapshotPart, holders: list[Holder], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
     """A part's bytes, verified. Raises Unreadable."""
     data = await read_blob(part.data, holders, nodes)
@@ -170,7 +170,9 @@ async def read_part(
     return data
 
 
-async def read_blob(ref: BlobRef, holders: list[Holder], nodes: Mapping[str, NodePort]) -> bytes:
+async def read_blob(
+    ref: BlobRef, holders: list[Holder], nodes: Mapping[str, NodeInterface]
+) -> bytes:
     """A blob from any k of its shards whose fragments pass their checksums. Raises Unreadable."""
     geometry = Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
     parts: list[Buffer] = []

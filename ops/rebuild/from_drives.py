@@ -17,7 +17,7 @@ from placement.cluster_map import ClusterMap
 from placement.ids import Epoch
 from placement.membership.records import CLUSTER
 from placement.metastore.sqlite.draft import MetadataDraft
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 
 TOLD_EVERY = 100
 
@@ -33,7 +33,7 @@ class Copied:
 async def fill_draft(
     draft: MetadataDraft,
     newest: Newest,
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     cluster_key: bytes,
     tell: Tell,
 ) -> Copied:

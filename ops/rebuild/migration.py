@@ -54,10 +54,10 @@ from placement.metastore.interface import (
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.metastore.transactions import EVERYTHING_AFTER
 from placement.runtime.clock import Clock, SystemClock, SystemRandomness
-from storage_node.formats.identity import DriveRefused, read_identity
+from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.io.files import RealFiles
-from storage_node.metadata_log.log import secret_of
-from storage_node.metadata_log.recovery import knows_more, read_log
+from storage_node.metadata_log.log import derive_log_secret
+from storage_node.metadata_log.recovery import is_log_ahead, read_log
 
 T = TypeVar("T")
 
@@ -190,9 +190,9 @@ def _is_behind(directory: Directory, file: Path) -> bool:
     if own_log.exists() and own_log.stat().st_size:
         return True
     paths = [drive.path for drive in directory.drives]
-    secret = secret_of(directory.cluster_key)
+    secret = derive_log_secret(directory.cluster_key)
     try:
-        return knows_more(
+        return is_log_ahead(
             str(file), lambda since: read_log(RealFiles(), paths, paths, secret, since)
         )
     except sqlite3.Error as error:
@@ -455,7 +455,7 @@ def _mean_capacity_bytes(directory: Directory) -> float:
         try:
             if read_identity(files, drive.path) is not None:
                 sizes.append(files.space(drive.path).capacity_bytes)
-        except (OSError, DriveRefused):
+        except (OSError, DriveRejected):
             continue  # away or broken: the others tell
     return sum(sizes) / len(sizes) if sizes else 0.0
 

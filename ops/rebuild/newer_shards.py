@@ -41,7 +41,7 @@ from placement.metastore.interface import Put, Txn, absent, unchanged
 from placement.metastore.pages import all_under
 from placement.schemes import Scheme
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
-from storage_node.interface import NodePort, ShardInfo
+from storage_node.interface import NodeInterface, ShardInfo
 
 MARGIN_MS = 300_000
 """Clocks of gateways and keeper may differ by so much: what is older was known, and has ended."""
@@ -184,7 +184,7 @@ async def _verified(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | Non
     return next(iter(intact.values()), None), False
 
 
-async def _intact(node: NodePort, info: ShardInfo) -> ShardEnvelope | None:
+async def _intact(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
     """What a shard tells, once its node has read and verified it."""
     shard = info.shard
     try:

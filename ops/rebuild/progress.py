@@ -4,12 +4,12 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from ops.rebuild.restore import Tell
-from storage_node.interface import LOST, NodePort
+from storage_node.interface import LOST, NodeInterface
 
 TELL_SECONDS: Final = 5.0
 
 
-async def shards_in(nodes: Mapping[str, NodePort]) -> int:
+async def shards_in(nodes: Mapping[str, NodeInterface]) -> int:
     """On all drives that can be read. Raises PeerUnavailable."""
     reports = [report for node in nodes.values() for report in await node.reports()]
     return sum(report.shards for report in reports if report.condition not in LOST)

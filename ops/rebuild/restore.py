@@ -56,7 +56,7 @@ from placement.metastore.interface import (
     prefix_end,
 )
 from placement.metastore.transactions import EVERYTHING_AFTER
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 from storage_node.node import Node
 
 BATCH_KEYS = 100
@@ -146,7 +146,7 @@ class Newest:
 
 
 async def restore(
-    metastore: Metastore, nodes: Mapping[str, NodePort], identity: Identity, tell: Tell
+    metastore: Metastore, nodes: Mapping[str, NodeInterface], identity: Identity, tell: Tell
 ) -> Restored:
     """Find the newest metadata on the drives and put it. Raises Refused."""
     newest = await find_newest(nodes, identity, tell)
@@ -156,7 +156,7 @@ async def restore(
 async def find_newest_of(
     name: str,
     node: Node,
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     cluster_id: bytes,
     tell: Tell,
     trusted: Set[DriveId] | None = None,
@@ -171,7 +171,7 @@ async def find_newest_of(
     return Newest(found, *await _readable_plan(found, nodes, tell))
 
 
-async def find_newest(nodes: Mapping[str, NodePort], identity: Identity, tell: Tell) -> Newest:
+async def find_newest(nodes: Mapping[str, NodeInterface], identity: Identity, tell: Tell) -> Newest:
     """Every part of it was read. Raises Refused."""
     counted = 0
 
@@ -190,7 +190,7 @@ async def find_newest(nodes: Mapping[str, NodePort], identity: Identity, tell: T
 
 async def put_newest(
     metastore: Metastore,
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     identity: Identity,
     newest: Newest,
     tell: Tell,
@@ -237,7 +237,7 @@ async def confirm(metastore: Metastore) -> RebuiltRecord:
 
 
 async def _readable_plan(
-    found: FoundParts, nodes: Mapping[str, NodePort], tell: Tell
+    found: FoundParts, nodes: Mapping[str, NodeInterface], tell: Tell
 ) -> tuple[Plan, int]:
     """The best plan all of whose parts can be read, and how many parts that cannot be read were
     met on the way."""
@@ -296,7 +296,7 @@ async def _apply(
     metastore: Metastore,
     plan: Plan,
     found: FoundParts,
-    nodes: Mapping[str, NodePort],
+    nodes: Mapping[str, NodeInterface],
     identity: Identity,
     tell: Tell,
 ) -> tuple[int, bytes]:

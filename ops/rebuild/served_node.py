@@ -11,7 +11,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.rpc.client import RpcClient
 from placement.rpc.server import RpcServer
-from storage_node.interface import LOST, DriveCondition, NodePort
+from storage_node.interface import LOST, DriveCondition, NodeInterface
 from storage_node.node import Node
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.server import serve_node
@@ -21,7 +21,7 @@ CONNECT_SECONDS = 10.0
 
 
 @asynccontextmanager
-async def served(node: Node, run: Path) -> AsyncIterator[NodePort]:
+async def served(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
     """The node as a client sees it, over a socket that only this process uses."""
     descriptor = os.open(run, os.O_RDONLY | os.O_DIRECTORY)
     # The kernel allows 107 bytes for a Unix socket's path: a deep DIR is reached by /proc.
@@ -42,7 +42,7 @@ async def served(node: Node, run: Path) -> AsyncIterator[NodePort]:
         os.close(descriptor)
 
 
-async def settled(nodes: Mapping[str, NodePort], tell: Tell) -> int:
+async def settled(nodes: Mapping[str, NodeInterface], tell: Tell) -> int:
     """Wait until every node answers and no drive is still reading its index anew; how many drives can
     be read then."""
     said = ""

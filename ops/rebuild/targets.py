@@ -28,9 +28,9 @@ from placement.membership.view import LiveView
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
-from storage_node.formats.identity import DriveIdentity, DriveRefused, read_identity
-from storage_node.formats.metadata_mark import newest_mark
-from storage_node.interface import LOST, NodePort
+from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
+from storage_node.formats.metadata_mark import read_newest_mark
+from storage_node.interface import LOST, NodeInterface
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
 from storage_node.rpc.node_directory import NodeDirectory
@@ -85,9 +85,14 @@ async def _rebuild_opened(
         try:
             # Metadata that is put back instead needs the log on the drives.
             node = await Node.open(
-                config, survey.files, clock, SystemRandomness(), tended=False, keeps_log=True
+                config,
+                survey.files,
+                clock,
+                SystemRandomness(),
+                runs_maintenance=False,
+                keeps_log=True,
             )
-        except DriveRefused as error:
+        except DriveRejected as error:
             raise Refused(str(error)) from error
         try:
             async with served(node, directory.run) as client:
@@ -118,7 +123,7 @@ def _drives_of(directory: Directory, rejected: Set[str]) -> list[tuple[str, Driv
             continue
         try:
             identity = read_identity(RealFiles(), drive.path)
-        except DriveRefused as error:
+        except DriveRejected as error:
             raise Refused(str(error)) from error
         if identity is not None and identity.cluster_id == directory.cluster_id:
             found.append((drive.path, identity))
@@ -143,11 +148,11 @@ def identity_after(drive: Path, cluster_key: bytes) -> Identity:
     not written it into the drive's identity, but beside it. Raises Refused."""
     try:
         found = read_identity(RealFiles(), str(drive))
-    except DriveRefused as error:
+    except DriveRejected as error:
         raise Refused(str(error)) from error
     if found is None:
         raise Refused(f"{drive} is no drive of Ostraka")
-    remembered = newest_mark(RealFiles(), [str(drive)], found.cluster_id)
+    remembered = read_newest_mark(RealFiles(), [str(drive)], found.cluster_id)
     seen = max(found.incarnation, 0 if remembered is None else remembered.incarnation)
     return Identity(found.cluster_id, seen + 1, cluster_key)
 
@@ -183,7 +188,7 @@ async def rebuild_cluster(
         await metastore.close()
 
 
-async def gathered(nodes: Mapping[str, NodePort], drives: int, tell: Tell) -> None:
+async def gathered(nodes: Mapping[str, NodeInterface], drives: int, tell: Tell) -> None:
     """Wait until so many drives can be read. One that its node has and cannot use does not count: the
     newest copy of the metadata may lie on it alone, and an older one looks just as whole."""
     said = -1

@@ -40,12 +40,12 @@ from placement.metastore.interface import (
     prefix_end,
     unchanged,
 )
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 
 ANY_INCARNATION = 1 << 62
 """Copies of any incarnation are older than this one."""
 
-OpenNodes = Callable[[], AbstractAsyncContextManager[Mapping[str, NodePort]]]
+OpenNodes = Callable[[], AbstractAsyncContextManager[Mapping[str, NodeInterface]]]
 
 log = logging.getLogger("ostraka.rebuild")
 
@@ -102,7 +102,7 @@ async def _newest_epoch(metastore: Metastore) -> Epoch:
 
 
 async def _from_copy(
-    nodes: Mapping[str, NodePort], identity: Identity, wanted: Sequence[bytes], tell: Tell
+    nodes: Mapping[str, NodeInterface], identity: Identity, wanted: Sequence[bytes], tell: Tell
 ) -> dict[bytes, bytes]:
     """Their last values in the copy of the metadata on the drives. Raises Refused."""
     await settled(nodes, tell)

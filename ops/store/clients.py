@@ -32,7 +32,7 @@ from placement.rpc.client import RpcClient
 from placement.rpc.handshake import ClusterKey, TcpEndpoint, parse_address
 from placement.runtime.clock import Randomness, SystemClock, SystemRandomness
 from storage_node.drive.recovery import read_boot_id
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.local_node import LocalNodeClient, SameHostNodeClient
 from storage_node.rpc.node_directory import NodeDirectory
@@ -77,8 +77,8 @@ class Clients:
     clock: SystemClock
     randomness: SystemRandomness
     metastore: Metastore
-    nodes: Mapping[str, NodePort]
-    live_nodes: Mapping[str, NodePort]
+    nodes: Mapping[str, NodeInterface]
+    live_nodes: Mapping[str, NodeInterface]
     topology: Topology
     objects: ObjectStore
     metadata: Metadata
@@ -242,11 +242,11 @@ def dialler(
     randomness: Randomness,
     *,
     background: bool = False,
-) -> Callable[[NodeRecord], NodePort]:
+) -> Callable[[NodeRecord], NodeInterface]:
     """What makes the client of a node that is registered; those on this host are read by file."""
     key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), client_name(name)
 
-    def dial(node: NodeRecord) -> NodePort:
+    def dial(node: NodeRecord) -> NodeInterface:
         endpoint = TcpEndpoint(*parse_address(node.address), key, tls if node.tls else None)
         rpc = RpcClient.dial(endpoint, name=name, randomness=randomness)
         same_kernel = bool(node.boot_id) and node.boot_id == boot_id

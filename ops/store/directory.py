@@ -34,7 +34,12 @@ from ops.store.lost_directory import Secrets, drop_secrets, keep_secrets, read_s
 from placement.runtime.clock import Randomness
 from storage_node.drive.lock import in_use_message, is_in_use
 from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
-from storage_node.formats.identity import EMPTY_NAMES, IDENTITY_NAME, DriveRefused, read_identity
+from storage_node.formats.identity import (
+    ALLOWED_IN_EMPTY_DRIVE,
+    IDENTITY_NAME,
+    DriveRejected,
+    read_identity,
+)
 from storage_node.io.files import RealFiles
 
 log = logging.getLogger("ostraka.store")
@@ -359,7 +364,7 @@ def holds_drive(path: Path) -> bool:
         raise DirectoryRefused(f"drive {path} cannot be read: {error.strerror}") from error
     if IDENTITY_NAME in names:
         return True
-    if names - EMPTY_NAMES:
+    if names - ALLOWED_IN_EMPTY_DRIVE:
         raise DirectoryRefused(f"drive {path} is not empty: name an empty folder on it")
     if not os.access(path, os.W_OK | os.X_OK):
         raise DirectoryRefused(f"drive {path} cannot be written to: `chown` it to the store's user")
@@ -369,7 +374,7 @@ def holds_drive(path: Path) -> bool:
 def _cluster_of(drive: DriveSetting) -> bytes:
     try:
         identity = read_identity(RealFiles(), drive.path)
-    except DriveRefused as error:
+    except DriveRejected as error:
         raise DirectoryRefused(str(error)) from error
     return b"" if identity is None else identity.cluster_id
 

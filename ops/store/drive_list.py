@@ -8,7 +8,7 @@ from pathlib import Path
 from ops.config.serve import DRIVES_MAX, DriveSetting
 from ops.store.directory import Directory, DirectoryRefused, refuse_unfit
 from placement.ids import Slot
-from storage_node.formats.identity import DriveRefused, read_identity
+from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.io.files import RealFiles
 
 
@@ -40,6 +40,6 @@ def without_drives(store: Directory, slots: Collection[Slot]) -> Directory:
 def _held_slot(path: str) -> int | None:
     try:
         identity = read_identity(RealFiles(), path)
-    except DriveRefused as error:
+    except DriveRejected as error:
         raise DirectoryRefused(str(error)) from error
     return None if identity is None else identity.slot

@@ -9,8 +9,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TypeVar
 
-from storage_node.drive.identification import identity_told
-from storage_node.formats.identity import DriveIdentity, DriveRefused, read_identity
+from storage_node.drive.identification import infer_identity
+from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.io.files import RealFiles
 
 T = TypeVar("T")
@@ -65,7 +65,7 @@ def probe_drives(paths: Iterable[str]) -> dict[str, Probe]:
 def _probe(path: str) -> Probe:
     inode = identity = None
     # The process that opens the drive reports why it cannot be read.
-    with contextlib.suppress(DriveRefused, OSError):
+    with contextlib.suppress(DriveRejected, OSError):
         status = os.stat(path)
         inode = status.st_dev, status.st_ino
         identity = _read_trusted_identity(path)
@@ -79,7 +79,7 @@ def _read_trusted_identity(path: str) -> DriveIdentity | None:
     if identity is None:
         return None
     with contextlib.suppress(OSError):  # an unreadable segment contradicts nothing
-        owner = identity_told(files, path, identity.cluster_id, identity.slot, is_made_here=False)
+        owner = infer_identity(files, path, identity.cluster_id, identity.slot, is_managed=False)
         if owner is not None and owner.drive != identity.drive:
             return None
     return identity

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from storage_node.formats.identity import EMPTY_NAMES
+from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE
 from storage_node.interface import LOST, DriveReport
 
 _WAIT_SECONDS: Final = 0.5
@@ -51,7 +51,7 @@ class EmptyDirectories:
 def _inspect(path: str) -> EmptyPath | None:
     try:
         with os.scandir(path) as entries:
-            if any(entry.name not in EMPTY_NAMES for entry in entries):
+            if any(entry.name not in ALLOWED_IN_EMPTY_DRIVE for entry in entries):
                 return None
         space = os.statvfs(path)
         is_mount = Path(path).resolve().is_mount()

@@ -9,8 +9,8 @@ from typing import Any, NamedTuple
 from ops.config.serve import DriveSetting
 from ops.store.drive_probe import run_on_drives
 from storage_node.formats.checked_fields import is_intact, with_checksum
-from storage_node.formats.identity import DriveRefused, read_identity
-from storage_node.io.files import RealFiles, fsync_directory, read_whole, write_whole
+from storage_node.formats.identity import DriveRejected, read_identity
+from storage_node.io.files import RealFiles, fsync_directory, read_small_file, write_atomically
 
 SECRETS_NAME = "ostraka.key"
 _SIZE_BYTES_MAX = 64 << 10
@@ -34,7 +34,7 @@ def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secret
 
     def keep(root: str) -> None:
         if _cluster_of(root) == cluster_id and _read(root) != data:
-            write_whole(RealFiles(), root, SECRETS_NAME, data)
+            write_atomically(RealFiles(), root, SECRETS_NAME, data)
             fsync_directory(RealFiles(), root)
 
     return _failures(keep, drives)
@@ -83,7 +83,7 @@ def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> Secrets |
 
 
 def _cluster_of(root: str) -> bytes | None:
-    with contextlib.suppress(DriveRefused, OSError):
+    with contextlib.suppress(DriveRejected, OSError):
         identity = read_identity(RealFiles(), root)
         return None if identity is None else identity.cluster_id
     return None
@@ -91,5 +91,5 @@ def _cluster_of(root: str) -> bytes | None:
 
 def _read(root: str) -> bytes:
     with contextlib.suppress(OSError):
-        return read_whole(RealFiles(), f"{root}/{SECRETS_NAME}", _SIZE_BYTES_MAX)
+        return read_small_file(RealFiles(), f"{root}/{SECRETS_NAME}", _SIZE_BYTES_MAX)
     return b""

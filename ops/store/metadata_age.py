@@ -33,7 +33,12 @@ from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import Metastore, Put, Range, Txn, unchanged
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import end, supervised
-from storage_node.formats.metadata_mark import MetadataMark, MetadataMemory, newest_mark, roots_of
+from storage_node.formats.metadata_mark import (
+    MetadataMark,
+    MetadataMarkWriter,
+    read_newest_mark,
+    usable_drives_by_path,
+)
 from storage_node.interface import DriveReport
 from storage_node.io.files import RealFiles
 
@@ -181,7 +186,7 @@ class MetadataAge:
         self._cluster_id = cluster_id
         self._reports = reports
         self._clock = clock
-        self._memory = MetadataMemory(RealFiles(), is_in_place)
+        self._memory = MetadataMarkWriter(RealFiles(), is_in_place)
         self._newest: MetadataMark | None = None
         self._checked: dict[str, DriveId] = {}
         """The drives in use whose marks were compared, and may therefore be overwritten."""
@@ -189,7 +194,7 @@ class MetadataAge:
 
     async def check(self) -> None:
         """Compare etcd with the drives that came into use since the last call. Raises MetastoreUnavailable."""
-        in_use = roots_of(self._reports())
+        in_use = usable_drives_by_path(self._reports())
         self._checked = {p: drive for p, drive in self._checked.items() if in_use.get(p) == drive}
         read = partial(run_on_drives, self._read_mark, in_use.keys() - self._checked.keys())
         found = await asyncio.to_thread(read) if in_use != self._checked else {}
@@ -201,7 +206,7 @@ class MetadataAge:
         self._checked |= {path: in_use[path] for path in found}
 
     def _read_mark(self, path: str) -> MetadataMark | None:
-        return newest_mark(RealFiles(), [path], self._cluster_id)
+        return read_newest_mark(RealFiles(), [path], self._cluster_id)
 
     async def _hold_if_restored(self, marks: Mapping[DriveId, MetadataMark]) -> None:
         metastore = self._metastore
@@ -238,7 +243,7 @@ class MetadataAge:
                 with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
                     await self.check()
                     if self._newest is not None:
-                        self._memory.remember(self._newest, self._checked)
+                        self._memory.write(self._newest, self._checked)
                     if self._clock.monotonic() >= publish_at:
                         await self._publish()
                         publish_at = self._clock.monotonic() + PUBLISH_SECONDS

@@ -34,13 +34,13 @@ from placement.metastore.lineage import (
     decide,
     decode_lineage,
 )
-from placement.metastore.sqlite.log_use import FileState, Position, peek
+from placement.metastore.sqlite.log_state import FileState, LogPosition, read_file_state
 from storage_node.drive.lock import DriveLock, PrelockedFiles, in_use_message
-from storage_node.formats.identity import DriveIdentity, DriveRefused, read_identity
+from storage_node.formats.identity import DriveIdentity, DriveRejected, read_identity
 from storage_node.io.files import RealFiles
-from storage_node.metadata_log.drive_lineage import LATEST, read_copy, read_last_records
-from storage_node.metadata_log.log import secret_of
-from storage_node.metadata_log.recovery import DrivesLog
+from storage_node.metadata_log.drive_lineage import LATEST, describe_drive, read_last_records
+from storage_node.metadata_log.log import derive_log_secret
+from storage_node.metadata_log.recovery import LogTail
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -59,7 +59,7 @@ class Survey:
     agreement: Agreement
     is_chosen: bool
     incarnation: int
-    log: DrivesLog
+    log: LogTail
 
     @property
     def discards_metadata(self) -> bool:
@@ -87,7 +87,7 @@ def survey_store(
     own = None if state is None else _copy_of(state, cluster_id)
     # Without a lineage, a fork shows only in the records around DIR's revision.
     since = own.committed.revision if own is not None and not own.runs else LATEST
-    inspector = _Inspector(cluster_id, secret_of(cluster_key), since, drives)
+    inspector = _Inspector(cluster_id, derive_log_secret(cluster_key), since, drives)
     try:
         results = run_on_drives(inspector.inspect, [drive.path for drive in drives])
     except BaseException:
@@ -121,13 +121,13 @@ def survey_store(
     incarnations = [copy.logged.incarnation for copy in paths]
     incarnations += [one.identity.incarnation for one in found.values() if one.identity]
     present = [path for path in readable if found[path].identity or found[path].copy]
-    last_records = DrivesLog(
+    last_records = LogTail(
         files,
         present,
-        secret_of(cluster_key),
-        Position(LATEST, None if state is None else state.place),
+        derive_log_secret(cluster_key),
+        LogPosition(LATEST, None if state is None else state.place),
         [record for path in present for record in found[path].records],
-        away=[drive.path for drive in drives if drive.path not in present],
+        offline=[drive.path for drive in drives if drive.path not in present],
         slots={drive.path: drive.slot for drive in drives},
     )
     return Survey(files, marked, agreement, is_chosen, max(incarnations, default=0), last_records)
@@ -174,7 +174,7 @@ def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> R
 def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> FileState | None:
     """Return None if the metadata cannot say where it stands. Opening it later repairs or reports that."""
     try:
-        return peek(
+        return read_file_state(
             str(directory / "metadata" / "metadata.sqlite"),
             keys.LINEAGE,
             cluster_id,
@@ -219,7 +219,7 @@ class _Inspector:
                 return None
             lock.acquire()
             records = read_last_records(files, path, self._secret, self._since)
-            copy = read_copy(files, path, slot, self._cluster_id, records)
+            copy = describe_drive(files, path, slot, self._cluster_id, records)
             with self._guard:
                 if self._locks is not None:
                     self._locks.append(lock)
@@ -236,7 +236,7 @@ class _Inspector:
     def _read_identity(self, path: str) -> DriveIdentity | None:
         try:
             return read_identity(self._files, path)
-        except DriveRefused:  # opening the drive repairs or reports it
+        except DriveRejected:  # opening the drive repairs or reports it
             return None
 
     def finish(self) -> PrelockedFiles:

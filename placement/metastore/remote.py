@@ -7,7 +7,7 @@ from typing import Any
 from placement.errors import MetastoreUnavailable, OutcomeUnknown, RequestTooLarge
 from placement.metastore.interface import KeyValue, Range, RangeResult, Txn, TxnResult, WatchBatch
 from placement.metastore.rpc_handlers import serve_metastore
-from placement.metastore.sqlite.reading import CommittedReads
+from placement.metastore.sqlite.reading import CommittedReader
 from placement.metastore.wire import (
     Verb,
     decode_range_results,
@@ -42,7 +42,7 @@ class EmbeddedMetastore:
         self, path: str, client: RpcClient, *, timeout_seconds: float = _TIMEOUT_SECONDS
     ) -> None:
         """Open the file, which the owner has made. Raises MetastoreUnavailable."""
-        self._reads = CommittedReads(path)
+        self._reads = CommittedReader(path)
         self._client = client
         self._timeout_seconds = timeout_seconds
         self.get_guarded_now = self._reads.get_guarded
@@ -51,7 +51,7 @@ class EmbeddedMetastore:
 
     def _follow(self) -> None:
         try:
-            self._reads.follow()
+            self._reads.reopen_if_replaced()
         except MetastoreUnavailable as error:
             _log.warning("the metadata cannot be read yet: %s", error)
 

@@ -52,7 +52,7 @@ def _txn(owner: SqliteOwner, request: Request) -> None:
         txn = decode_txn(request.header)
     except ProtocolError as error:
         raise failure_of(error) from error
-    owner.submit_to(txn, TxnAnswer(request), is_duty=request.is_duty)
+    owner.submit_to(txn, TxnAnswer(request), is_background=request.is_duty)
 
 
 class TxnAnswer:

@@ -22,17 +22,17 @@ from storage_node.drive.segments import SegmentLog
 from storage_node.formats.segment_record import PADDING, RecordKind, encode_head
 from storage_node.interface import Buffer, Outcome
 from storage_node.io.flush import Flusher
-from storage_node.io.flush_deadlines import FlushWatch
+from storage_node.io.flush_deadlines import FlushWatchdog
 
 log = logging.getLogger("ostraka.drive")
 
 _TOMBSTONE = RecordKind.TOMBSTONE  # a member of an Enum is slow to look up
 
-GROUP_PARTS_MAX = 2048
+GROUP_RECORDS_MAX = 2048
 GROUP_SIZE_BYTES_MAX = 8 << 20
 WAITING_SIZE_BYTES_MAX = 128 << 20
 """Payload that may wait for a group; beyond it puts are refused as busy."""
-ROOM_SECONDS = 20.0
+MAKE_ROOM_TIMEOUT_SECONDS = 20.0
 """A drive that takes longer to make room in its log has failed."""
 
 
@@ -40,7 +40,7 @@ class NodeBusy(Exception):
     """Too much is waiting to be written. Try again, or elsewhere."""
 
 
-class Ticket:
+class WriteTicket:
     """A request's outcomes as they come in; calls back once, when all are there."""
 
     __slots__ = ("_left", "done", "outcomes")
@@ -58,14 +58,14 @@ class Ticket:
             self.done(self.outcomes)
 
 
-def awaited_ticket(count: int) -> tuple[Ticket, asyncio.Future[list[Outcome]]]:
+def make_awaitable_ticket(count: int) -> tuple[WriteTicket, asyncio.Future[list[Outcome]]]:
     """One whose outcomes are awaited."""
     settled: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
-    ticket = Ticket(count, lambda o: None if settled.done() else settled.set_result(o))
+    ticket = WriteTicket(count, lambda o: None if settled.done() else settled.set_result(o))
     return ticket, settled
 
 
-class Member(Protocol):
+class CommitTarget(Protocol):
     """What a group commit asks of a drive. See `storage_node.drive.drive`."""
 
     counters: DriveCounters
@@ -77,7 +77,7 @@ class Member(Protocol):
         """Whether the drive is still the one that was written to."""
         ...
 
-    def apply(self, parts: "list[Part]", seconds: float) -> None:
+    def apply(self, parts: "list[PendingRecord]", seconds: float) -> None:
         """Enter flushed records into the index, and settle them."""
         ...
 
@@ -94,15 +94,15 @@ class Member(Protocol):
         ...
 
 
-class Part(msgspec.Struct, gc=False, eq=False):
+class PendingRecord(msgspec.Struct, gc=False, eq=False):
     """One record to append, of `record_size_bytes`. `expected` (a copy made by compaction): of a
     shard the index entry that must still stand when the copy is entered, empty for the copy of a
     delete or mark."""
 
-    drive: Member
+    drive: CommitTarget
     kind: RecordKind
     key: bytes
-    ticket: Ticket
+    ticket: WriteTicket
     position: int
     size_bytes: int
     envelope: bytes = b""
@@ -120,15 +120,15 @@ class Committer:
     def __init__(
         self,
         flusher: Flusher,
-        stalls: FlushWatch,
+        stalls: FlushWatchdog,
         *,
         cpu_pressure: CpuPressure = no_cpu_pressure,
-        room_seconds: float = ROOM_SECONDS,
+        room_seconds: float = MAKE_ROOM_TIMEOUT_SECONDS,
     ) -> None:
         self._flusher = flusher
-        self._stalls = stalls
+        self._watchdog = stalls
         self._room_seconds = room_seconds
-        self._waiting: deque[Part] = deque()
+        self._waiting: deque[PendingRecord] = deque()
         self._waiting_bytes = 0
         self._callers = 0
         self._delay = BatchDelay(self._send_batch, cpu_pressure)
@@ -140,15 +140,15 @@ class Committer:
         self.parts = 0
         self.flush_seconds = 0.0
         self._task = self._loop.create_task(self._run())
-        self._task.add_done_callback(self._ended)
+        self._task.add_done_callback(self._log_failure)
 
-    def submit(self, parts: Sequence[Part]) -> None:
+    def submit(self, parts: Sequence[PendingRecord]) -> None:
         """Queue records for the next group; their tickets are settled later. Raises NodeBusy."""
         if self._waiting_bytes > WAITING_SIZE_BYTES_MAX:
             raise NodeBusy(f"{self._waiting_bytes} bytes are waiting to be written")
-        self.submit_bounded(parts)
+        self.submit_without_limit(parts)
 
-    def submit_bounded(self, parts: Sequence[Part]) -> None:
+    def submit_without_limit(self, parts: Sequence[PendingRecord]) -> None:
         """The same however much waits: the sender bounds that. Raises NodeBusy when the committer has ended."""
         if self._task.done():
             raise NodeBusy("the committer has ended")
@@ -172,7 +172,7 @@ class Committer:
             self._wake.set_result(None)
 
     @staticmethod
-    def _ended(task: "asyncio.Task[None]") -> None:
+    def _log_failure(task: "asyncio.Task[None]") -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None:
             log.critical("the committer broke: nothing can be written any more", exc_info=error)
@@ -186,18 +186,18 @@ class Committer:
                 await self._wake
                 self._wake = None
             if self._waiting:
-                group = self._gather()
+                group = self._take_group()
                 self._delay.sent(self._callers)
                 if not self._waiting:  # otherwise the rest sets out at once, too
                     self._callers = 0
                 await self._commit(group)
 
-    def _gather(self) -> dict[Member, list[Part]]:
+    def _take_group(self) -> dict[CommitTarget, list[PendingRecord]]:
         """The next group, by drive, within its bounds."""
-        group: dict[Member, list[Part]] = {}
+        group: dict[CommitTarget, list[PendingRecord]] = {}
         waiting = self._waiting
         size = count = 0
-        while waiting and count < GROUP_PARTS_MAX and size < GROUP_SIZE_BYTES_MAX:
+        while waiting and count < GROUP_RECORDS_MAX and size < GROUP_SIZE_BYTES_MAX:
             part = waiting.popleft()
             size += part.size_bytes
             count += 1
@@ -211,10 +211,10 @@ class Committer:
         self.parts += count
         return group
 
-    async def _commit(self, group: dict[Member, list[Part]]) -> None:
+    async def _commit(self, group: dict[CommitTarget, list[PendingRecord]]) -> None:
         began = self._loop.time()
-        written: list[tuple[Member, list[Part]]] = []
-        to_flush: list[Member] = []
+        written: list[tuple[CommitTarget, list[PendingRecord]]] = []
+        to_flush: list[CommitTarget] = []
         for drive, parts in group.items():
             accepted = self._admit(drive, parts) if drive.failed or drive.full else parts
             if not accepted:
@@ -237,7 +237,7 @@ class Committer:
                 drive.apply(parts, seconds)
 
     @staticmethod
-    def _admit(drive: Member, parts: list[Part]) -> list[Part]:
+    def _admit(drive: CommitTarget, parts: list[PendingRecord]) -> list[PendingRecord]:
         """Settle what the drive, failed or full, does not take. A full one still takes deletes."""
         if drive.failed:
             _settle(parts, Outcome.DRIVE_FAILED)
@@ -250,7 +250,7 @@ class Committer:
                 accepted.append(part)
         return accepted
 
-    async def _make_room(self, drive: Member, parts: list[Part], size: int) -> bool:
+    async def _make_room(self, drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
         """Wait until so much may be appended; False when the parts were settled as failed."""
         room = self._loop.create_task(drive.log.make_room(size))
         self._making_room.add(room)
@@ -271,7 +271,7 @@ class Committer:
             return False
         return True
 
-    async def _flush_all(self, drives: list[Member]) -> None:
+    async def _flush_all(self, drives: list[CommitTarget]) -> None:
         fds = []
         for drive in tuple(drives):
             if drive.log.active is None:  # it failed meanwhile and was closed
@@ -281,7 +281,7 @@ class Committer:
                 fds.append(drive.log.active.fd)
         began = self._loop.time()
         flush = self._flusher.flush(fds)
-        await self._stalls.ended(flush)
+        await self._watchdog.wait(flush)
         self.flush_seconds += self._loop.time() - began
         for drive, error, seconds in zip(drives, flush.errors, flush.seconds, strict=True):
             drive.counters.flushes += 1
@@ -290,10 +290,10 @@ class Committer:
                 drive.unflushed(error)
 
 
-def _append(drive: Member, parts: list[Part], size: int) -> bool:
+def _append(drive: CommitTarget, parts: list[PendingRecord], size: int) -> bool:
     """Write the parts in a row; False when they were settled as failed."""
     try:
-        drive.log.append(_lay_out(drive, parts), size)
+        drive.log.append(_encode_records(drive, parts), size)
     except OSError as error:
         _settle(parts, drive.failed_by(error))
         return False
@@ -302,7 +302,7 @@ def _append(drive: Member, parts: list[Part], size: int) -> bool:
     return True
 
 
-def _lay_out(drive: Member, parts: list[Part]) -> list[Buffer]:
+def _encode_records(drive: CommitTarget, parts: list[PendingRecord]) -> list[Buffer]:
     """The group's bytes for one drive, and each part's place."""
     active = drive.log.active
     assert active is not None
@@ -325,6 +325,6 @@ def _forget_result(task: "asyncio.Task[None]") -> None:
         task.exception()
 
 
-def _settle(parts: list[Part], outcome: Outcome) -> None:
+def _settle(parts: list[PendingRecord], outcome: Outcome) -> None:
     for part in parts:
         part.ticket.settle(part.position, outcome)

@@ -8,29 +8,29 @@ import logging
 import os
 from itertools import islice
 
-from storage_node.drive.committer import Committer, NodeBusy, Part, awaited_ticket
+from storage_node.drive.committer import Committer, NodeBusy, PendingRecord, make_awaitable_ticket
 from storage_node.drive.drive import Drive
 from storage_node.drive.segments import remove_segment, segment_name
-from storage_node.formats.bad_sectors import pread_around
+from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
 from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.log_keys import is_needed
 from storage_node.formats.segment_record import (
-    COPIED_LOG,
     HEADER_SIZE_BYTES,
     NO_PAYLOAD_CHECKSUM,
+    OUT_OF_ORDER_LOG,
     SEGMENT_HEADER_SIZE_BYTES,
     RecordKind,
     ScannedRecord,
     record_size_bytes,
     scan_segment,
 )
-from storage_node.index.index import Index, IndexDamaged, decode_entry
+from storage_node.index.index import IndexDamaged, ShardIndex, decode_entry
 from storage_node.interface import Outcome
 from storage_node.io.offload import Offload
 
 log = logging.getLogger("ostraka.drive")
 
-RECORDS_AT_ONCE = 128
+SCAN_BATCH_SIZE = 128
 """Each is looked for in the index by the loop's thread, and clients wait for that."""
 DEAD_SHARE = 0.5
 """Of a segment that is compacted."""
@@ -38,7 +38,7 @@ SCARCE_DEAD_SHARE = 0.25
 """Of a segment that is compacted where space is scarce: three bytes are copied to free one."""
 _CHUNK_SIZE_BYTES = 2 << 20
 _MISSING = Outcome.MISSING
-_CARRIED_OUT = (Outcome.STORED, Outcome.DONE, _MISSING)
+_COMPLETED = (Outcome.STORED, Outcome.DONE, _MISSING)
 
 
 async def compact_one(
@@ -52,7 +52,7 @@ async def compact_one(
     half is dead, or `dead_share` if what lives of it fits into `room_bytes`."""
     if drive.failed or drive.recovering:
         return False
-    segment = _chosen(drive, room_bytes, dead_share)
+    segment = _choose_segment(drive, room_bytes, dead_share)
     if segment is None:
         return False
     try:
@@ -67,7 +67,7 @@ async def compact_one(
         return False
 
 
-def _chosen(drive: Drive, room_bytes: int, dead_share: float) -> int | None:
+def _choose_segment(drive: Drive, room_bytes: int, dead_share: float) -> int | None:
     """One whose copy has no room comes last: what it takes in vain others need, and each of them frees some."""
     best, best_share = None, dead_share
     least, least_living = None, 0
@@ -99,12 +99,12 @@ async def _compact(
         oldest = min(drive.facts)
         wanted: list[tuple[ScannedRecord, bytes | None]] = []
         size = 0
-        while records := await offload(lambda: list(islice(scan, RECORDS_AT_ONCE))):
+        while records := await offload(lambda: list(islice(scan, SCAN_BATCH_SIZE))):
             for record in records:
                 if record.kind == RecordKind.LOG:
                     keep, expected = is_needed(record.key, drive.log_floor.covered), None
                 else:
-                    keep, expected = _is_wanted(drive.index, record, segment, oldest)
+                    keep, expected = _check_live(drive.index, record, segment, oldest)
                 if not keep:
                     continue
                 wanted.append((record, expected))
@@ -128,8 +128,8 @@ async def _compact(
     return True
 
 
-def _is_wanted(
-    index: Index, record: ScannedRecord, segment: int, oldest: int
+def _check_live(
+    index: ShardIndex, record: ScannedRecord, segment: int, oldest: int
 ) -> tuple[bool, bytes | None]:
     """Whether a record must live on, and (of a shard) the index entry that says so."""
     if record.kind == RecordKind.PUT:
@@ -160,7 +160,10 @@ async def _copy(
     """Append copies of records and wait until they are durable and in the index."""
     files = drive.files
     bodies = await offload(
-        lambda: [pread_around(files, fd, record.size_bytes, record.offset) for record, _ in wanted]
+        lambda: [
+            pread_skipping_bad_blocks(files, fd, record.size_bytes, record.offset)
+            for record, _ in wanted
+        ]
     )
     # Those deleted meanwhile need no copy, which an index made anew could find after the delete.
     still = [
@@ -170,13 +173,13 @@ async def _copy(
     ]
     if not still:
         return True
-    ticket, settled = awaited_ticket(len(still))
+    ticket, settled = make_awaitable_ticket(len(still))
     parts = []
     for number, (record, expected, body) in enumerate(still):
         at = HEADER_SIZE_BYTES + record.envelope_length
         payload = body[at : at + record.payload_length]
         parts.append(
-            Part(
+            PendingRecord(
                 drive,
                 RecordKind.MARK if record.kind == RecordKind.DAMAGED else record.kind,
                 record.key,
@@ -186,7 +189,7 @@ async def _copy(
                 envelope=body[HEADER_SIZE_BYTES:at],
                 payload=payload,
                 checksum=record.checksum,  # what has decayed is not to look whole
-                target=COPIED_LOG if record.kind == RecordKind.LOG else record.target,
+                target=OUT_OF_ORDER_LOG if record.kind == RecordKind.LOG else record.target,
                 expected=expected if expected is not None else b"",
             )
         )
@@ -194,18 +197,20 @@ async def _copy(
     outcomes = await settled
     late = [part for part, outcome in zip(parts, outcomes, strict=True) if outcome is _MISSING]
     if late:
-        await _take_back(drive, committer, late)
-    return all(outcome in _CARRIED_OUT for outcome in outcomes)
+        await _invalidate_copies(drive, committer, late)
+    return all(outcome in _COMPLETED for outcome in outcomes)
 
 
-async def _take_back(drive: Drive, committer: Committer, copies: list[Part]) -> None:
+async def _invalidate_copies(
+    drive: Drive, committer: Committer, copies: list[PendingRecord]
+) -> None:
     """These shards were deleted, or found damaged, while they were copied: an index made anew would find
     the copies after that."""
-    ticket, settled = awaited_ticket(len(copies))
+    ticket, settled = make_awaitable_ticket(len(copies))
     damaged = drive.index.damaged
     committer.submit(
         [
-            Part(
+            PendingRecord(
                 drive,
                 RecordKind.DAMAGED if copy.key in damaged else RecordKind.TOMBSTONE,
                 copy.key,

@@ -17,7 +17,7 @@ RESERVE_SIZE_BYTES = 4 << 20
 _CHUNK = bytes(256 << 10)
 
 
-def holds_reserve(files: FileLayer, root: str, size_bytes: int) -> bool:
+def has_reserve(files: FileLayer, root: str, size_bytes: int) -> bool:
     """Whether it is there, whole. Raises OSError."""
     try:
         return files.stat(f"{root}/{RESERVE_NAME}").st_size >= size_bytes

@@ -11,46 +11,46 @@ from typing import TypeVar
 from placement.errors import NO_SPACE
 from placement.ids import DriveId
 from placement.runtime.clock import Clock
-from storage_node.drive.committer import Part
+from storage_node.drive.committer import PendingRecord
 from storage_node.drive.counters import DriveCounters
-from storage_node.drive.segment_replay import Replay
+from storage_node.drive.segment_replay import ReplayResult
 from storage_node.drive.segments import SegmentLog, segment_name
-from storage_node.formats.bad_sectors import is_unreadable, try_drive
+from storage_node.formats.bad_sectors import may_be_bad_sector, probe_drive
 from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity
 from storage_node.formats.layout import (
     SEGMENTS,
-    FileFolders,
+    ShardDirectories,
     file_path,
-    flush_folder,
+    flush_shard_directory,
     quarantine_path,
 )
 from storage_node.formats.log_keys import decode_log_key
 from storage_node.formats.segment_record import (
-    FILE_FACTS,
+    FILE_LENGTHS,
     SEGMENT_HEADER_SIZE_BYTES,
     RecordKind,
+    parse_shard_key,
     record_size_bytes,
     shard_key,
-    shard_of,
 )
 from storage_node.index.blob_lookup import BlobLookup
 from storage_node.index.index import (
     CONDEMNED,
-    Entry,
-    Index,
     IndexDamaged,
+    IndexEntry,
     IndexFull,
-    SegmentFacts,
+    SegmentStats,
+    ShardIndex,
     decode_entry,
     encode_entry,
 )
-from storage_node.index.shard_location import Pread, read_envelope, span_of
-from storage_node.index.trust import IndexFlushes
+from storage_node.index.shard_location import Pread, locate_span, read_envelope
+from storage_node.index.trust import IndexFlusher
 from storage_node.interface import Buffer, DriveCondition, Outcome, ShardId
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import FileLayer, FileStatus
-from storage_node.io.flush import FlushLate
+from storage_node.io.flush import FlushTimeout
 from storage_node.io.offload import Offload
 
 log = logging.getLogger("ostraka.drive")
@@ -67,11 +67,11 @@ INLINE_READ_SIZE_BYTES_MAX = 256 << 10
 than a hop."""
 
 
-_NO_FACTS = SegmentFacts(0, 0)
+_NO_FACTS = SegmentStats(0, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class Run:
+class NodeRun:
     """One life of the node process, by which ages of shards are told."""
 
     token: int
@@ -98,16 +98,16 @@ class Drive:
         root: str,
         identity: DriveIdentity,
         identity_status: FileStatus,
-        index: Index,
+        index: ShardIndex,
         segment_log: SegmentLog,
-        facts: dict[int, SegmentFacts],
+        facts: dict[int, SegmentStats],
         recovering: bool,
         offload: Offload,
         clock: Clock,
-        run: Run,
+        run: NodeRun,
         call_seconds: float,
         log_floor: LogFloor,
-        file_folders: FileFolders,
+        file_folders: ShardDirectories,
     ) -> None:
         self.file_folders = file_folders
         self.log_floor = log_floor
@@ -154,7 +154,7 @@ class Drive:
         """What the index says of them."""
         self._writing_back: asyncio.Future[None] | None = None
         self._last_write_back = clock.monotonic()
-        self._flushes = IndexFlushes(files, root, index, self.id, clock)
+        self._flushes = IndexFlusher(files, root, index, self.id, clock)
         self._boot: str | None = None
         """With the next write-back the index is to be trusted for this boot."""
         segment_log.on_sealed = self._sealed
@@ -163,12 +163,10 @@ class Drive:
 
     @property
     def device(self) -> int:
-        """What its folder lies on."""
         return self._identity_place[0]
 
     @property
     def condition(self) -> DriveCondition:
-        """How the node reports it."""
         if self.failed:
             return DriveCondition.FAILED
         if self.recovering or self.is_counting:
@@ -192,7 +190,7 @@ class Drive:
 
     def unflushed(self, error: OSError) -> None:
         """Drop a drive whose flush failed. One that is only late has lost nothing."""
-        drop = self.fail if isinstance(error, FlushLate) else self.vanished
+        drop = self.fail if isinstance(error, FlushTimeout) else self.vanished
         drop(f"a flush failed: {error}")
 
     def failed_by(self, error: OSError) -> Outcome:
@@ -206,10 +204,10 @@ class Drive:
     async def unreadable(self, error: OSError) -> Outcome:
         """Take notice of an error of reading a shard. Where the drive works otherwise only the shard is
         damaged, else the drive has failed."""
-        if not is_unreadable(error):
+        if not may_be_bad_sector(error):
             return self.failed_by(error)
         try:
-            await self.apart("a trial write", lambda: try_drive(self.files, self.root))
+            await self.apart("a trial write", lambda: probe_drive(self.files, self.root))
         except OSError as trouble:
             self.failed_by(trouble)
         return Outcome.DRIVE_FAILED if self.failed else Outcome.DAMAGED
@@ -262,9 +260,9 @@ class Drive:
 
     def close_apart(self, fd: int) -> None:
         """Close a descriptor, which may wait for the disk when it was the last of a removed file."""
-        self.apart.let(lambda: self.files.close(fd))
+        self.apart.run_detached(lambda: self.files.close(fd))
 
-    def age_seconds(self, entry: Entry) -> float:
+    def age_seconds(self, entry: IndexEntry) -> float:
         """Since the shard was stored; infinite when an earlier process stored it."""
         if entry.run != self._run.token:
             return float("inf")
@@ -272,7 +270,7 @@ class Drive:
 
     # -- looking up and reading -----------------------------------------------------------------
 
-    def find(self, key: bytes) -> Entry | None:
+    def find(self, key: bytes) -> IndexEntry | None:
         """Where a shard lies. A damaged index fails the drive, which is then reopened anew."""
         try:
             entry = self.index.find(key)
@@ -286,32 +284,33 @@ class Drive:
         self.index_damaged = True
         self.fail(f"its index is damaged: {error}")
 
-    def path_of(self, shard: ShardId, entry: Entry) -> str:
-        """The file that holds it."""
+    def path_of(self, shard: ShardId, entry: IndexEntry) -> str:
         if entry.segment:
             return f"{self.root}/{SEGMENTS}/{segment_name(entry.segment)}"
         return file_path(self.root, shard)
 
-    async def read(self, shard: ShardId, entry: Entry, offset: int, length: int) -> Buffer:
+    async def read(self, shard: ShardId, entry: IndexEntry, offset: int, length: int) -> Buffer:
         """Bytes of a shard: at once when they are in memory, else by a worker thread.
 
         Raises OSError, FileNotFoundError when its file is gone, and NotTheShard.
         """
-        span = span_of(self.path_of(shard, entry), shard, entry, offset, length)
+        span = locate_span(self.path_of(shard, entry), shard, entry, offset, length)
         self.counters.gets += 1
         self.counters.read_bytes += span.length
         return await self._read_file(span.path, span.read)
 
-    def read_now(self, shard: ShardId, entry: Entry, offset: int, length: int) -> Buffer | None:
+    def read_now(
+        self, shard: ShardId, entry: IndexEntry, offset: int, length: int
+    ) -> Buffer | None:
         """The same if they are in memory, else None. Raises OSError and NotTheShard."""
-        span = span_of(self.path_of(shard, entry), shard, entry, offset, length)
+        span = locate_span(self.path_of(shard, entry), shard, entry, offset, length)
         data = self._read_cached(span.path, span.read)
         if data is not None:
             self.counters.gets += 1
             self.counters.read_bytes += span.length
         return data
 
-    async def read_envelope(self, shard: ShardId, entry: Entry) -> bytes:
+    async def read_envelope(self, shard: ShardId, entry: IndexEntry) -> bytes:
         """Its envelope, verified. Raises OSError and NotTheShard."""
         return await self._read_file(
             self.path_of(shard, entry), lambda pread: read_envelope(shard, entry, pread)
@@ -323,7 +322,7 @@ class Drive:
         if cached is not None:
             return cached
         fds = self._fds
-        files, drops = self.files, fds.drops
+        files, drops = self.files, fds.drop_count
 
         def work() -> tuple[int, T]:
             fd = files.open(path, os.O_RDONLY)
@@ -337,27 +336,27 @@ class Drive:
 
         fd, data = await self._reads("a read", work, lambda late: self.close_apart(late[0]))
         # It may be the file that was there before, or of a disk that is taken out.
-        if self.failed or self.lookup.is_closed or fds.drops != drops:
+        if self.failed or self.lookup.is_closed or fds.drop_count != drops:
             self.close_apart(fd)
         else:
-            fds.keep(path, fd)
+            fds.add(path, fd)
         return data
 
     def _read_cached(self, path: str, read: Callable[[Pread], T]) -> T | None:
-        fd = self._fds.known(path)
+        fd = self._fds.get(path)
         if fd < 0:
             return None
 
         def pread(length: int, at: int) -> Buffer | None:
             if length > INLINE_READ_SIZE_BYTES_MAX:
                 return None
-            return self.files.pread_now(fd, length, at)
+            return self.files.pread_cached(fd, length, at)
 
         return read(pread)
 
     # -- what the committer calls ---------------------------------------------------------------
 
-    def apply(self, parts: list[Part], seconds: float) -> None:
+    def apply(self, parts: list[PendingRecord], seconds: float) -> None:
         """Records are durable (or need not be): enter them into the index and settle. `seconds`:
         what the group took."""
         now = int(self._clock.monotonic() - self._run.began)
@@ -381,7 +380,7 @@ class Drive:
         last = parts[-1]
         self._note(last.segment, scanned=last.offset + last.size_bytes)
 
-    def _apply_other(self, part: Part, now: int, seconds: float) -> None:
+    def _apply_other(self, part: PendingRecord, now: int, seconds: float) -> None:
         self._note(part.segment, dead=part.size_bytes)
         if part.kind == RecordKind.LOG:
             size, after = self._logged.get(part.segment, (0, 0))
@@ -395,10 +394,10 @@ class Drive:
             part.ticket.settle(part.position, Outcome.DONE)
             return
         if part.kind == RecordKind.FILE:
-            length, envelope_length = FILE_FACTS.unpack(part.payload)
+            length, envelope_length = FILE_LENGTHS.unpack(part.payload)
             entry = encode_entry(0, 0, envelope_length, length, self._run.token, now)
             self.index.put(part.key, entry)
-            self._claim(file_path(self.root, shard_of(part.key)), part.key)
+            self._claim(file_path(self.root, parse_shard_key(part.key)), part.key)
             part.ticket.settle(part.position, Outcome.STORED)
             return
         old = self.find(part.key)
@@ -409,7 +408,7 @@ class Drive:
         if old is not None:
             self._retire(part.key, old, quarantine=damaged)
         elif self.recovering:  # it may be found there yet, in a segment or as a file
-            self._retire_file(shard_of(part.key), quarantine=damaged)
+            self._retire_file(parse_shard_key(part.key), quarantine=damaged)
         if old is not None or self.recovering:
             self.index.remove(part.key)
         if damaged:
@@ -420,13 +419,13 @@ class Drive:
             self.index.unmark(part.key)
         part.ticket.settle(part.position, Outcome.DONE)
 
-    def _is_newer(self, report: Part, entry: Entry) -> bool:
+    def _is_newer(self, report: PendingRecord, entry: IndexEntry) -> bool:
         """Whether a shard was stored since it was found damaged or missing."""
         if report.kind == RecordKind.MARK or (entry.segment, entry.offset) > report.target:
             return True
-        return not entry.segment and self.is_claimed(shard_of(report.key))
+        return not entry.segment and self.is_claimed(parse_shard_key(report.key))
 
-    def _apply_move(self, part: Part) -> None:
+    def _apply_move(self, part: PendingRecord) -> None:
         assert part.expected is not None
         old = decode_entry(part.expected)
         try:
@@ -442,15 +441,15 @@ class Drive:
         self.index.move(part.key, encode_entry(*moved))
         part.ticket.settle(part.position, Outcome.STORED)
 
-    def _retire(self, key: bytes, entry: Entry, *, quarantine: bool) -> None:
+    def _retire(self, key: bytes, entry: IndexEntry, *, quarantine: bool) -> None:
         """The place of a shard that is no longer wanted."""
         if entry.segment:
             # Compaction passes over what has decayed: the segment may be gone.
-            if entry.is_possible and (entry.segment in self.facts or self.recovering):
+            if entry.is_plausible and (entry.segment in self.facts or self.recovering):
                 size = record_size_bytes(entry.envelope_length, entry.length)
                 self._note(entry.segment, dead=size)
         else:
-            self._retire_file(shard_of(key), quarantine=quarantine)
+            self._retire_file(parse_shard_key(key), quarantine=quarantine)
 
     def _retire_file(self, shard: ShardId, *, quarantine: bool) -> None:
         path = file_path(self.root, shard)
@@ -459,7 +458,7 @@ class Drive:
 
     def _note(self, segment: int, *, scanned: int = 0, dead: int = 0) -> None:
         known, dead_before = self.facts.get(segment, _NO_FACTS)
-        self.facts[segment] = SegmentFacts(max(known, scanned), dead_before + dead)
+        self.facts[segment] = SegmentStats(max(known, scanned), dead_before + dead)
         self._facts_changed.add(segment)
 
     def _acknowledged_end(self, segment: int) -> int:
@@ -499,7 +498,7 @@ class Drive:
     @property
     def write_back_due(self) -> bool:
         """Whether enough has gathered, or for long enough."""
-        unwritten = self.index.unwritten
+        unwritten = self.index.unwritten_count
         if self.recovering:
             if self.holds_too_much:
                 self.filled("its index is being rebuilt and holds no more changes")
@@ -512,7 +511,6 @@ class Drive:
 
     @property
     def is_writing_back(self) -> bool:
-        """Whether a write-back is under way."""
         return self._writing_back is not None
 
     async def write_back(self, *, durably: bool = False) -> bool:
@@ -531,7 +529,7 @@ class Drive:
         for path in self._claimed.keys() & removals.keys():
             self._removals[path] = removals.pop(path)
         # Rebuilt, or deleted: what was put aside of them is of no use any more.
-        ended = [shard_of(key) for key, marked in marks.items() if not marked]
+        ended = [parse_shard_key(key) for key, marked in marks.items() if not marked]
         removals.update({quarantine_path(self.root, shard): None for shard in ended})
         self._removing = removals
         self._facts_changed, self._segments_dropped = set(), []
@@ -547,7 +545,7 @@ class Drive:
         def ended_writing(writing: asyncio.Future[None]) -> None:
             error = writing.exception()
             if isinstance(error, IndexFull):
-                self.index.take_back(marks)
+                self.index.abort_write_back(marks)
                 self._facts_changed.update(facts)
                 self._segments_dropped = dropped + self._segments_dropped
                 self._boot = boot
@@ -567,7 +565,7 @@ class Drive:
         await asyncio.wait([writing])
         return writing.exception() is None and not self.failed
 
-    def catch_up(self, replay: Replay) -> None:
+    def catch_up(self, replay: ReplayResult) -> None:
         """Enter what the segments held beyond the index."""
         index = self.index
         for key, entry in replay.changes.items():
@@ -582,7 +580,7 @@ class Drive:
                 index.unmark(key)
         for shard, quarantine in replay.removals.items():
             self._retire_file(shard, quarantine=quarantine)
-        for shard in replay.put_aside:
+        for shard in replay.unquarantined:
             self._removals[quarantine_path(self.root, shard)] = None
         self._facts_changed |= replay.segments
 
@@ -591,14 +589,14 @@ class Drive:
         while self._writing_back is not None:
             await asyncio.wait([self._writing_back])
         if not self.is_counting:
-            self.index.counted(difference)
+            self.index.adjust_count(difference)
         elif difference:
             self.index_failed(IndexDamaged(f"it has {difference:+} entries more than it should"))
         else:
             self.is_counting, self._boot = False, boot
 
     def recovered(
-        self, facts: dict[int, SegmentFacts], strays: Iterable[ShardId], boot: str
+        self, facts: dict[int, SegmentStats], strays: Iterable[ShardId], boot: str
     ) -> None:
         """The index was rebuilt from these segments. `strays`: whose files were passed over, and are
         removed unless they were stored anew meanwhile. Only then the index is one of this boot, which
@@ -618,7 +616,7 @@ class Drive:
     @property
     def holds_too_much(self) -> bool:
         """Whether more changes wait in memory than should."""
-        return self.index.unwritten > UNWRITTEN_COUNT_MAX
+        return self.index.unwritten_count > UNWRITTEN_COUNT_MAX
 
     def dead_bytes(self, segment: int) -> int:
         """What compaction would free of it. The metadata's log counts once it is not needed any more, and so do
@@ -634,7 +632,7 @@ class Drive:
     def condemn_segment(self, segment: int) -> None:
         """All of a segment was copied: should we die before its file is gone, the next start
         removes it."""
-        self.facts[segment] = SegmentFacts(self.facts[segment].scanned, CONDEMNED)
+        self.facts[segment] = SegmentStats(self.facts[segment].scanned, CONDEMNED)
         self._facts_changed.add(segment)
 
     def drop_segment(self, segment: int) -> None:
@@ -646,7 +644,7 @@ class Drive:
         self._segments_dropped.append(segment)
         self._fds.drop(f"{self.root}/{SEGMENTS}/{segment_name(segment)}")
 
-    def sealed_segments(self) -> Iterator[tuple[int, SegmentFacts]]:
+    def sealed_segments(self) -> Iterator[tuple[int, SegmentStats]]:
         """Segments that may be removed: all but the last, so that no number is given twice. After a power cut
         the index may still condemn the earlier one."""
         active = self.log.active
@@ -684,7 +682,7 @@ class Drive:
         """It is believed when the drive comes back, so what it was to store must be there."""
         if self.failed and not self.recovering:
             is_doubtful = self.index_damaged or self.has_lost
-            self.has_lost = not self._flushes.end(boot, is_doubtful=is_doubtful)
+            self.has_lost = not self._flushes.flush_after_failure(boot, is_suspect=is_doubtful)
         self.index.abandon()
 
 
@@ -697,4 +695,4 @@ def _remove_files(files: FileLayer, removals: dict[str, str | None]) -> None:
             else:
                 files.rename(path, aside)
     for folder in sorted({os.path.dirname(path) for path in removals}):
-        flush_folder(files, folder)
+        flush_shard_directory(files, folder)

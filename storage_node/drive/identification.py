@@ -9,14 +9,14 @@ from placement.ids import DriveId, Slot
 from placement.runtime.clock import Randomness
 from storage_node.drive.segments import list_segments, segment_name
 from storage_node.formats.identity import (
-    EMPTY_NAMES,
+    ALLOWED_IN_EMPTY_DRIVE,
     IDENTITY_NAME,
     IDENTITY_SIZE_BYTES_MAX,
     DriveIdentity,
-    DriveRefused,
+    DriveRejected,
     ForeignContent,
     IdentityDamaged,
-    IdentityDoubtful,
+    IdentityUnverified,
     LaterIncarnation,
     check_identity,
     create_identity,
@@ -26,7 +26,7 @@ from storage_node.formats.identity import (
     rewrite_identity,
 )
 from storage_node.formats.layout import SEGMENTS
-from storage_node.formats.metadata_mark import newest_mark
+from storage_node.formats.metadata_mark import read_newest_mark
 from storage_node.formats.segment_record import (
     SEGMENT_HEADER_SIZE_BYTES,
     decode_segment_header,
@@ -36,12 +36,12 @@ from storage_node.io.files import FileLayer, fsync_directory
 
 log = logging.getLogger("ostraka.drive")
 
-SEGMENTS_ASKED = 16
+SEGMENT_HEADERS_MAX = 16
 """So many headers are read at most to learn whose a folder is."""
 
 
 @dataclass(frozen=True, slots=True)
-class DriveFolder:
+class DriveDirectory:
     """A folder that shall be the drive of a slot. `expected`: whom the cluster map names there."""
 
     path: str
@@ -52,25 +52,27 @@ class DriveFolder:
     may_adopt: bool
 
 
-def identify(files: FileLayer, randomness: Randomness, folder: DriveFolder) -> DriveIdentity | None:
+def identify(
+    files: FileLayer, randomness: Randomness, folder: DriveDirectory
+) -> DriveIdentity | None:
     """Whose folder it is, making or adopting it where that is allowed; None when it is missing.
     Blocks. Raises DriveRefused and OSError."""
     try:
-        identity = _read(files, folder)
+        identity = _read_and_check(files, folder)
     except LaterIncarnation:
         raise
-    except DriveRefused as error:
-        restored = _restored(files, folder)
+    except DriveRejected as error:
+        restored = _restore_identity(files, folder)
         if restored is None:
             raise
         log.warning("%s Its segments say whose it is: the file is written anew.", error)
         return restored
     if identity is not None:
         return identity
-    return _made(files, randomness, folder)
+    return _create_or_adopt(files, randomness, folder)
 
 
-def _read(files: FileLayer, folder: DriveFolder) -> DriveIdentity | None:
+def _read_and_check(files: FileLayer, folder: DriveDirectory) -> DriveIdentity | None:
     path = folder.path
     identity = read_identity(files, path)
     if identity is None:
@@ -84,23 +86,23 @@ def _read(files: FileLayer, folder: DriveFolder) -> DriveIdentity | None:
             incarnation=folder.incarnation,
         )
     except LaterIncarnation as error:
-        if identity.is_checked:
+        if identity.has_checksum:
             raise
-        raise IdentityDoubtful(str(error)) from None
+        raise IdentityUnverified(str(error)) from None
     unexpected = folder.expected not in (None, identity.drive, identity.replaces)
     if unexpected and not (folder.may_adopt and identity.adopted_by_drives_flag):
         raise ForeignContent(f"{path} is not the drive that the cluster map names there.")
-    if unexpected and (restored := _restored(files, folder)) is not None:
+    if unexpected and (restored := _restore_identity(files, folder)) is not None:
         return restored
     if identity.incarnation < folder.incarnation:
         return raise_incarnation(files, path, identity, folder.incarnation)
     return identity
 
 
-def _restored(files: FileLayer, folder: DriveFolder) -> DriveIdentity | None:
+def _restore_identity(files: FileLayer, folder: DriveDirectory) -> DriveIdentity | None:
     """The identity of the expected drive, written anew, if the drive's segments name it."""
     expected = folder.expected
-    if expected is None or _named_by_segments(files, folder.path) != expected:
+    if expected is None or _read_id_from_segments(files, folder.path) != expected:
         return None
     identity = DriveIdentity(
         folder.cluster_id, expected, folder.slot, folder.incarnation, folder.may_adopt
@@ -110,14 +112,14 @@ def _restored(files: FileLayer, folder: DriveFolder) -> DriveIdentity | None:
     return replace(identity, is_restored=True)
 
 
-def _named_by_segments(files: FileLayer, root: str) -> DriveId | None:
+def _read_id_from_segments(files: FileLayer, root: str) -> DriveId | None:
     """The drive that the headers of its segments name, if they all name one."""
     named: set[DriveId] = set()
     try:
         segments = list_segments(files, f"{root}/{SEGMENTS}")
     except (FileNotFoundError, NotADirectoryError):
         return None
-    for segment in segments[-SEGMENTS_ASKED:]:
+    for segment in segments[-SEGMENT_HEADERS_MAX:]:
         fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
         try:
             header = decode_segment_header(files.pread(fd, SEGMENT_HEADER_SIZE_BYTES, 0))
@@ -128,19 +130,19 @@ def _named_by_segments(files: FileLayer, root: str) -> DriveId | None:
     return named.pop() if len(named) == 1 else None
 
 
-def identity_told(
-    files: FileLayer, root: str, cluster_id: bytes, slot: Slot, *, is_made_here: bool
+def infer_identity(
+    files: FileLayer, root: str, cluster_id: bytes, slot: Slot, *, is_managed: bool
 ) -> DriveIdentity | None:
     """Whose drive it is where neither its identity file nor a map can say so: by its segments, and the mark
     of the metadata that it served. None where they do not tell. Raises OSError."""
-    drive = _named_by_segments(files, root)
-    mark = newest_mark(files, [root], cluster_id)
+    drive = _read_id_from_segments(files, root)
+    mark = read_newest_mark(files, [root], cluster_id)
     if drive is None or mark is None:
         return None
-    return DriveIdentity(cluster_id, drive, slot, mark.incarnation, is_made_here)
+    return DriveIdentity(cluster_id, drive, slot, mark.incarnation, is_managed)
 
 
-def mend_identity(files: FileLayer, root: str, identity: DriveIdentity) -> bool:
+def repair_identity(files: FileLayer, root: str, identity: DriveIdentity) -> bool:
     """Write a drive's identity file anew if it is damaged, which it tells. In place, because a drive
     in use fails when that file is replaced. Raises OSError."""
     fd = files.open(f"{root}/{IDENTITY_NAME}", os.O_RDWR)
@@ -159,14 +161,14 @@ def mend_identity(files: FileLayer, root: str, identity: DriveIdentity) -> bool:
 
 def _is_damaged(data: bytes, root: str) -> bool:
     try:
-        return not decode_identity(data, root).is_checked
+        return not decode_identity(data, root).has_checksum
     except IdentityDamaged:
         return True
-    except DriveRefused:  # written by a newer version
+    except DriveRejected:  # written by a newer version
         return False
 
 
-def mend_segment_header(files: FileLayer, root: str, drive: DriveId, segment: int) -> bool:
+def repair_segment_header(files: FileLayer, root: str, drive: DriveId, segment: int) -> bool:
     """Write a damaged header of a segment anew: who restores the drive's identity asks for it. Whether it was
     damaged. Raises OSError."""
     fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
@@ -181,7 +183,9 @@ def mend_segment_header(files: FileLayer, root: str, drive: DriveId, segment: in
         files.close(fd)
 
 
-def _made(files: FileLayer, randomness: Randomness, folder: DriveFolder) -> DriveIdentity | None:
+def _create_or_adopt(
+    files: FileLayer, randomness: Randomness, folder: DriveDirectory
+) -> DriveIdentity | None:
     path = folder.path
     if folder.expected is None:
         with contextlib.suppress(FileExistsError):
@@ -191,8 +195,8 @@ def _made(files: FileLayer, randomness: Randomness, folder: DriveFolder) -> Driv
         names = files.listdir(path)
     except (FileNotFoundError, NotADirectoryError):
         return None
-    if not EMPTY_NAMES.issuperset(names):
-        restored = _restored(files, folder)
+    if not ALLOWED_IN_EMPTY_DRIVE.issuperset(names):
+        restored = _restore_identity(files, folder)
         if restored is None:
             raise ForeignContent(f"{path} is not empty and no drive of Ostraka.")
         log.warning("%s/%s was gone: it is written anew", path, IDENTITY_NAME)

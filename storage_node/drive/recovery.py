@@ -14,8 +14,13 @@ from dataclasses import dataclass
 
 from placement.ids import DriveId
 from storage_node.drive.drive import Drive
-from storage_node.drive.segment_replay import Replay, enter_record, read_file_entry, replay_segments
-from storage_node.drive.segments import Segment, list_segments, remove_segment, segment_name
+from storage_node.drive.segment_replay import (
+    ReplayResult,
+    apply_record,
+    read_file_entry,
+    replay_segments,
+)
+from storage_node.drive.segments import ActiveSegment, list_segments, remove_segment, segment_name
 from storage_node.drive.shard_verification import verify_shard
 from storage_node.formats.bad_sectors import read_unless_unreadable
 from storage_node.formats.layout import (
@@ -36,12 +41,12 @@ from storage_node.formats.segment_record import (
 )
 from storage_node.index.index import (
     CONDEMNED,
-    Index,
     IndexDamaged,
-    SegmentFacts,
+    SegmentStats,
+    ShardIndex,
     decode_entry,
 )
-from storage_node.index.trust import Trust, trust, trust_of
+from storage_node.index.trust import IndexTrust, assess_trust, record_trust
 from storage_node.interface import ShardId
 from storage_node.io.files import FileLayer, exists, fsync_directory
 
@@ -55,13 +60,13 @@ _BATCH_COUNT = 5000
 class OpenedIndex:
     """What opening found: the index, where to append, and whether it must be rebuilt first."""
 
-    index: Index
-    facts: dict[int, SegmentFacts]
-    active: Segment | None
+    index: ShardIndex
+    facts: dict[int, SegmentStats]
+    active: ActiveSegment | None
     next_segment: int
-    trust: Trust
+    trust: IndexTrust
     """NONE: it is empty and to be rebuilt."""
-    replay: Replay
+    replay: ReplayResult
     was_damaged: bool = False
     """Or gone, or of a drive that had failed: not because of a crash of the machine."""
 
@@ -99,14 +104,14 @@ def open_index(
             was_damaged = True
     _remove_index(files, root, path)
     try:
-        index = Index(path)
+        index = ShardIndex(path)
     except IndexDamaged as error:
         raise OSError(f"cannot make an index in {root}: {error}") from error
     next_segment = segments[-1] + 1 if segments else 1
-    if not segments and not _any_files(files, root):
-        trust(index, boot, drive)
-        return OpenedIndex(index, {}, None, next_segment, Trust.WHOLE, Replay())
-    return OpenedIndex(index, {}, None, next_segment, Trust.NONE, Replay(), was_damaged)
+    if not segments and not _has_shard_files(files, root):
+        record_trust(index, boot, drive)
+        return OpenedIndex(index, {}, None, next_segment, IndexTrust.WHOLE, ReplayResult())
+    return OpenedIndex(index, {}, None, next_segment, IndexTrust.NONE, ReplayResult(), was_damaged)
 
 
 def _open_trusted(
@@ -121,11 +126,11 @@ def _open_trusted(
 ) -> OpenedIndex | None:
     if not os.path.exists(path):
         raise IndexDamaged("it is gone")
-    index = Index(path)
+    index = ShardIndex(path)
     keep = False
     try:
-        found = trust_of(index, boot, drive, clean=clean)
-        if found is Trust.NONE:
+        found = assess_trust(index, boot, drive, clean=clean)
+        if found is IndexTrust.NONE:
             return None
         facts = index.segments()
         _finish_removals(files, root, index, facts, segments)
@@ -133,15 +138,15 @@ def _open_trusted(
         if any(segment not in segments for segment in facts):
             raise IndexDamaged("it knows of segments that are not there")
         unread = [s for s in segments if s >= last or s not in facts]
-        if found is Trust.WHOLE:
-            trust(index, boot, drive)
+        if found is IndexTrust.WHOLE:
+            record_trust(index, boot, drive)
         elif unread and unread[0] < last:
             raise IndexDamaged("it does not know a segment that is there")
-        elif not segments and not _any_files(files, root):
+        elif not segments and not _has_shard_files(files, root):
             return None  # a new one knows as much
         # After a power cut the last segment may hold anything behind its last record.
         active, replay = replay_segments(
-            files, root, index, facts, unread, continue_segment and found is Trust.WHOLE
+            files, root, index, facts, unread, continue_segment and found is IndexTrust.WHOLE
         )
         keep = True
     finally:
@@ -154,8 +159,8 @@ def _open_trusted(
 def _finish_removals(
     files: FileLayer,
     root: str,
-    index: Index,
-    facts: dict[int, SegmentFacts],
+    index: ShardIndex,
+    facts: dict[int, SegmentStats],
     segments: list[int],
 ) -> None:
     """Remove segments whose compaction was over but for that."""
@@ -171,19 +176,19 @@ def _finish_removals(
 
 def rebuild_index(
     drive: Drive, segments: list[int], stopping: Callable[[], bool]
-) -> tuple[dict[int, SegmentFacts], list[ShardId]] | None:
+) -> tuple[dict[int, SegmentStats], list[ShardId]] | None:
     """Fill the empty index from segments and files (in a worker thread, the drive taking writes
     into later segments meanwhile). What is known of the segments, and whose files were passed over; None
     when it was stopped: the next start begins anew. Raises OSError and IndexDamaged.
     """
     files, root, index = drive.files, drive.root, drive.index
-    facts: dict[int, SegmentFacts] = {}
+    facts: dict[int, SegmentStats] = {}
     for segment in segments:
         if stopping():
             return None
         fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDONLY)
         try:
-            facts[segment] = SegmentFacts(_rebuild_segment(files, fd, segment, index), 0)
+            facts[segment] = SegmentStats(_rebuild_segment(files, fd, segment, index), 0)
         finally:
             files.close(fd)
     strays = _rebuild_files(drive, stopping)
@@ -194,7 +199,7 @@ def rebuild_index(
     return facts, strays
 
 
-def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: Index) -> int:
+def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: ShardIndex) -> int:
     changes: dict[bytes, bytes] = {}
     marks: dict[bytes, bool] = {}
     end = SEGMENT_HEADER_SIZE_BYTES
@@ -203,7 +208,7 @@ def _rebuild_segment(files: FileLayer, fd: int, segment: int, index: Index) -> i
         end = record.offset + record.size_bytes
         if record.kind == RecordKind.FILE:
             continue  # the files themselves are looked at
-        enter_record(record, segment, changes, marks, index)
+        apply_record(record, segment, changes, marks, index)
         if len(changes) >= _BATCH_COUNT:
             index.write_back(changes, marks, {})
             changes, marks = {}, {}
@@ -221,7 +226,7 @@ def _rebuild_files(drive: Drive, stopping: Callable[[], bool]) -> list[ShardId] 
     files, root, index = drive.files, drive.root, drive.index
     aside = {name: parse_file_name(name) for name in files.listdir(f"{root}/{QUARANTINE}")}
     quarantined = {shard_key(s.blob, s.index): name for name, s in aside.items() if s is not None}
-    suspected = index.marked_stored() | quarantined.keys()
+    suspected = index.read_damaged_keys() | quarantined.keys()
     strays: list[ShardId] = []
     for folder in sorted(files.listdir(f"{root}/{FILES}")):
         if stopping():
@@ -268,11 +273,11 @@ def _read_file(drive: Drive, shard: ShardId, *, is_suspected: bool) -> bytes | N
     return read_unless_unreadable(files, root, read)
 
 
-def _count_dead(index: Index, facts: dict[int, SegmentFacts]) -> dict[int, SegmentFacts]:
+def _count_dead(index: ShardIndex, facts: dict[int, SegmentStats]) -> dict[int, SegmentStats]:
     """Dead bytes of each segment: what no entry of the index points to."""
     live = dict.fromkeys(facts, 0)
     after = b""
-    while rows := index.after(after, _BATCH_COUNT):
+    while rows := index.list_after(after, _BATCH_COUNT):
         for _, data in rows:
             entry = decode_entry(data)
             if entry.segment in live:
@@ -280,7 +285,7 @@ def _count_dead(index: Index, facts: dict[int, SegmentFacts]) -> dict[int, Segme
                 live[entry.segment] += size
         after = rows[-1][0]
     return {
-        segment: SegmentFacts(
+        segment: SegmentStats(
             known.scanned, known.scanned - SEGMENT_HEADER_SIZE_BYTES - live[segment]
         )
         for segment, known in facts.items()
@@ -293,7 +298,7 @@ def mark_clean(files: FileLayer, root: str) -> None:
     fsync_directory(files, root)
 
 
-def _any_files(files: FileLayer, root: str) -> bool:
+def _has_shard_files(files: FileLayer, root: str) -> bool:
     return any(
         files.listdir(f"{root}/{FILES}/{folder}") for folder in files.listdir(f"{root}/{FILES}")
     )

@@ -3,31 +3,31 @@
 import os
 from dataclasses import dataclass, field
 
-from storage_node.drive.segments import Segment, segment_name
+from storage_node.drive.segments import ActiveSegment, segment_name
 from storage_node.formats.bad_sectors import read_unless_unreadable
 from storage_node.formats.layout import (
     QUARANTINE,
     SEGMENTS,
-    file_folder,
+    file_directory,
     file_path,
-    flush_folder,
+    flush_shard_directory,
     parse_file_name,
 )
 from storage_node.formats.segment_record import (
     SEGMENT_HEADER_SIZE_BYTES,
     RecordKind,
     ScannedRecord,
+    parse_shard_key,
     scan_segment,
     shard_key,
-    shard_of,
 )
 from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, tail_length
 from storage_node.index.index import (
-    GONE,
+    DELETED,
     KEY_SIZE_BYTES,
-    UNNAMED,
-    Index,
-    SegmentFacts,
+    PENDING_RENAMES,
+    SegmentStats,
+    ShardIndex,
     decode_entry,
     encode_entry,
 )
@@ -40,14 +40,14 @@ EARLIER_RUN = 0
 
 
 @dataclass(slots=True)
-class Replay:
+class ReplayResult:
     """What the segments hold beyond the index. `removals`: shards whose files are not wanted any more, and
     whether to put them aside."""
 
     changes: dict[bytes, bytes] = field(default_factory=dict)
     marks: dict[bytes, bool] = field(default_factory=dict)
     removals: dict[ShardId, bool] = field(default_factory=dict)
-    put_aside: list[ShardId] = field(default_factory=list)
+    unquarantined: list[ShardId] = field(default_factory=list)
     """Shards that have been stored again or deleted since their damaged files were put aside."""
     segments: set[int] = field(default_factory=set)
 
@@ -55,43 +55,43 @@ class Replay:
 def replay_segments(
     files: FileLayer,
     root: str,
-    index: Index,
-    facts: dict[int, SegmentFacts],
+    index: ShardIndex,
+    facts: dict[int, SegmentStats],
     segments: list[int],
     continue_segment: bool,
-) -> tuple[Segment | None, Replay]:
+) -> tuple[ActiveSegment | None, ReplayResult]:
     """What the segments hold beyond the index; the last one may be continued."""
-    replay = Replay(segments=set(segments))
+    replay = ReplayResult(segments=set(segments))
     had_files: set[bytes] = set()
     active = None
     for segment in segments:
-        known = facts.get(segment, SegmentFacts(SEGMENT_HEADER_SIZE_BYTES, 0))
+        known = facts.get(segment, SegmentStats(SEGMENT_HEADER_SIZE_BYTES, 0))
         fd = files.open(f"{root}/{SEGMENTS}/{segment_name(segment)}", os.O_RDWR)
         size = files.fstat(fd).st_size
         end = known.scanned
         for record in scan_segment(files, fd, segment, known.scanned, size):
-            enter_record(record, segment, replay.changes, replay.marks, index)
+            apply_record(record, segment, replay.changes, replay.marks, index)
             if record.kind not in (RecordKind.PUT, RecordKind.LOG):
                 had_files.add(record.key)
             end = record.offset + record.size_bytes
         if end > known.scanned:
             # Written by a process that died, perhaps before its flush.
             files.fdatasync(fd)
-        facts[segment] = SegmentFacts(end, known.dead_bytes)
+        facts[segment] = SegmentStats(end, known.dead_bytes)
         if continue_segment and segment == segments[-1] and size > end:
-            active = Segment(segment, fd, end, size)
+            active = ActiveSegment(segment, fd, end, size)
         else:
             if size > end:
                 files.ftruncate(fd, end)
             files.close(fd)
     try:
-        had_files |= _unnamed_files(index, replay)
+        had_files |= _load_pending_renames(index, replay)
         for key in had_files:
-            _settle_file(files, root, key, replay)
+            _reconcile_file(files, root, key, replay)
         for name in files.listdir(f"{root}/{QUARANTINE}"):
             shard = parse_file_name(name)
             if shard is not None and replay.marks.get(shard_key(shard.blob, shard.index)) is False:
-                replay.put_aside.append(shard)
+                replay.unquarantined.append(shard)
     except BaseException:
         if active is not None:
             files.close(active.fd)
@@ -99,21 +99,21 @@ def replay_segments(
     return active, replay
 
 
-def _unnamed_files(index: Index, replay: Replay) -> set[bytes]:
+def _load_pending_renames(index: ShardIndex, replay: ReplayResult) -> set[bytes]:
     """Large shards whose files may have got their names since the index was written, or never did."""
-    keys = index.meta(UNNAMED) or b""
+    keys = index.meta(PENDING_RENAMES) or b""
     found = {keys[at : at + KEY_SIZE_BYTES] for at in range(0, len(keys), KEY_SIZE_BYTES)}
     for key in found - replay.changes.keys():
-        replay.changes[key] = index.find_stored(key) or GONE
+        replay.changes[key] = index.find_stored(key) or DELETED
     return found
 
 
-def enter_record(
+def apply_record(
     record: ScannedRecord,
     segment: int,
     changes: dict[bytes, bytes],
     marks: dict[bytes, bool],
-    index: Index,
+    index: ShardIndex,
 ) -> None:
     """What a record found in a segment means for the index."""
     if record.kind == RecordKind.LOG:
@@ -132,7 +132,7 @@ def enter_record(
         known = changes.get(key)
         if known is None:
             known = index.find_stored(key)
-        if known and _is_late(record, segment, decode_entry(known)[:2]):
+        if known and _is_superseded(record, segment, decode_entry(known)[:2]):
             return  # it was stored again; this is a late copy of an earlier delete
     marks[key] = record.kind == RecordKind.DAMAGED
     if record.kind == RecordKind.PUT:
@@ -142,10 +142,10 @@ def enter_record(
     elif record.kind == RecordKind.FILE:  # settled from the file itself
         changes[key] = encode_entry(0, 0, 0, 0, EARLIER_RUN, 0)
     else:
-        changes[key] = GONE
+        changes[key] = DELETED
 
 
-def _is_late(record: ScannedRecord, segment: int, place: tuple[int, int]) -> bool:
+def _is_superseded(record: ScannedRecord, segment: int, place: tuple[int, int]) -> bool:
     """Whether a delete or a mark of damage was aimed at what was there before the shard at `place`."""
     if place > record.target:
         return True
@@ -153,24 +153,24 @@ def _is_late(record: ScannedRecord, segment: int, place: tuple[int, int]) -> boo
     return place == _FILE != record.target and record.target != (segment, record.offset)
 
 
-def _settle_file(files: FileLayer, root: str, key: bytes, replay: Replay) -> None:
+def _reconcile_file(files: FileLayer, root: str, key: bytes, replay: ReplayResult) -> None:
     """Make what is known of a shard agree with its file."""
     change = replay.changes.get(key)
     if change is None:
         return
-    shard = shard_of(key)
-    if change == GONE:
+    shard = parse_shard_key(key)
+    if change == DELETED:
         replay.removals[shard] = replay.marks.get(key, False)
     elif decode_entry(change).segment:  # stored there since the file was deleted or put aside
         replay.removals[shard] = False
     else:
         path = file_path(root, shard)
         entry = read_unless_unreadable(files, root, lambda: read_file_entry(files, path, shard))
-        replay.changes[key] = entry if entry is not None else GONE
+        replay.changes[key] = entry if entry is not None else DELETED
         if entry is None and exists(files, path):
             replay.marks[key] = replay.removals[shard] = True
         # The process may have died between renaming it and flushing its folder.
-        flush_folder(files, file_folder(root, shard))
+        flush_shard_directory(files, file_directory(root, shard))
 
 
 def read_file_entry(files: FileLayer, path: str, shard: ShardId) -> bytes | None:

@@ -56,7 +56,7 @@ def remove_segment(files: FileLayer, root: str, segment: int) -> None:
     fsync_directory(files, folder)
 
 
-class Segment:
+class ActiveSegment:
     """The segment being appended to. Bytes from `position` to `prewritten` are zeros on disk."""
 
     __slots__ = ("fd", "id", "position", "prewritten")
@@ -80,14 +80,14 @@ class SegmentLog:
         on_error: Callable[[OSError], None],
         *,
         next_segment: int,
-        active: Segment | None = None,
+        active: ActiveSegment | None = None,
         segment_size_bytes: int = SEGMENT_SIZE_BYTES,
         prewrite_size_bytes: int = PREWRITE_SIZE_BYTES,
     ) -> None:
         """Append to `active`, if given; else the first append begins segment `next_segment`."""
         self.active = active
         self._files = files
-        self._folder = folder
+        self._directory = folder
         self._drive = drive
         self._offload = offload
         self._on_error = on_error
@@ -116,7 +116,7 @@ class SegmentLog:
             active = self.active
             if self._prewriting:
                 # Also before rolling: the prewriter works on the file that would be cut.
-                await self._prewritten()
+                await self._wait_for_prewrite()
             elif active is None or active.position + size_bytes > self._segment_size_bytes:
                 await self._begin_next()
 
@@ -136,7 +136,7 @@ class SegmentLog:
             max(self._appended_bytes, PREWRITE_SIZE_BYTES_MIN), self._prewrite_size_bytes_max
         )
 
-    def _prewrite(self, active: Segment) -> None:
+    def _prewrite(self, active: ActiveSegment) -> None:
         start = max(active.prewritten, active.position)
         end = min(start + self._prewrite_size_bytes, self._segment_size_bytes)
         if self._prewriting or start >= end:
@@ -148,7 +148,7 @@ class SegmentLog:
             # By a descriptor of its own: Linux tells each descriptor once that the file could not be
             # stored. Told here, by the group's, it would be hidden from the group whose records are
             # among what was lost.
-            fd = self._files.open(f"{self._folder}/{segment_name(active.id)}", os.O_RDWR)
+            fd = self._files.open(f"{self._directory}/{segment_name(active.id)}", os.O_RDWR)
             try:
                 for at in range(start, end, len(_ZEROS)):
                     self._files.pwritev(fd, [_ZEROS[: end - at]], at)
@@ -160,7 +160,9 @@ class SegmentLog:
             lambda future: self._on_prewritten(active, end, future)
         )
 
-    def _on_prewritten(self, active: Segment, end: int, future: "asyncio.Future[None]") -> None:
+    def _on_prewritten(
+        self, active: ActiveSegment, end: int, future: "asyncio.Future[None]"
+    ) -> None:
         self._prewriting = False
         error = future.exception()
         if error is None:
@@ -176,7 +178,7 @@ class SegmentLog:
             if not waiter.done():
                 waiter.set_result(None)
 
-    async def _prewritten(self) -> None:
+    async def _wait_for_prewrite(self) -> None:
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters.append(waiter)
         await waiter
@@ -189,7 +191,7 @@ class SegmentLog:
             if sealed is not None:
                 self._files.ftruncate(sealed.fd, sealed.position)
                 self._files.close(sealed.fd)
-            path = f"{self._folder}/{segment_name(segment)}"
+            path = f"{self._directory}/{segment_name(segment)}"
             fd = self._files.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
             try:
                 self._files.pwritev(fd, [encode_segment_header(self._drive, segment)], 0)
@@ -197,7 +199,7 @@ class SegmentLog:
                 self._files.close(fd)
                 self._files.unlink(path)
                 raise
-            fsync_directory(self._files, self._folder)
+            fsync_directory(self._files, self._directory)
             return fd
 
         if sealed is not None:
@@ -207,13 +209,15 @@ class SegmentLog:
         if self._closed:  # the drive failed while this was under way
             self._files.close(fd)
             raise OSError(errno.EBADF, "the log was closed")
-        self.active = Segment(segment, fd, SEGMENT_HEADER_SIZE_BYTES, SEGMENT_HEADER_SIZE_BYTES)
+        self.active = ActiveSegment(
+            segment, fd, SEGMENT_HEADER_SIZE_BYTES, SEGMENT_HEADER_SIZE_BYTES
+        )
 
     async def close(self, cut: Callable[[int], int] | None = None) -> None:
         """Wait for the prewriter and give the descriptor back. `cut` tells of a segment where it shall end."""
         self._closed = True
         while self._prewriting:
-            await self._prewritten()
+            await self._wait_for_prewrite()
         if self.active is None:
             return
         fd, segment, self.active = self.active.fd, self.active.id, None
@@ -223,7 +227,7 @@ class SegmentLog:
                 if cut is not None:
                     self._files.ftruncate(fd, cut(segment))
             except OSError as error:
-                log.warning("%s/%s is not cut: %s", self._folder, segment_name(segment), error)
+                log.warning("%s/%s is not cut: %s", self._directory, segment_name(segment), error)
             finally:
                 self._files.close(fd)
 

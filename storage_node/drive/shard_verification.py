@@ -6,16 +6,16 @@ from storage_node.drive.drive import Drive
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_record
 from storage_node.formats.segment_record import record_size_bytes as record_size
 from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_envelope, decode_footer, is_intact
-from storage_node.index.index import Entry
+from storage_node.index.index import IndexEntry
 from storage_node.interface import ShardId
 
 
-def verify_shard(drive: Drive, shard: ShardId, entry: Entry) -> bool:
+def verify_shard(drive: Drive, shard: ShardId, entry: IndexEntry) -> bool:
     """Whether frame and fragments of a shard are as they were written (in a worker thread).
 
     Raises OSError, FileNotFoundError when the file is not there.
     """
-    if not entry.is_possible:
+    if not entry.is_plausible:
         return False
     files = drive.files
     fd = files.open(drive.path_of(shard, entry), os.O_RDONLY)

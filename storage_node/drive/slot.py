@@ -7,18 +7,18 @@ from dataclasses import dataclass, field
 from placement.ids import DriveId, Slot
 from storage_node.drive.drive import Drive
 from storage_node.drive.lock import DriveLock
-from storage_node.index.shard_count import ShardCount
+from storage_node.index.shard_count import ShardCounter
 from storage_node.interface import DriveCondition, DriveReport
 
 REOPEN_SECONDS_MIN = 0.5
 
-IDENTITY_MENDED = "its identity file was damaged or gone, and was written anew"
-INDEX_MENDED = "its index was damaged, gone or in doubt, and was made anew"
-INDEX_IN_WORK = "its index was damaged, gone or in doubt, and is being made anew"
+IDENTITY_REPAIRED = "its identity file was damaged or gone, and was written anew"
+INDEX_REBUILT = "its index was damaged, gone or in doubt, and was made anew"
+INDEX_REBUILDING = "its index was damaged, gone or in doubt, and is being made anew"
 
 
 @dataclass(slots=True)
-class DrivePlace:
+class DriveSlot:
     """One slot of a node, and the drive in use there, if any."""
 
     slot: Slot
@@ -37,30 +37,30 @@ class DrivePlace:
     read_seconds: float = 0.0
     measured_at: float = 0.0
     reopen_at: float = 0.0
-    reopen_wait: float = REOPEN_SECONDS_MIN
+    reopen_delay_seconds: float = REOPEN_SECONDS_MIN
     opened_at: float = 0.0
-    try_room_at: float = 0.0
-    names_at: float = 0.0
+    space_probe_at: float = 0.0
+    identity_check_at: float = 0.0
     index_damaged: bool = False
     index_size_bytes: int = 0
     """The size that an index may reach while it is being rebuilt."""
     has_lost: bool = False
     boot: str = ""
     """As `name_boot` named the time and device of the drive that was last in use."""
-    used_before: bool = False
+    was_opened: bool = False
     holds_reserve: bool = False
-    mended: Counter[str] = field(default_factory=Counter)
+    repairs: Counter[str] = field(default_factory=Counter)
     rebuild: "asyncio.Future[None] | None" = field(default=None)
-    count: ShardCount | None = None
+    count: ShardCounter | None = None
     counting: "asyncio.Future[None] | None" = field(default=None)
-    care: "asyncio.Task[None] | None" = field(default=None)
+    maintenance: "asyncio.Task[None] | None" = field(default=None)
 
     def report(self) -> DriveReport:
         """Describe the drive, whether it is in use or not."""
         drive = self.drive
-        mended = _mended_text(self.mended)
+        mended = _format_repairs(self.repairs)
         if drive is not None and drive.recovering:
-            mended = mended.replace(INDEX_MENDED, INDEX_IN_WORK)
+            mended = mended.replace(INDEX_REBUILT, INDEX_REBUILDING)
         return DriveReport(
             drive=drive.id if drive is not None else self.expected or DriveId(bytes(16)),
             path=self.path,
@@ -72,11 +72,11 @@ class DrivePlace:
             errors=self.errors + (drive.counters.errors if drive is not None else 0),
             reason=drive.reason if drive is not None else self.reason,
             busy=self.busy if drive is not None else 0.0,
-            mended=mended,
+            repairs=mended,
             device=drive.device if drive is not None else 0,
         )
 
 
-def _mended_text(mended: Counter[str]) -> str:
+def _format_repairs(mended: Counter[str]) -> str:
     times = [f"{what} ({count} times)" if count > 1 else what for what, count in [*mended.items()]]
     return "; ".join(times)

@@ -15,67 +15,72 @@ from dataclasses import dataclass, field
 
 import xxhash
 
-from storage_node.drive.committer import Committer, Part, awaited_ticket
-from storage_node.drive.drive import Drive, Run
+from storage_node.drive.committer import Committer, PendingRecord, make_awaitable_ticket
+from storage_node.drive.drive import Drive, NodeRun
 from storage_node.drive.segment_replay import read_file_entry
-from storage_node.formats.layout import TMP, file_folder, file_path
-from storage_node.formats.segment_record import FILE_FACTS, RecordKind, record_size_bytes, shard_key
+from storage_node.formats.layout import TMP, file_directory, file_path
+from storage_node.formats.segment_record import (
+    FILE_LENGTHS,
+    RecordKind,
+    record_size_bytes,
+    shard_key,
+)
 from storage_node.formats.shard import encode_footer
 from storage_node.interface import Buffer, Outcome, ShardId
 from storage_node.io.direct_writes import DirectWriter
 from storage_node.io.files import FileLayer
 from storage_node.io.flush import Flusher
-from storage_node.io.flush_deadlines import FlushWatch
+from storage_node.io.flush_deadlines import FlushWatchdog
 
 STAGED_COUNT_MAX = 4096
 _RUN_SHIFT = 32
 """The upper half of a token is the run's, the lower half counts."""
-CLAIM_SECONDS = 20.0
+REMOVAL_TIMEOUT_SECONDS = 20.0
 """Waiting for an older file of the same name to be removed; a drive that takes longer has failed."""
 
 
 @dataclass(slots=True)
-class Staged:
-    """A temporary file. `length` counts what `append` wrote; `carried`, after that, is still to be
+class StagedFile:
+    """A temporary file. `length` counts what `append` wrote; `remainder`, after that, is still to be
     written."""
 
     drive: Drive
     shard: ShardId
     path: str
     length: int = 0
-    carried: bytes = b""
+    remainder: bytes = b""
     appending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 @dataclass(slots=True)
-class _Committing:
-    staged: Staged
+class _PendingCommit:
+    staged: StagedFile
     position: int
     envelope: bytes
     length: int
     fd: int = -1
-    folder_fd: int = -1
+    directory_fd: int = -1
     claimed_path: str = ""
     was_damaged: bool = False
 
 
-class Stager:
+class ShardStager:
     """The staged shards of a node, by token."""
 
     def __init__(
         self,
         files: FileLayer,
         flusher: Flusher,
-        stalls: FlushWatch,
+        stalls: FlushWatchdog,
         committer: Committer,
-        run: Run,
+        run: NodeRun,
     ) -> None:
         self._files = files
         self._flusher = flusher
-        self._stalls = stalls
+        self._watchdog = stalls
         self._committer = committer
-        self._blocks = DirectWriter(files)
-        self._staged: dict[int, Staged] = {}
+        self._writer = DirectWriter(files)
+        self._staged: dict[int, StagedFile] = {}
         self._last_token = run.token << _RUN_SHIFT
         self._opening = 0
         self._removals: set[asyncio.Task[None]] = set()
@@ -114,7 +119,7 @@ class Stager:
             drive
         ):  # meanwhile: it is closed, and empties the folder when it is opened again
             return Outcome.DRIVE_FAILED
-        self._staged[token] = Staged(drive, shard, path)
+        self._staged[token] = StagedFile(drive, shard, path)
         return token, path
 
     async def append(self, token: int, payload: Buffer) -> Outcome:
@@ -124,19 +129,19 @@ class Stager:
             return Outcome.MISSING
         path, drive = staged.path, staged.drive
         async with staged.appending:
-            carried, at = staged.carried, staged.length
+            carried, at = staged.remainder, staged.length
 
             def work() -> bytes:
-                return self._blocks.append(path, carried, payload, at)
+                return self._writer.append(path, carried, payload, at)
 
             try:
-                staged.carried = await drive.apart("writing to a file", work)
+                staged.remainder = await drive.apart("writing to a file", work)
             except OSError as error:
                 # What the file holds is not known: it is no shard any more.
                 if self._staged.pop(token, None) is not None:
                     self._remove(drive, path)
                 return drive.failed_by(error)
-            staged.length = at + len(carried) + len(payload) - len(staged.carried)
+            staged.length = at + len(carried) + len(payload) - len(staged.remainder)
         return Outcome.DONE
 
     def abort(self, tokens: Sequence[int]) -> None:
@@ -157,13 +162,13 @@ class Stager:
         for position, (token, envelope, length) in enumerate(requests):
             staged = self._staged.pop(token, None)
             if staged is not None:
-                items.append(_Committing(staged, position, envelope, length))
+                items.append(_PendingCommit(staged, position, envelope, length))
         try:
-            await self._carry_out(items, outcomes)
+            await self._run_commit_steps(items, outcomes)
         finally:
             for item in items:
                 drive = item.staged.drive
-                for fd in (item.fd, item.folder_fd):
+                for fd in (item.fd, item.directory_fd):
                     if fd >= 0:
                         drive.close_apart(fd)
                 if item.claimed_path:
@@ -172,17 +177,17 @@ class Stager:
             await asyncio.gather(*[self._unlink(one.drive, one.path) for one in refused])
         return tuple(outcomes)
 
-    async def _carry_out(self, items: list[_Committing], outcomes: list[Outcome]) -> None:
+    async def _run_commit_steps(self, items: list[_PendingCommit], outcomes: list[Outcome]) -> None:
         """The steps in their order; each goes on with those that passed the one before."""
         loop = asyncio.get_running_loop()
         began = loop.time()
-        items = await self._each(self._finish_file, items, outcomes)
+        items = await self._run_step(self._finish_file, items, outcomes)
         flush = self._flusher.flush([item.fd for item in items])
-        await self._stalls.ended(flush, max([item.length for item in items], default=0))
+        await self._watchdog.wait(flush, max([item.length for item in items], default=0))
         items = _without_failed(items, flush.errors, outcomes)
-        items = await self._note(items, outcomes)
-        items = await self._each(self._rename, items, outcomes)
-        for item in await self._flush_folders(items, outcomes):
+        items = await self._append_file_records(items, outcomes)
+        items = await self._run_step(self._rename, items, outcomes)
+        for item in await self._flush_directories(items, outcomes):
             drive = item.staged.drive
             # Right after a flush: it answers.
             if drive.failed or not drive.prove():
@@ -192,19 +197,19 @@ class Stager:
                 drive.counters.commit_seconds += loop.time() - began
                 drive.counters.commit_bytes += item.length
 
-    async def _flush_folders(
-        self, items: list[_Committing], outcomes: list[Outcome]
-    ) -> list[_Committing]:
-        flush = self._flusher.flush([], [item.folder_fd for item in items])
-        await self._stalls.ended(flush)
+    async def _flush_directories(
+        self, items: list[_PendingCommit], outcomes: list[Outcome]
+    ) -> list[_PendingCommit]:
+        flush = self._flusher.flush([], [item.directory_fd for item in items])
+        await self._watchdog.wait(flush)
         return _without_failed(items, flush.errors, outcomes)
 
     @staticmethod
-    async def _each(
-        step: Callable[[_Committing], Awaitable[Outcome | None]],
-        items: list[_Committing],
+    async def _run_step(
+        step: Callable[[_PendingCommit], Awaitable[Outcome | None]],
+        items: list[_PendingCommit],
         outcomes: list[Outcome],
-    ) -> list[_Committing]:
+    ) -> list[_PendingCommit]:
         """Take a step with all at once, each on its drive's threads; those that passed."""
         kept = []
         results = await asyncio.gather(*[step(item) for item in items])
@@ -215,13 +220,13 @@ class Stager:
                 outcomes[item.position] = refused
         return kept
 
-    async def _finish_file(self, item: _Committing) -> Outcome | None:
+    async def _finish_file(self, item: _PendingCommit) -> Outcome | None:
         """Add envelope and footer; None when that is done."""
         staged, files = item.staged, self._files
         if staged.drive.failed:
             return Outcome.DRIVE_FAILED
         footer = encode_footer(staged.shard, item.envelope, item.length)
-        carried = staged.carried
+        carried = staged.remainder
 
         def work() -> tuple[int, bool]:
             fd = files.open(staged.path, os.O_RDWR)
@@ -246,18 +251,20 @@ class Stager:
         # Else the writer said less or more than it wrote: not to be trusted.
         return None if whole else Outcome.DAMAGED
 
-    async def _note(self, items: list[_Committing], outcomes: list[Outcome]) -> list[_Committing]:
+    async def _append_file_records(
+        self, items: list[_PendingCommit], outcomes: list[Outcome]
+    ) -> list[_PendingCommit]:
         """Append a FILE record for each to its drive's log."""
         if not items:
             return []
-        ticket, done = awaited_ticket(len(items))
+        ticket, done = make_awaitable_ticket(len(items))
         parts = []
         for number, item in enumerate(items):
             shard = item.staged.shard
-            facts = FILE_FACTS.pack(item.length, len(item.envelope))
+            facts = FILE_LENGTHS.pack(item.length, len(item.envelope))
             key = shard_key(shard.blob, shard.index)
             item.was_damaged = key in item.staged.drive.index.damaged
-            part = Part(
+            part = PendingRecord(
                 item.staged.drive,
                 RecordKind.FILE,
                 key,
@@ -274,11 +281,11 @@ class Stager:
             outcomes[item.position] = outcome
         return [item for item in items if outcomes[item.position] is Outcome.STORED]
 
-    async def _rename(self, item: _Committing) -> Outcome | None:
+    async def _rename(self, item: _PendingCommit) -> Outcome | None:
         """Give it its name, and open its folder to be flushed; None when that is done."""
         staged, files = item.staged, self._files
         drive = staged.drive
-        path, folder = file_path(drive.root, staged.shard), file_folder(drive.root, staged.shard)
+        path, folder = file_path(drive.root, staged.shard), file_directory(drive.root, staged.shard)
         item.claimed_path = path
 
         def work() -> int:
@@ -287,22 +294,22 @@ class Stager:
             return files.open(folder, os.O_RDONLY | os.O_DIRECTORY)
 
         try:
-            async with asyncio.timeout(CLAIM_SECONDS):
+            async with asyncio.timeout(REMOVAL_TIMEOUT_SECONDS):
                 await drive.free_path(path)
         except TimeoutError:
             drive.fail("removing an older file stalled")
             return Outcome.DRIVE_FAILED
         try:
-            item.folder_fd = await drive.apart("renaming a file", work, drive.close_apart)
+            item.directory_fd = await drive.apart("renaming a file", work, drive.close_apart)
         except OSError as error:
             refused = drive.failed_by(error)
             if not drive.failed:
-                await self._tell_of_older(item, path)
+                await self._restore_previous_entry(item, path)
             return refused
         drive.replaced(path)
         return None
 
-    async def _tell_of_older(self, item: _Committing, path: str) -> None:
+    async def _restore_previous_entry(self, item: _PendingCommit, path: str) -> None:
         """A file got no name: the index is to tell of the one that has it, if any, or again that the shard is to
         be rebuilt."""
         drive, shard = item.staged.drive, item.staged.shard
@@ -344,8 +351,8 @@ def _has_failed(drive: Drive) -> bool:
 
 
 def _without_failed(
-    items: list[_Committing], errors: Sequence[OSError | None], outcomes: list[Outcome]
-) -> list[_Committing]:
+    items: list[_PendingCommit], errors: Sequence[OSError | None], outcomes: list[Outcome]
+) -> list[_PendingCommit]:
     """Drop the drives whose flush failed, and their items."""
     kept = []
     for item, error in zip(items, errors, strict=True):

@@ -18,18 +18,18 @@ from storage_node.drive.committer import Committer
 from storage_node.drive.compaction import SCARCE_DEAD_SHARE, compact_one
 from storage_node.drive.disk_reserve import (
     RESERVE_SIZE_BYTES,
+    has_reserve,
     has_room,
-    holds_reserve,
     is_scarce,
     make_reserve,
     release_reserve,
 )
-from storage_node.drive.drive import Drive, LogFloor, Run
+from storage_node.drive.drive import Drive, LogFloor, NodeRun
 from storage_node.drive.identification import (
-    DriveFolder,
+    DriveDirectory,
     identify,
-    mend_identity,
-    mend_segment_header,
+    repair_identity,
+    repair_segment_header,
 )
 from storage_node.drive.lock import DriveLock
 from storage_node.drive.recovery import index_size_bytes, mark_clean, open_index, rebuild_index
@@ -39,21 +39,21 @@ from storage_node.drive.segments import (
     SegmentLog,
     list_segments,
 )
-from storage_node.drive.slot import IDENTITY_MENDED, INDEX_MENDED, REOPEN_SECONDS_MIN, DrivePlace
-from storage_node.formats.bad_sectors import try_drive
+from storage_node.drive.slot import IDENTITY_REPAIRED, INDEX_REBUILT, REOPEN_SECONDS_MIN, DriveSlot
+from storage_node.formats.bad_sectors import probe_drive
 from storage_node.formats.identity import (
     IDENTITY_NAME,
     DriveIdentity,
-    DriveRefused,
+    DriveRejected,
     ForeignContent,
     IdentityDamaged,
-    IdentityDoubtful,
+    IdentityUnverified,
     rewrite_identity,
 )
-from storage_node.formats.layout import SEGMENTS, FileFolders, empty_tmp, make_folders
+from storage_node.formats.layout import SEGMENTS, ShardDirectories, empty_tmp, make_directories
 from storage_node.index.index import IndexDamaged
-from storage_node.index.shard_count import ShardCount
-from storage_node.index.trust import Trust, name_boot
+from storage_node.index.shard_count import ShardCounter
+from storage_node.index.trust import IndexTrust, make_boot_name
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import FileLayer, fsync_directory
 from storage_node.io.offload import Offload
@@ -61,22 +61,22 @@ from storage_node.io.offload import Offload
 log = logging.getLogger("ostraka.drive")
 
 WRITE_BACK_TICK_SECONDS = 0.1
-TEND_TICKS = 10
+MAINTENANCE_TICKS = 10
 """Care of the drives' state every so many ticks: once a second."""
 REOPEN_SECONDS_MAX = 60.0
 SCARCE_SHARE = 0.1
 """Of a disk: with less free space, more is done to get some back."""
 INDEX_SHARE = 0.1
 """What an index takes at most, mostly, of the size of the segments."""
-TRY_ROOM_SECONDS = 10.0
+SPACE_PROBE_SECONDS = 10.0
 """How often it is tried whether a drive that refused a write has room again."""
-NAMES_SECONDS = 3600.0
+IDENTITY_CHECK_SECONDS = 3600.0
 """How often what says whose a drive is gets looked at: longer than it stays in memory unread."""
-CALM_SECONDS = 120.0
+STABLE_SECONDS = 120.0
 """A drive that was in use for so long and then fails is tried again soon."""
-OPEN_SECONDS = 10.0
+OPEN_TIMEOUT_SECONDS = 10.0
 """How long a start waits for a drive that it can do without."""
-ROUND_SECONDS = 10.0
+ROUND_TIMEOUT_SECONDS = 10.0
 """How long a round of care waits for its drives; one that stalls goes on by itself."""
 
 NOT_RESPONDING = "it has not responded since the start"
@@ -85,7 +85,7 @@ OnAdopted = Callable[[Slot, DriveId, DriveId], Awaitable[None]]
 """Told that the drive of a slot has a new identity in the place of an old one."""
 
 
-class Admission(Protocol):
+class DriveAdmission(Protocol):
     """An additional check of each drive that is opened. Both methods block, and run while the drive is locked."""
 
     def check(self, root: str, slot: Slot) -> None:
@@ -120,9 +120,9 @@ class NodeConfig:
     """Of that so much is held by a file, and given up when the disk is full to the last byte."""
     segment_size_bytes: int = SEGMENT_SIZE_BYTES
     prewrite_size_bytes: int = PREWRITE_SIZE_BYTES
-    dispensable: int = 0
+    optional_drives: int = 0
     """How many drives the node may start without. It waits for a drive that hangs only if it needs that drive."""
-    admission: Admission | None = None
+    admission: DriveAdmission | None = None
 
 
 class DriveSupervisor:
@@ -138,7 +138,7 @@ class DriveSupervisor:
         offload: Offload,
         committer: Committer,
         boot_id: str,
-        run: Run,
+        run: NodeRun,
         call_seconds: float,
         on_adopted: OnAdopted | None,
         on_dropped: Callable[[Drive], None],
@@ -153,19 +153,19 @@ class DriveSupervisor:
         self._offload = offload
         self._committer = committer
         self._boot_id = boot_id
-        self._run_of_node = run
+        self._node_run = run
         self._call_seconds = call_seconds
         self._on_adopted = on_adopted
         self._on_dropped = on_dropped
-        self._places = [self._new_place(drive) for drive in config.drives]
+        self._drive_slots = [self._new_slot(drive) for drive in config.drives]
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
-        self._squeezed: Drive | None = None
+        self._compacting_for_space: Drive | None = None
         self._write_backs: set[asyncio.Task[bool]] = set()
 
-    def _new_place(self, config: DriveConfig) -> DrivePlace:
+    def _new_slot(self, config: DriveConfig) -> DriveSlot:
         lock = DriveLock(self._files, config.path)
-        return DrivePlace(config.slot, config.path, config.may_adopt, config.expected, lock)
+        return DriveSlot(config.slot, config.path, config.may_adopt, config.expected, lock)
 
     # -- the life of it -------------------------------------------------------------------------
 
@@ -173,112 +173,117 @@ class DriveSupervisor:
         """Open every drive that is there. Raises DriveRefused for one that must not be used. One whose
         identity is damaged stays out, as does one that the map names where something else lies, unless
         that is all there is."""
-        openings = [asyncio.ensure_future(self._open_place(p, first=True)) for p in self._places]
-        for place, opening in zip(self._places, openings, strict=True):
-            place.care = opening
+        openings = [
+            asyncio.ensure_future(self._open_slot(p, first=True)) for p in self._drive_slots
+        ]
+        for place, opening in zip(self._drive_slots, openings, strict=True):
+            place.maintenance = opening
         await self._await_openings()
-        out: list[DriveRefused] = []
-        for place, opening in zip(self._places, openings, strict=True):
+        out: list[DriveRejected] = []
+        for place, opening in zip(self._drive_slots, openings, strict=True):
             if not opening.done():
                 log.warning("drive %s does not respond: it is used as soon as it does", place.path)
                 place.condition, place.reason = DriveCondition.FAILED, NOT_RESPONDING
-                place.care = asyncio.ensure_future(self._finish_opening(place, opening))
-                place.care.add_done_callback(_log_the_end)
+                place.maintenance = asyncio.ensure_future(self._finish_opening(place, opening))
+                place.maintenance.add_done_callback(_log_task_failure)
                 continue
-            place.care, error = None, opening.exception()
+            place.maintenance, error = None, opening.exception()
             if isinstance(error, IdentityDamaged) or (
                 isinstance(error, ForeignContent) and place.expected is not None
             ):
                 log.warning("drive %s stays out: %s", place.path, error)
-                self._stays_out(place, DriveCondition.FAILED, str(error))
+                self._mark_offline(place, DriveCondition.FAILED, str(error))
                 out.append(error)
             elif error is not None:
                 raise error
             elif place.drive is None and place.condition is DriveCondition.MISSING:
                 log.warning("drive %s is missing: %s", place.path, place.reason)
-        doubtful = [error for error in out if isinstance(error, IdentityDoubtful)]
-        if out and (len(out) == len(self._places) or 2 * len(doubtful) >= len(self._places)):
+        doubtful = [error for error in out if isinstance(error, IdentityUnverified)]
+        if out and (
+            len(out) == len(self._drive_slots) or 2 * len(doubtful) >= len(self._drive_slots)
+        ):
             raise out[0]
 
     async def _await_openings(self) -> None:
         """Wait until all drives are open, or until the node can do without those that take too long."""
-        timeout = OPEN_SECONDS if self._config.dispensable else None
-        while pending := {p.care: p for p in self._places if p.care and not p.care.done()}:
+        timeout = OPEN_TIMEOUT_SECONDS if self._config.optional_drives else None
+        while pending := {
+            p.maintenance: p
+            for p in self._drive_slots
+            if p.maintenance and not p.maintenance.done()
+        }:
             _, late = await asyncio.wait(pending, timeout=timeout)
-            unusable = sum(place.drive is None for place in self._places)
+            unusable = sum(place.drive is None for place in self._drive_slots)
             # A new drive has no id yet, so nobody could be told that it is missing.
             are_known = all(pending[opening].expected is not None for opening in late)
-            if not late or (are_known and unusable <= self._config.dispensable):
+            if not late or (are_known and unusable <= self._config.optional_drives):
                 return
             paths = ", ".join(sorted(pending[opening].path for opening in late))
             log.warning("the start waits for drives that do not respond: %s", paths)
 
-    async def _finish_opening(self, place: DrivePlace, opening: "asyncio.Task[None]") -> None:
+    async def _finish_opening(self, place: DriveSlot, opening: "asyncio.Task[None]") -> None:
         try:
             await opening
-        except DriveRefused as error:
-            self._stays_out(place, DriveCondition.FAILED, str(error))
+        except DriveRejected as error:
+            self._mark_offline(place, DriveCondition.FAILED, str(error))
         finally:
-            place.care = None
+            place.maintenance = None
 
-    async def take(self, config: DriveConfig) -> str:
+    async def add_drive(self, config: DriveConfig) -> str:
         """One drive more, from now on; why it cannot be used, or ""."""
-        place = self._new_place(config)
-        opening = asyncio.ensure_future(self._open_place(place, first=True))
-        place.care = opening
-        self._places.append(place)
+        place = self._new_slot(config)
+        opening = asyncio.ensure_future(self._open_slot(place, first=True))
+        place.maintenance = opening
+        self._drive_slots.append(place)
         try:
             await asyncio.wait([opening])
             error = opening.exception()
-            if isinstance(error, DriveRefused):
+            if isinstance(error, DriveRejected):
                 place.reason = str(error)
             elif error is not None:
                 raise error
         finally:
-            place.care = None
+            place.maintenance = None
             if place.drive is None:
-                self._places.remove(place)
+                self._drive_slots.remove(place)
         return "" if place.drive is not None else place.reason
 
-    async def release(self, slot: Slot) -> None:
+    async def remove_drive(self, slot: Slot) -> None:
         """Close the drive of that slot for good: it may be pulled out."""
-        for place in [place for place in self._places if place.slot == slot]:
-            self._places.remove(place)
-            if place.care is not None:
-                await asyncio.wait([place.care])
-            await self._close_place(place)
+        for place in [place for place in self._drive_slots if place.slot == slot]:
+            self._drive_slots.remove(place)
+            if place.maintenance is not None:
+                await asyncio.wait([place.maintenance])
+            await self._close_slot(place)
 
     @property
     def slots(self) -> dict[Slot, DriveId | None]:
         """The drive of each slot, be it there or not; None: it was never made."""
         return {
             place.slot: place.expected if place.drive is None else place.drive.id
-            for place in self._places
+            for place in self._drive_slots
         }
 
     def start(self) -> None:
-        """Begin to watch."""
         self._task = asyncio.get_running_loop().create_task(self._watch())
-        self._task.add_done_callback(_log_the_end)
+        self._task.add_done_callback(_log_task_failure)
 
     async def stop(self) -> None:
-        """End watching, and rebuilding of indexes."""
         self._stopping = True
         if self._task is not None:
             self._task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await self._task
-        cares = [place.care for place in self._places if place.care is not None]
+        cares = [place.maintenance for place in self._drive_slots if place.maintenance is not None]
         if cares:
-            await asyncio.wait([*cares, *self._write_backs], timeout=ROUND_SECONDS)
-        for place in self._places:
+            await asyncio.wait([*cares, *self._write_backs], timeout=ROUND_TIMEOUT_SECONDS)
+        for place in self._drive_slots:
             if place.rebuild is not None:
                 await asyncio.wait([place.rebuild])
 
     async def close(self) -> None:
-        """Close every drive; those that are whole say so for the next start."""
-        for place in self._places:
-            await self._close_place(place)
+        for place in self._drive_slots:
+            await self._close_slot(place)
 
     async def _watch(self) -> None:
         tick = 0
@@ -290,90 +295,98 @@ class DriveSupervisor:
                     task = asyncio.get_running_loop().create_task(drive.write_back())
                     self._write_backs.add(task)
                     task.add_done_callback(self._write_backs.discard)
-                    task.add_done_callback(_log_the_end)
-            if tick % TEND_TICKS == 0:
+                    task.add_done_callback(_log_task_failure)
+            if tick % MAINTENANCE_TICKS == 0:
                 self._begin_round()
 
-    async def tend(self) -> None:
+    async def run_maintenance(self) -> None:
         """One round: what failed is closed, what came back is opened, space is measured, and a
         segment that is mostly dead is compacted. Rounds of a drive never overlap, and a drive that
         stalls holds up only its own."""
         self._begin_round()
-        cares = [place.care for place in self._places if place.care is not None]
-        done, _ = await asyncio.wait(cares, timeout=ROUND_SECONDS)
+        cares = [place.maintenance for place in self._drive_slots if place.maintenance is not None]
+        done, _ = await asyncio.wait(cares, timeout=ROUND_TIMEOUT_SECONDS)
         for task in done:
             task.result()
 
     def _begin_round(self) -> None:
-        for place in self._places:
-            if place.care is None:
-                place.care = asyncio.get_running_loop().create_task(self._tend_place(place))
-                place.care.add_done_callback(_log_the_end)
+        for place in self._drive_slots:
+            if place.maintenance is None:
+                place.maintenance = asyncio.get_running_loop().create_task(
+                    self._maintain_slot(place)
+                )
+                place.maintenance.add_done_callback(_log_task_failure)
 
-    async def _tend_place(self, place: DrivePlace) -> None:
+    async def _maintain_slot(self, place: DriveSlot) -> None:
         try:
             drive = place.drive
             if drive is not None and not drive.failed and await drive.prove_apart():
                 await self._measure(place, drive)
-                await self._look_at_names(place, drive)
+                await self._check_identity_files(place, drive)
             if drive is not None and drive.failed:
-                await self._close_place(place)
+                await self._close_slot(place)
             if place.drive is None and self._clock.monotonic() >= place.reopen_at:
-                await self._open_place(place, first=False)
+                await self._open_slot(place, first=False)
             elif place.drive is not None:
                 await self._compact(place, place.drive)
         finally:
-            place.care = None
+            place.maintenance = None
 
-    async def _compact(self, place: DrivePlace, drive: Drive) -> None:
+    async def _compact(self, place: DriveSlot, drive: Drive) -> None:
         """Where space is scarce also segments of which less is dead: else of a drive full of small shards nearly
         half could be deleted, and it would stay full. One drive at a time then, for several may lie on a disk,
         and what lives on is copied before anything is free."""
         room_bytes = max(0, place.free_bytes - 2 * self._config.reserve_file_size_bytes)
-        if drive.full and self._has_enough(place):
+        if drive.full and self._has_enough_space(place):
             room_bytes = 0  # a quota is used up, of which the free space says nothing
-        is_others_turn = self._squeezed is not None and not self._squeezed.failed
+        is_others_turn = (
+            self._compacting_for_space is not None and not self._compacting_for_space.failed
+        )
         if place.free_bytes >= SCARCE_SHARE * place.capacity_bytes or is_others_turn:
             await compact_one(drive, self._committer, self._offload, room_bytes)
             return
-        self._squeezed = drive
+        self._compacting_for_space = drive
         try:
             await compact_one(drive, self._committer, self._offload, room_bytes, SCARCE_DEAD_SHARE)
         finally:
-            if self._squeezed is drive:
-                self._squeezed = None
+            if self._compacting_for_space is drive:
+                self._compacting_for_space = None
 
-    async def _look_at_names(self, place: DrivePlace, drive: Drive) -> None:
+    async def _check_identity_files(self, place: DriveSlot, drive: Drive) -> None:
         now = self._clock.monotonic()
-        if drive.failed or now < place.names_at:
+        if drive.failed or now < place.identity_check_at:
             return
-        place.names_at = now + NAMES_SECONDS
+        place.identity_check_at = now + IDENTITY_CHECK_SECONDS
         try:
             await drive.apart(
-                "a look at its names", lambda: self._mend_names(place, drive.identity)
+                "a look at its names", lambda: self._repair_identity_files(place, drive.identity)
             )
         except OSError as error:  # whatever ails the drive, its own writes will meet it
             log.warning("drive %s: what names it cannot be looked at: %s", drive.root, error)
 
-    def _mend_names(self, place: DrivePlace, identity: DriveIdentity) -> None:
+    def _repair_identity_files(self, place: DriveSlot, identity: DriveIdentity) -> None:
         """What says whose a drive is only starts read: damage there would add up until nothing names it."""
         root = place.path
-        if mend_identity(self._files, root, identity):
-            place.mended[IDENTITY_MENDED] += 1
-        self._mend_header(place, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
+        if repair_identity(self._files, root, identity):
+            place.repairs[IDENTITY_REPAIRED] += 1
+        self._repair_last_header(place, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
 
-    def _mend_header(self, place: DrivePlace, identity: DriveIdentity, segments: list[int]) -> None:
-        if segments and mend_segment_header(self._files, place.path, identity.drive, segments[-1]):
-            place.mended["the header of a segment was damaged, and was written anew"] += 1
+    def _repair_last_header(
+        self, place: DriveSlot, identity: DriveIdentity, segments: list[int]
+    ) -> None:
+        if segments and repair_segment_header(
+            self._files, place.path, identity.drive, segments[-1]
+        ):
+            place.repairs["the header of a segment was damaged, and was written anew"] += 1
 
     # -- opening --------------------------------------------------------------------------------
 
-    async def _open_place(self, place: DrivePlace, *, first: bool) -> None:
+    async def _open_slot(self, place: DriveSlot, *, first: bool) -> None:
         """Try to bring a drive into use; leave its condition and reason in the place."""
         try:
             identity = await self._offload(lambda: self._lock_and_identify(place))
             if identity is None:
-                self._stays_out(
+                self._mark_offline(
                     place,
                     DriveCondition.MISSING,
                     "the folder is not there, or empty though it was not",
@@ -381,27 +394,27 @@ class DriveSupervisor:
                 return
             old = place.expected
             drive, segments, rebuild = await self._offload(
-                lambda: self._take_drive(place, identity)
+                lambda: self._open_locked_drive(place, identity)
             )
-        except DriveRefused as error:
+        except DriveRejected as error:
             if first:
                 raise
             if str(error) != place.reason:
                 log.warning("drive %s stays out: %s", place.path, error)
-            self._stays_out(place, DriveCondition.FAILED, str(error))
+            self._mark_offline(place, DriveCondition.FAILED, str(error))
             return
         except (OSError, IndexDamaged) as error:
             if not place.reason:
                 log.warning("drive %s cannot be opened: %s", place.path, error)
             # It may show only now: the next try makes the index anew.
             place.index_damaged |= isinstance(error, IndexDamaged)
-            self._stays_out(place, DriveCondition.FAILED, str(error))
+            self._mark_offline(place, DriveCondition.FAILED, str(error))
             return
         place.index_damaged = place.has_lost = False
-        place.used_before, place.reason = True, ""
+        place.was_opened, place.reason = True, ""
         place.opened_at = self._clock.monotonic()
-        place.names_at = place.opened_at + NAMES_SECONDS
-        drive.on_failed = self._dropped
+        place.identity_check_at = place.opened_at + IDENTITY_CHECK_SECONDS
+        drive.on_failed = self._on_drive_failed
         await self._measure(place, drive)
         if old is not None and old != identity.drive and self._on_adopted is not None:
             try:
@@ -419,20 +432,20 @@ class DriveSupervisor:
         if place.count is not None:
             place.counting = asyncio.ensure_future(self._count(place, drive, place.count))
 
-    def _stays_out(self, place: DrivePlace, condition: DriveCondition, reason: str) -> None:
+    def _mark_offline(self, place: DriveSlot, condition: DriveCondition, reason: str) -> None:
         place.condition, place.reason = condition, reason
         if condition is DriveCondition.FAILED:
-            place.reopen_at = self._clock.monotonic() + place.reopen_wait
-            place.reopen_wait = min(place.reopen_wait * 2, REOPEN_SECONDS_MAX)
+            place.reopen_at = self._clock.monotonic() + place.reopen_delay_seconds
+            place.reopen_delay_seconds = min(place.reopen_delay_seconds * 2, REOPEN_SECONDS_MAX)
 
-    def _lock_and_identify(self, place: DrivePlace) -> DriveIdentity | None:
+    def _lock_and_identify(self, place: DriveSlot) -> DriveIdentity | None:
         """Return the drive's identity and keep its lock, or return None if the drive is missing.
 
         The lock comes first because identifying a drive can rewrite its identity file, which would take the drive
         away from a process that is using it. Raises DriveRefused and OSError.
         """
         config, identity = self._config, None
-        folder = DriveFolder(
+        folder = DriveDirectory(
             place.path,
             place.slot,
             config.cluster_id,
@@ -450,12 +463,12 @@ class DriveSupervisor:
                 place.lock.release()
         return identity
 
-    def _take_drive(
-        self, place: DrivePlace, identity: DriveIdentity
+    def _open_locked_drive(
+        self, place: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
         """Open a locked drive, and release the lock if that fails. Raises OSError and IndexDamaged."""
         try:
-            if not identity.is_checked:
+            if not identity.has_checksum:
                 identity = rewrite_identity(self._files, place.path, identity)
                 fsync_directory(self._files, place.path)
             place.lock.acquire()  # the identity file may be a new one
@@ -465,27 +478,27 @@ class DriveSupervisor:
             raise
 
     def _open_drive(
-        self, place: DrivePlace, identity: DriveIdentity
+        self, place: DriveSlot, identity: DriveIdentity
     ) -> tuple[Drive, list[int], bool]:
         """Open log and index (in a worker thread). Raises OSError and IndexDamaged."""
         files, root, config = self._files, place.path, self._config
         status = files.stat(f"{root}/{IDENTITY_NAME}")
-        place.holds_reserve = holds_reserve(files, root, config.reserve_file_size_bytes)
+        place.holds_reserve = has_reserve(files, root, config.reserve_file_size_bytes)
         if is_scarce(files.space(root).free_bytes, config.reserve_file_size_bytes):
             self._release_reserve(place)
-        make_folders(files, root)
+        make_directories(files, root)
         empty_tmp(files, root)
         if place.holds_reserve and not has_room(files, root):
             self._release_reserve(place)
         if config.admission is not None:
             config.admission.record(root)
-        if place.used_before:  # else it would hold up writes once more
-            try_drive(files, root)
+        if place.was_opened:  # else it would hold up writes once more
+            probe_drive(files, root)
         segments = list_segments(files, f"{root}/{SEGMENTS}")
         if identity.is_restored:
-            place.mended[IDENTITY_MENDED] += 1
-        self._mend_header(place, identity, segments)
-        boot = name_boot(self._boot_id, files.stat(root))
+            place.repairs[IDENTITY_REPAIRED] += 1
+        self._repair_last_header(place, identity, segments)
+        boot = make_boot_name(self._boot_id, files.stat(root))
         place.index_size_bytes = max(
             place.index_size_bytes,
             index_size_bytes(files, root),
@@ -500,12 +513,12 @@ class DriveSupervisor:
             boot,
             trusted=not (place.index_damaged or is_doubtful),
             # After a failure of this drive the page cache may hold what the disk does not.
-            continue_segment=not place.used_before,
+            continue_segment=not place.was_opened,
         )
         if opened.was_damaged:
-            place.mended[INDEX_MENDED] += 1
-        is_whole = opened.trust is not Trust.EARLIER
-        place.count = None if is_whole and opened.index.is_counted else ShardCount(opened.index)
+            place.repairs[INDEX_REBUILT] += 1
+        is_whole = opened.trust is not IndexTrust.EARLIER
+        place.count = None if is_whole and opened.index.is_counted else ShardCounter(opened.index)
         segment_log = SegmentLog(
             files,
             f"{root}/{SEGMENTS}",
@@ -525,13 +538,13 @@ class DriveSupervisor:
             index=opened.index,
             segment_log=segment_log,
             facts=opened.facts,
-            recovering=opened.trust is Trust.NONE,
+            recovering=opened.trust is IndexTrust.NONE,
             offload=self._offload,
             clock=self._clock,
-            run=self._run_of_node,
+            run=self._node_run,
             call_seconds=self._call_seconds,
             log_floor=self._log_floor,
-            file_folders=FileFolders(files, root),
+            file_folders=ShardDirectories(files, root),
         )
         drive.is_counting = not is_whole
         if not drive.recovering:
@@ -540,11 +553,11 @@ class DriveSupervisor:
         place.boot = boot
         return drive, segments, drive.recovering
 
-    async def _count(self, place: DrivePlace, drive: Drive, count: ShardCount) -> None:
+    async def _count(self, place: DriveSlot, drive: Drive, count: ShardCounter) -> None:
         try:
             difference = await count.run(self._offload, self._clock)
             if difference is not None:
-                await drive.counted(difference, self._boot_of(drive))
+                await drive.counted(difference, self._boot_name(drive))
         except IndexDamaged as error:
             drive.index_failed(error)
         except OSError as error:
@@ -552,7 +565,7 @@ class DriveSupervisor:
         finally:
             place.count = place.counting = None
 
-    async def _rebuild(self, place: DrivePlace, drive: Drive, segments: list[int]) -> None:
+    async def _rebuild(self, place: DriveSlot, drive: Drive, segments: list[int]) -> None:
         log.warning("the index of %s is being rebuilt from %d segments", drive.root, len(segments))
         try:
             found = await self._offload(
@@ -561,7 +574,7 @@ class DriveSupervisor:
             if found is None:  # the drive is well, and may still have writes to answer
                 log.warning("the index of %s is rebuilt at the next start", drive.root)
                 return
-            drive.recovered(*found, self._boot_of(drive))
+            drive.recovered(*found, self._boot_name(drive))
             log.warning("the index of %s is rebuilt: %d shards", drive.root, drive.index.count)
         except IndexDamaged as error:
             drive.index_failed(error)
@@ -570,12 +583,12 @@ class DriveSupervisor:
         finally:
             place.rebuild = None
 
-    def _boot_of(self, drive: Drive) -> str:
-        return name_boot(self._boot_id, self._files.stat(drive.root))
+    def _boot_name(self, drive: Drive) -> str:
+        return make_boot_name(self._boot_id, self._files.stat(drive.root))
 
     # -- watching -------------------------------------------------------------------------------
 
-    async def _measure(self, place: DrivePlace, drive: Drive) -> None:
+    async def _measure(self, place: DriveSlot, drive: Drive) -> None:
         now, read_seconds = self._clock.monotonic(), drive.counters.get_seconds
         # Time spent by reads, a second: the mean number of those under way (Little's law).
         since, before = place.measured_at, min(place.read_seconds, read_seconds)
@@ -593,18 +606,18 @@ class DriveSupervisor:
             drive.filled(f"{space.free_bytes} bytes are free")
         elif (
             drive.full
-            and self._has_enough(place)
+            and self._has_enough_space(place)
             and not drive.holds_too_much
-            and now >= place.try_room_at
+            and now >= place.space_probe_at
         ):
-            await self._try_room(place, drive)
-        await self._keep_reserve(place, drive)
+            await self._probe_for_space(place, drive)
+        await self._maintain_reserve(place, drive)
 
-    def _has_enough(self, place: DrivePlace) -> bool:
+    def _has_enough_space(self, place: DriveSlot) -> bool:
         """Only well above the reserve a drive takes shards again, else its state would flicker."""
         return place.free_bytes >= self._config.reserve_bytes * 5 // 4
 
-    async def _try_room(self, place: DrivePlace, drive: Drive) -> None:
+    async def _probe_for_space(self, place: DriveSlot, drive: Drive) -> None:
         """Take shards again if there is room for more than the reserve. Of a quota that is used up, and
         of inodes, the free space says nothing."""
         files, size = self._files, self._config.reserve_file_size_bytes
@@ -612,12 +625,12 @@ class DriveSupervisor:
             if await drive.apart("a trial write", lambda: has_room(files, drive.root, 2 * size)):
                 drive.full, drive.reason = False, ""
                 return
-            place.try_room_at = self._clock.monotonic() + TRY_ROOM_SECONDS
+            place.space_probe_at = self._clock.monotonic() + SPACE_PROBE_SECONDS
             await self._offload(lambda: self._release_reserve(place))
         except OSError as error:
             drive.failed_by(error)
 
-    async def _keep_reserve(self, place: DrivePlace, drive: Drive) -> None:
+    async def _maintain_reserve(self, place: DriveSlot, drive: Drive) -> None:
         """Give the reserve up when it is needed, and make it once there is space for it."""
         size, free_bytes = self._config.reserve_file_size_bytes, place.free_bytes
         try:
@@ -632,25 +645,25 @@ class DriveSupervisor:
         except OSError as error:
             drive.failed_by(error)
 
-    def _release_reserve(self, place: DrivePlace) -> None:
+    def _release_reserve(self, place: DriveSlot) -> None:
         if place.holds_reserve:
             log.warning("drive %s has no free byte: its reserve is given up", place.path)
         release_reserve(self._files, place.path)
         place.holds_reserve = False
 
-    def _hold_little(self, place: DrivePlace) -> None:
+    def _reserve_before_close(self, place: DriveSlot) -> None:
         """Before the drive is closed: what is free now others may take before the next start."""
         root, size = place.path, self._config.reserve_file_size_bytes
         if not place.holds_reserve and self._files.space(root).free_bytes >= size + size // 4:
             make_reserve(self._files, root, size)
             place.holds_reserve = True
 
-    def _dropped(self, drive: Drive) -> None:
+    def _on_drive_failed(self, drive: Drive) -> None:
         if self.drives.get(drive.id) is drive:  # else it was closed, and is in use anew
             del self.drives[drive.id]
         self._on_dropped(drive)
 
-    async def _close_place(self, place: DrivePlace) -> None:
+    async def _close_slot(self, place: DriveSlot) -> None:
         drive, place.drive = place.drive, None
         if drive is None:
             return
@@ -661,13 +674,13 @@ class DriveSupervisor:
             place.count.stop()
             await asyncio.wait([place.counting])
         place.errors += drive.counters.errors
-        if self._clock.monotonic() - place.opened_at > CALM_SECONDS:
-            place.reopen_wait = REOPEN_SECONDS_MIN
-        self._stays_out(place, DriveCondition.FAILED, drive.reason)
+        if self._clock.monotonic() - place.opened_at > STABLE_SECONDS:
+            place.reopen_delay_seconds = REOPEN_SECONDS_MIN
+        self._mark_offline(place, DriveCondition.FAILED, drive.reason)
         try:
             if await drive.close(place.boot):
                 await self._offload(lambda: mark_clean(self._files, drive.root))
-                await self._offload(lambda: self._hold_little(place))
+                await self._offload(lambda: self._reserve_before_close(place))
         except OSError as error:
             log.warning("drive %s could not be closed in order: %s", drive.root, error)
         finally:
@@ -677,11 +690,10 @@ class DriveSupervisor:
             await self._offload(place.lock.release)
 
     def reports(self) -> tuple[DriveReport, ...]:
-        """Of every drive the node knows, those not in use too."""
-        return tuple(place.report() for place in self._places)
+        return tuple(place.report() for place in self._drive_slots)
 
 
-def _log_the_end(task: "asyncio.Task[Any]") -> None:
+def _log_task_failure(task: "asyncio.Task[Any]") -> None:
     error = None if task.cancelled() else task.exception()
     if error is not None:
         log.critical("looking after the drives failed", exc_info=error)

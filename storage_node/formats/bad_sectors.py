@@ -22,12 +22,12 @@ UNREADABLE_BLOCKS_MAX = 16
 T = TypeVar("T")
 
 
-def is_unreadable(error: OSError) -> bool:
+def may_be_bad_sector(error: OSError) -> bool:
     """Whether that may be the trouble of a single place."""
     return error.errno == errno.EIO
 
 
-def try_drive(files: FileLayer, root: str) -> None:
+def probe_drive(files: FileLayer, root: str) -> None:
     """Write a few bytes, flush them and read them. A drive without space may still be read. Raises OSError;
     on a drive that stalls it just takes its time."""
     path = f"{root}/{TMP}/try"
@@ -53,18 +53,18 @@ def read_unless_unreadable(files: FileLayer, root: str, read: Callable[[], T]) -
         try:
             return read()
         except OSError as error:
-            if not is_unreadable(error):
+            if not may_be_bad_sector(error):
                 raise
-            try_drive(files, root)
+            probe_drive(files, root)
     return None
 
 
-def pread_around(files: FileLayer, fd: int, length: int, offset: int) -> bytes:
+def pread_skipping_bad_blocks(files: FileLayer, fd: int, length: int, offset: int) -> bytes:
     """As `FileLayer.pread`, with zeros for what cannot be read. Raises OSError where that is much."""
     try:
         return files.pread(fd, length, offset)
     except OSError as error:
-        if not is_unreadable(error):
+        if not may_be_bad_sector(error):
             raise
     found = bytearray()
     unreadable = 0
@@ -75,7 +75,7 @@ def pread_around(files: FileLayer, fd: int, length: int, offset: int) -> bytes:
             piece = files.pread(fd, wanted, at)
         except OSError as error:
             unreadable += 1
-            if not is_unreadable(error) or unreadable > UNREADABLE_BLOCKS_MAX:
+            if not may_be_bad_sector(error) or unreadable > UNREADABLE_BLOCKS_MAX:
                 raise
             piece = bytes(wanted)
         found += piece

@@ -7,34 +7,34 @@ from typing import Any
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import Randomness
 from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
-from storage_node.io.files import FileLayer, read_whole, write_whole
+from storage_node.io.files import FileLayer, read_small_file, write_atomically
 
 IDENTITY_NAME = "ostraka.drive"
-EMPTY_NAMES = frozenset({"lost+found", f"{IDENTITY_NAME}.new"})
+ALLOWED_IN_EMPTY_DRIVE = frozenset({"lost+found", f"{IDENTITY_NAME}.new"})
 """What may lie in the folder of a new drive."""
 FORMAT_VERSION = 1
 IDENTITY_SIZE_BYTES_MAX = 64 << 10
 
 
-class DriveRefused(Exception):
+class DriveRejected(Exception):
     """The folder may not be used as this drive; the message is one sentence for the operator."""
 
 
-class IdentityDamaged(DriveRefused):
+class IdentityDamaged(DriveRejected):
     """What the identity file says cannot be relied on: the drive stays out, the others do not."""
 
 
-class IdentityDoubtful(IdentityDamaged):
+class IdentityUnverified(IdentityDamaged):
     """The file has no checksum, and says what a flipped bit may have made of it: if many drives say the
     same, it is true."""
 
 
-class ForeignContent(DriveRefused):
+class ForeignContent(DriveRejected):
     """Another drive, or files of somebody else, lie in the folder: where the map names the drive that is
     missed there, that one stays out, the others do not."""
 
 
-class LaterIncarnation(DriveRefused):
+class LaterIncarnation(DriveRejected):
     """The drive has served a later life of the metadata than the one that is there."""
 
 
@@ -42,7 +42,7 @@ class LaterIncarnation(DriveRefused):
 class DriveIdentity:
     """What `ostraka.drive` says. `adopted_by_drives_flag`: made by `--drives N`, so that the folder
     may be adopted again, under a new identity, when it comes back empty. `replaces`: the drive whose
-    place this one takes, by an operator's word. `is_checked`: the file has a checksum, which held; those
+    place this one takes, by an operator's word. `has_checksum`: the file has a checksum, which held; those
     that version 0.1.0 wrote have none. `is_restored`: the file was damaged or gone, and is written anew."""
 
     cluster_id: bytes
@@ -51,7 +51,7 @@ class DriveIdentity:
     incarnation: int
     adopted_by_drives_flag: bool
     replaces: DriveId | None = None
-    is_checked: bool = field(default=True, compare=False)
+    has_checksum: bool = field(default=True, compare=False)
     is_restored: bool = field(default=False, compare=False)
 
     def encode(self) -> bytes:
@@ -82,7 +82,7 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
     if is_checked and not is_intact(fields):
         raise damaged
     if min_reader_version > FORMAT_VERSION:
-        raise DriveRefused(f"The drive {path} was written by a newer version of Ostraka.")
+        raise DriveRejected(f"The drive {path} was written by a newer version of Ostraka.")
     try:
         return DriveIdentity(
             bytes.fromhex(fields["cluster_id"]),
@@ -100,7 +100,7 @@ def decode_identity(data: bytes, path: str) -> DriveIdentity:
 def read_identity(files: FileLayer, path: str) -> DriveIdentity | None:
     """The identity in that folder; None when there is no such file (or folder)."""
     try:
-        data = read_whole(files, f"{path}/{IDENTITY_NAME}", IDENTITY_SIZE_BYTES_MAX)
+        data = read_small_file(files, f"{path}/{IDENTITY_NAME}", IDENTITY_SIZE_BYTES_MAX)
     except (FileNotFoundError, NotADirectoryError):
         return None
     return decode_identity(data, path)
@@ -126,14 +126,14 @@ def create_identity(
         adopted_by_drives_flag,
         replaces,
     )
-    write_whole(files, path, IDENTITY_NAME, identity.encode())
+    write_atomically(files, path, IDENTITY_NAME, identity.encode())
     return identity
 
 
 def rewrite_identity(files: FileLayer, path: str, identity: DriveIdentity) -> DriveIdentity:
     """Write an identity down anew, with its checksum; durable once the folder is flushed."""
-    write_whole(files, path, IDENTITY_NAME, identity.encode())
-    return replace(identity, is_checked=True)
+    write_atomically(files, path, IDENTITY_NAME, identity.encode())
+    return replace(identity, has_checksum=True)
 
 
 def raise_incarnation(

@@ -24,7 +24,7 @@ def file_path(root: str, shard: ShardId) -> str:
     return f"{root}/{FILES}/{name[:2]}/{name}.{shard.index}"
 
 
-def file_folder(root: str, shard: ShardId) -> str:
+def file_directory(root: str, shard: ShardId) -> str:
     """The directory of that file."""
     return f"{root}/{FILES}/{shard.blob.hex()[:2]}"
 
@@ -44,7 +44,7 @@ def parse_file_name(name: str) -> ShardId | None:
     return shard if len(shard.blob) == 16 and 0 <= shard.index < 256 else None
 
 
-def make_folders(files: FileLayer, root: str) -> None:
+def make_directories(files: FileLayer, root: str) -> None:
     """Make what is missing, durably."""
     present = set(files.listdir(root))
     for name in (SEGMENTS, FILES, TMP, QUARANTINE):
@@ -53,7 +53,7 @@ def make_folders(files: FileLayer, root: str) -> None:
     fsync_directory(files, root)
 
 
-class FileFolders:
+class ShardDirectories:
     """The folders of a drive's files. Each is made with its first file, and stays."""
 
     def __init__(self, files: FileLayer, root: str) -> None:
@@ -73,7 +73,7 @@ class FileFolders:
         self._durable.add(folder)
 
 
-def flush_folder(files: FileLayer, folder: str) -> None:
+def flush_shard_directory(files: FileLayer, folder: str) -> None:
     """Make the entries of a folder of files durable; one that was never made has none. Raises OSError."""
     try:
         fsync_directory(files, folder)

@@ -20,15 +20,15 @@ from typing import NamedTuple
 import xxhash
 
 from placement.ids import DriveId
-from storage_node.formats.identity import DriveRefused, read_identity
+from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.interface import LOST, DriveReport
-from storage_node.io.files import FileLayer, fsync_directory, read_whole
+from storage_node.io.files import FileLayer, fsync_directory, read_small_file
 
 MARK_NAME = "ostraka.metadata"
 FLUSH_SECONDS = 5.0
-LAST_SECONDS = 2.0
+STOP_TIMEOUT_SECONDS = 2.0
 """How long a stop waits for the last marks: a stuck drive must not hold it up."""
-_PLACE_SIZE_BYTES = 4096
+_BLOCK_SIZE_BYTES = 4096
 _FIELDS = struct.Struct("<4sH2x16sQQQI4x")
 """Magic, version, cluster, incarnation, revision, snapshot, part; an xxh3-64 of it follows."""
 _MAGIC, _VERSION = b"OmdM", 1
@@ -63,7 +63,7 @@ def encode_mark(mark: MetadataMark) -> bytes:
 def decode_marks(data: bytes) -> list[MetadataMark]:
     """The marks in a file; damaged ones, and those of a later version, are left out."""
     marks = []
-    for start in (0, _PLACE_SIZE_BYTES):
+    for start in (0, _BLOCK_SIZE_BYTES):
         fields = data[start : start + _FIELDS.size]
         digest = data[start + _FIELDS.size : start + _FIELDS.size + 8]
         if len(fields) == _FIELDS.size and xxhash.xxh3_64_digest(fields) == digest:
@@ -73,23 +73,25 @@ def decode_marks(data: bytes) -> list[MetadataMark]:
     return marks
 
 
-def newest_mark(files: FileLayer, roots: Iterable[str], cluster_id: bytes) -> MetadataMark | None:
+def read_newest_mark(
+    files: FileLayer, roots: Iterable[str], cluster_id: bytes
+) -> MetadataMark | None:
     """The newest that these drives remember of a cluster; None where none does. Drives that cannot be
     read remember nothing."""
     found: list[MetadataMark] = []
     for root in roots:
         with contextlib.suppress(OSError):
-            data = read_whole(files, f"{root}/{MARK_NAME}", 2 * _PLACE_SIZE_BYTES)
+            data = read_small_file(files, f"{root}/{MARK_NAME}", 2 * _BLOCK_SIZE_BYTES)
             found += [mark for mark in decode_marks(data) if mark.cluster_id == cluster_id]
     return max(found, default=None)
 
 
-def roots_of(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
+def usable_drives_by_path(reports: Iterable[DriveReport]) -> dict[str, DriveId]:
     """The drives that can remember anything, by path."""
     return {report.path: report.drive for report in reports if report.condition not in LOST}
 
 
-class MetadataMemory:
+class MetadataMarkWriter:
     """Writes the marks of a node's drives. Each drive has a thread of its own, and one at a time: a
     stuck one holds up neither the others nor the loop."""
 
@@ -101,12 +103,12 @@ class MetadataMemory:
         self._files = files
         self._writing: dict[str, threading.Thread] = {}
         self._written: dict[str, MetadataMark] = {}
-        self._turn: dict[str, int] = {}
+        self._last_block: dict[str, int] = {}
         self._flushed_at: dict[str, float] = {}
         self.flushed: dict[DriveId, MetadataMark] = {}
         """The newest mark on stable storage, by drive. The writing threads update it."""
 
-    def remember(
+    def write(
         self, mark: MetadataMark, drives: Mapping[str, DriveId], *, last: bool = False
     ) -> None:
         """Have it written to these drives, by path, where it is news."""
@@ -127,9 +129,9 @@ class MetadataMemory:
 
     def finish(self, mark: MetadataMark, drives: Mapping[str, DriveId]) -> None:
         """At an orderly stop: the marks are exact, and flushed."""
-        end = time.monotonic() + LAST_SECONDS
+        end = time.monotonic() + STOP_TIMEOUT_SECONDS
         self._join(end)
-        self.remember(mark, drives, last=True)
+        self.write(mark, drives, last=True)
         self._join(end)
 
     def _join(self, end: float) -> None:
@@ -144,8 +146,8 @@ class MetadataMemory:
             try:
                 if not self._is_in_place(drive):
                     return
-                turn = self._turn[root] = 1 - self._turn.get(root, 1)
-                self._files.pwritev(fd, [encode_mark(mark)], turn * _PLACE_SIZE_BYTES)
+                turn = self._last_block[root] = 1 - self._last_block.get(root, 1)
+                self._files.pwritev(fd, [encode_mark(mark)], turn * _BLOCK_SIZE_BYTES)
                 now = time.monotonic()
                 if last or now - self._flushed_at.get(root, 0.0) >= FLUSH_SECONDS:
                     self._files.fdatasync(fd)
@@ -154,7 +156,7 @@ class MetadataMemory:
             finally:
                 self._files.close(fd)
             self._written[root] = mark
-        except (OSError, DriveRefused) as error:
+        except (OSError, DriveRejected) as error:
             # Whatever ails the drive, its own writes will meet it.
             log.info("drive %s: the metadata's age is not written: %s", root, error)
 

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import xxhash
 
 from placement.ids import BlobId, DriveId
-from storage_node.formats.bad_sectors import pread_around
+from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
 from storage_node.formats.shard import ENVELOPE_SIZE_BYTES_MAX
 from storage_node.interface import SEGMENT_SHARD_SIZE_BYTES_MAX, Buffer, ShardId
 from storage_node.io.files import FileLayer
@@ -29,8 +29,8 @@ RECORD_VERSION = 1
 _HEAD = struct.Struct("<4sBBHII16sIIIIQ")
 HEADER_SIZE_BYTES = _HEAD.size + 8
 _HEADER = struct.Struct("<4sBBHII16sIIIIQQ")
-_START = struct.Struct("<4sBBHII16sI")
-FILE_FACTS = struct.Struct("<QI")
+_PREFIX = struct.Struct("<4sBBHII16sI")
+FILE_LENGTHS = struct.Struct("<QI")
 ALIGNMENT = 8
 RECORD_SIZE_BYTES_MAX = HEADER_SIZE_BYTES + ENVELOPE_SIZE_BYTES_MAX + SEGMENT_SHARD_SIZE_BYTES_MAX
 
@@ -40,15 +40,15 @@ _SEGMENT_MAGIC = b"OSTRAKAs"
 
 _WINDOW_SIZE_BYTES = 4 << 20
 _KIND_MAX = 6
-LOG_MARK = MAGIC + bytes([RECORD_VERSION, _KIND_MAX])
+LOG_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, _KIND_MAX])
 """How each piece of the metadata's log begins."""
 PADDING = tuple(bytes(n) for n in range(ALIGNMENT))
 
-EVERY_PLACE = (0xFFFF_FFFF, 0)
+ALL_EARLIER_RECORDS = (0xFFFF_FFFF, 0)
 """As a target: all that was written before the record."""
 
 _checksum = xxhash.xxh3_64_intdigest
-COPIED_LOG = (0, 1)
+OUT_OF_ORDER_LOG = (0, 1)
 """As the target of a piece of the metadata's log: compaction moved it, so later ones may lie before it."""
 NO_PAYLOAD_CHECKSUM = _checksum(b"")
 
@@ -90,20 +90,20 @@ def shard_key(blob: bytes, index: int) -> bytes:
     return blob + index.to_bytes(1, "big")
 
 
-def shard_of(key: bytes) -> ShardId:
+def parse_shard_key(key: bytes) -> ShardId:
     """The other way."""
     return ShardId(BlobId(key[:16]), key[16])
 
 
-def record_start(segment: int, offset: int, key: bytes, envelope_length: int) -> bytes:
+def encode_record_prefix(segment: int, offset: int, key: bytes, envelope_length: int) -> bytes:
     """How the record begins that holds that shard at that place."""
-    return _START.pack(
+    return _PREFIX.pack(
         MAGIC, RECORD_VERSION, RecordKind.PUT, key[16], segment, offset, key[:16], envelope_length
     )
 
 
-def is_record_start(data: Buffer, expected: bytes) -> bool:
-    """Whether bytes read at a record's place begin with `expected` (see `record_start`)."""
+def has_record_prefix(data: Buffer, expected: bytes) -> bool:
+    """Whether bytes read at a record's place begin with `expected` (see `encode_record_prefix`)."""
     return bytes(memoryview(data)[: len(expected)]) == expected
 
 
@@ -112,7 +112,9 @@ def envelope_of_record(data: Buffer, segment: int, offset: int, key: bytes) -> b
     the record that holds that shard at that place."""
     view = memoryview(data)
     length = len(view) - HEADER_SIZE_BYTES
-    if length < 0 or not is_record_start(view, record_start(segment, offset, key, length)):
+    if length < 0 or not has_record_prefix(
+        view, encode_record_prefix(segment, offset, key, length)
+    ):
         return None
     head, envelope = bytes(view[: _HEAD.size]), bytes(view[HEADER_SIZE_BYTES:])
     stored = int.from_bytes(view[_HEAD.size : HEADER_SIZE_BYTES], "little")
@@ -232,7 +234,7 @@ def scan_segment(
         # A window must hold any record whole, or end where the segment does.
         if at + RECORD_SIZE_BYTES_MAX > len(window) and base + len(window) < end:
             wanted = min(_WINDOW_SIZE_BYTES, end - position)
-            raw = pread_around(files, fd, wanted, position)
+            raw = pread_skipping_bad_blocks(files, fd, wanted, position)
             if len(raw) < wanted:
                 end = position + len(raw)
             window, base, at = memoryview(raw), position, 0
@@ -242,7 +244,9 @@ def scan_segment(
             position += record.size_bytes
             continue
         found = _next_magic(raw, at + ALIGNMENT)
-        position = base + found if found >= 0 else max(position + ALIGNMENT, _resume(base, raw))
+        position = (
+            base + found if found >= 0 else max(position + ALIGNMENT, _resume_offset(base, raw))
+        )
 
 
 def _next_magic(raw: bytes, at: int) -> int:
@@ -253,7 +257,7 @@ def _next_magic(raw: bytes, at: int) -> int:
     return found
 
 
-def _resume(base: int, raw: bytes) -> int:
+def _resume_offset(base: int, raw: bytes) -> int:
     """Where to go on after a window without a magic: its last aligned place, which a magic may
     straddle."""
     end = base + len(raw)

@@ -44,7 +44,7 @@ class ShardEnvelope(msgspec.Struct, array_like=True, frozen=True):
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(ShardEnvelope)
 _VERSION_BYTE = bytes([ENVELOPE_VERSION])
-_INDEX_AT = 6
+_INDEX_OFFSET = 6
 """Before the index come the version, the head of the array, and group and blob with two bytes each."""
 _INDICES = tuple(bytes([index]) for index in range(128))
 
@@ -54,11 +54,11 @@ def encode_envelope(envelope: ShardEnvelope) -> bytes:
     return _VERSION_BYTE + _encoder.encode(envelope)
 
 
-def envelopes_like(envelope: ShardEnvelope) -> Callable[[int], bytes]:
+def make_envelope_encoder(envelope: ShardEnvelope) -> Callable[[int], bytes]:
     """The encoded envelope of each index of a blob whose envelopes differ in nothing else: the rest is
     encoded once. For indices below 128, which MessagePack writes as one byte."""
     encoded = encode_envelope(envelope)
-    at = _INDEX_AT + len(envelope.group) + len(envelope.blob)
+    at = _INDEX_OFFSET + len(envelope.group) + len(envelope.blob)
     assert encoded[at] == envelope.index, "group and blob are shorter than 256 bytes"
     before, after = encoded[:at], encoded[at + 1 :]
     return lambda index: b"".join((before, _INDICES[index], after))
@@ -131,12 +131,12 @@ def encode_footer(shard: ShardId, envelope: Buffer, body_length: int) -> bytes:
 
     The footer's checksum covers itself and the envelope; the body carries its own checksums.
     """
-    head = footer_start(shard, len(envelope), body_length)
+    head = encode_footer_prefix(shard, len(envelope), body_length)
     checksum = _checksum(b"".join((envelope, head)))
     return b"".join((envelope, head, checksum.to_bytes(8, "little")))
 
 
-def footer_start(shard: ShardId, envelope_length: int, body_length: int) -> bytes:
+def encode_footer_prefix(shard: ShardId, envelope_length: int, body_length: int) -> bytes:
     """How the footer begins of that shard's file."""
     return _FOOTER.pack(
         _FOOTER_MAGIC, _FOOTER_VERSION, envelope_length, body_length, shard.blob, shard.index, 0

@@ -28,13 +28,13 @@ DAMAGED_COUNT_MAX = 1 << 16
 
 _FILE_SIZE_BYTES_MAX = 1 << 48
 
-UNNAMED = "unnamed"
+PENDING_RENAMES = "unnamed"
 """The name of the fact that says which large shards may lack their files: their keys, joined."""
 
-GONE = b""
+DELETED = b""
 """Stands for a deleted shard among the recent changes."""
 
-UNREADABLE = (sqlite3.Error, UnicodeDecodeError)
+CORRUPTION_ERRORS = (sqlite3.Error, UnicodeDecodeError)
 """What a damaged database file makes of a statement; messages may quote its bytes."""
 
 _SCHEMA = """
@@ -79,14 +79,14 @@ class IndexDamaged(Exception):
     """SQLite cannot read the index: rebuild it."""
 
 
-def _trouble(error: Exception, path: str) -> IndexFull | IndexDamaged:
+def _translate_error(error: Exception, path: str) -> IndexFull | IndexDamaged:
     """What an error of SQLite says about the index at `path`."""
     if is_out_of_space(error, path):
         return IndexFull(errno.ENOSPC, str(error))
     return IndexDamaged(str(error))
 
 
-class Entry(NamedTuple):
+class IndexEntry(NamedTuple):
     """Where a shard lies: in `segment` (0: a file of its own) the record at `offset`.
 
     `run` and `stored_seconds` tell its age: seconds since that run of the node began.
@@ -100,7 +100,7 @@ class Entry(NamedTuple):
     stored_seconds: int
 
     @property
-    def is_possible(self) -> bool:
+    def is_plausible(self) -> bool:
         """Whether a shard can be that long. What is read there tells the rest."""
         if self.envelope_length > ENVELOPE_SIZE_BYTES_MAX:
             return False
@@ -112,14 +112,14 @@ class Entry(NamedTuple):
 encode_entry = _ENTRY.pack
 
 
-def decode_entry(data: bytes) -> Entry:
+def decode_entry(data: bytes) -> IndexEntry:
     """Read a stored entry. Raises IndexDamaged."""
     if not isinstance(data, bytes) or len(data) != ENTRY_SIZE_BYTES:
         raise IndexDamaged("an entry has the wrong form")
-    return Entry._make(_ENTRY.unpack(data))
+    return IndexEntry._make(_ENTRY.unpack(data))
 
 
-class SegmentFacts(NamedTuple):
+class SegmentStats(NamedTuple):
     """How far a segment's records are in the index, and how much of it is dead."""
 
     scanned: int
@@ -149,7 +149,7 @@ def open_reader(path: str, timeout_seconds: float = 5.0) -> sqlite3.Connection:
     )
 
 
-class Index:
+class ShardIndex:
     """Where each shard of a drive lies, and which are damaged."""
 
     def __init__(self, path: str) -> None:
@@ -169,14 +169,14 @@ class Index:
             elif version != bytes([SCHEMA_VERSION]):
                 raise IndexDamaged("unknown schema of the index")
             self._read_count()
-        except (*UNREADABLE, IndexDamaged, IndexFull) as error:
+        except (*CORRUPTION_ERRORS, IndexDamaged, IndexFull) as error:
             for connection in opened:
                 with contextlib.suppress(sqlite3.Error):
                     connection.close()
-            if isinstance(error, UNREADABLE):
-                raise _trouble(error, self.path) from error
+            if isinstance(error, CORRUPTION_ERRORS):
+                raise _translate_error(error, self.path) from error
             raise
-        self.is_ordered = False
+        self.has_ordered_writes = False
         """Whether SQLite orders its writes, so that no power cut damages the file."""
         self.damaged: dict[bytes, None] = {}
         self._stored = 0
@@ -190,30 +190,30 @@ class Index:
 
     def _read_count(self) -> None:
         """SQLite counts rows by reading them all, so the file tells their number. One of an earlier
-        version does not: until `counted`, all that is known is whether there are any."""
+        version does not: until `adjust_count`, all that is known is whether there are any."""
         told = self.meta(_COUNT)
-        self._told = None if told is None else int.from_bytes(told, "big")
-        self.written = self._told or 0
+        self._recorded_count = None if told is None else int.from_bytes(told, "big")
+        self.written_count = self._recorded_count or 0
         """Shards in the file, as far as it is known."""
         self.is_counted = told is not None
         if told is None:
-            self.written = len(self._run("SELECT 1 FROM shards LIMIT 1"))
-            self.is_counted = not self.written
+            self.written_count = len(self._run("SELECT 1 FROM shards LIMIT 1"))
+            self.is_counted = not self.written_count
 
-    def counted(self, difference: int) -> None:
+    def adjust_count(self, difference: int) -> None:
         """There are so many shards more than `count` says. Not during a write-back."""
         assert not self._flushing
-        self.written += difference
+        self.written_count += difference
         self._stored += difference
         self.is_counted = True
 
     def reload(self) -> None:
         """Take over what was written behind the memory's back."""
-        self._stored = self.written
+        self._stored = self.written_count
         try:
             rows = self._reader.execute("SELECT key FROM damaged LIMIT ?", (DAMAGED_COUNT_MAX,))
             self.damaged = dict.fromkeys([key for (key,) in rows])
-        except UNREADABLE as error:
+        except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
         for key, marked in self._marks.items():
             if marked:
@@ -236,7 +236,7 @@ class Index:
         """The same, looking only at what was written back. Any thread may call it."""
         try:
             row = self._reader.execute("SELECT entry FROM shards WHERE key = ?", (key,)).fetchone()
-        except UNREADABLE as error:
+        except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
         if row is None:
             return None
@@ -248,14 +248,14 @@ class Index:
         """Whether the file has what is known of a shard. An older entry of it may be there otherwise."""
         return key not in self._recent and key not in self._flushing
 
-    def marked_stored(self) -> set[bytes]:
+    def read_damaged_keys(self) -> set[bytes]:
         """The keys of damaged shards, as far as they are written back. Any thread may call it."""
         try:
             return {key for (key,) in self._reader.execute("SELECT key FROM damaged")}
-        except UNREADABLE as error:
+        except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
 
-    def of_blob(self, blob: bytes) -> list[tuple[bytes, bytes]]:
+    def find_blob(self, blob: bytes) -> list[tuple[bytes, bytes]]:
         """(key, entry) of every shard of a blob."""
         try:
             rows: dict[bytes, bytes] = dict(
@@ -264,7 +264,7 @@ class Index:
                     (blob, blob + b"\xff"),
                 ).fetchall()
             )
-        except UNREADABLE as error:
+        except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
         if self._flushing or self._recent:
             for index in range(64):  # schemes are at most 48 wide
@@ -276,8 +276,8 @@ class Index:
                     rows[key] = recent
         return [(key, rows[key]) for key in sorted(rows) if rows[key]]
 
-    def recent_of(self, blobs: Collection[bytes]) -> dict[bytes, bytes]:
-        """What is not written back yet of these blobs' shards: entries by key, `GONE` for deleted
+    def unwritten_changes(self, blobs: Collection[bytes]) -> dict[bytes, bytes]:
+        """What is not written back yet of these blobs' shards: entries by key, `DELETED` for deleted
         ones."""
         return {
             key: entry
@@ -286,13 +286,13 @@ class Index:
             if key[:-1] in blobs
         }
 
-    def after(self, key: bytes, limit: int) -> list[tuple[bytes, bytes]]:
+    def list_after(self, key: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         """The next (key, entry) in order, as far as they are written back."""
         try:
             return self._reader.execute(
                 "SELECT key, entry FROM shards WHERE key > ? ORDER BY key LIMIT ?", (key, limit)
             ).fetchall()
-        except UNREADABLE as error:
+        except CORRUPTION_ERRORS as error:
             raise IndexDamaged(str(error)) from error
 
     @property
@@ -302,7 +302,7 @@ class Index:
         return max(0 if self.is_counted else 1, known)
 
     @property
-    def unwritten(self) -> int:
+    def unwritten_count(self) -> int:
         """Changes that are only in memory yet."""
         return len(self._recent) + len(self._marks)
 
@@ -321,7 +321,7 @@ class Index:
 
     def remove(self, key: bytes) -> None:
         """A shard is there no longer."""
-        self._recent[key] = GONE
+        self._recent[key] = DELETED
         self._recent_change -= 1
 
     def mark(self, key: bytes) -> None:
@@ -347,11 +347,11 @@ class Index:
         self,
         changes: dict[bytes, bytes],
         marks: dict[bytes, bool],
-        segments: dict[int, SegmentFacts],
+        segments: dict[int, SegmentStats],
         dropped_segments: Iterable[int] = (),
-        unnamed: bytes | None = None,
+        pending_renames: bytes | None = None,
     ) -> None:
-        """Write changes in one transaction (in a worker thread); `unnamed` is the new value of that fact.
+        """Write changes in one transaction (in a worker thread); `pending_renames` is the new value of that fact.
         Raises IndexDamaged, and IndexFull when nothing was written for want of space."""
         stored = b"".join([k + e for k, e in sorted(changes.items()) if e])
         removed = b"".join(sorted(k for k, e in changes.items() if not e))
@@ -386,24 +386,24 @@ class Index:
                 write.executemany(
                     "DELETE FROM segments WHERE segment = ?", [(s,) for s in dropped_segments]
                 )
-                if unnamed is not None:
-                    write.execute(_SET_META, (UNNAMED, unnamed))
-                count = max(0, self.written + change)
-                if self.is_counted and count != self._told:
+                if pending_renames is not None:
+                    write.execute(_SET_META, (PENDING_RENAMES, pending_renames))
+                count = max(0, self.written_count + change)
+                if self.is_counted and count != self._recorded_count:
                     write.execute(_SET_META, (_COUNT, count.to_bytes(8, "big")))
                 write.execute("COMMIT")
             except BaseException:
                 if write.in_transaction:
                     write.execute("ROLLBACK")
                 raise
-        except UNREADABLE as error:
-            raise _trouble(error, self.path) from error
-        self.written += change
+        except CORRUPTION_ERRORS as error:
+            raise _translate_error(error, self.path) from error
+        self.written_count += change
         if self.is_counted:
-            self._told = count
+            self._recorded_count = count
         self._stored_change = change
 
-    def take_back(self, marks: dict[bytes, bool]) -> None:
+    def abort_write_back(self, marks: dict[bytes, bool]) -> None:
         """What was taken could not be written: it is among the recent changes again."""
         self._recent = {**self._flushing, **self._recent}
         self._marks = {**marks, **self._marks}
@@ -418,10 +418,10 @@ class Index:
 
     # -- facts ----------------------------------------------------------------------------------
 
-    def segments(self) -> dict[int, SegmentFacts]:
+    def segments(self) -> dict[int, SegmentStats]:
         """What is known of each segment. Raises IndexDamaged."""
         rows = self._run("SELECT segment, scanned, dead_bytes FROM segments")
-        return {segment: SegmentFacts(scanned, dead) for segment, scanned, dead in rows}
+        return {segment: SegmentStats(scanned, dead) for segment, scanned, dead in rows}
 
     def meta(self, name: str) -> bytes | None:
         """A fact about the index itself. Raises IndexDamaged."""
@@ -432,17 +432,17 @@ class Index:
         """Remember a fact about the index itself, at once. Raises IndexDamaged and IndexFull."""
         self._run(_SET_META, (name, value))
 
-    def order(self) -> None:
+    def enable_ordered_writes(self) -> None:
         """From now on SQLite waits for the disk before it changes what it may need after a power cut.
         Raises IndexDamaged."""
         self._run("PRAGMA synchronous=NORMAL")
-        self.is_ordered = True
+        self.has_ordered_writes = True
 
     def _run(self, statement: str, parameters: tuple[object, ...] = ()) -> list[Any]:
         try:
             return self._writer.execute(statement, parameters).fetchall()
-        except UNREADABLE as error:
-            raise _trouble(error, self.path) from error
+        except CORRUPTION_ERRORS as error:
+            raise _translate_error(error, self.path) from error
 
     def close(self) -> None:
         """Checkpoint and close, durably: what was written back is on stable storage then.
@@ -453,8 +453,8 @@ class Index:
             self._writer.execute("PRAGMA synchronous=FULL")
             self._reader.close()
             self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-        except UNREADABLE as error:
-            raise _trouble(error, self.path) from error
+        except CORRUPTION_ERRORS as error:
+            raise _translate_error(error, self.path) from error
         finally:
             self.abandon()
 

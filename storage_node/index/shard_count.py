@@ -10,19 +10,19 @@ import sqlite3
 from functools import partial
 
 from placement.runtime.clock import Clock
-from storage_node.index.index import Index, IndexDamaged, open_reader
+from storage_node.index.index import IndexDamaged, ShardIndex, open_reader
 from storage_node.io.offload import Offload
 
 PAGE_SHARDS = 2000
 READ_SIZE_BYTES = 4 << 20
 
 
-class ShardCount:
+class ShardCounter:
     """The shards of an index as it is when this is made: later changes are not seen."""
 
-    def __init__(self, index: Index) -> None:
+    def __init__(self, index: ShardIndex) -> None:
         """Raises IndexDamaged. No write-back may be under way."""
-        self._expected = index.written
+        self._expected = index.written_count
         self._index = index
         self._fd: int | None = None
         self._read_bytes = 0
@@ -41,7 +41,7 @@ class ShardCount:
         """How many there are more than the index knew of; None when it was stopped. Raises
         IndexDamaged."""
         try:
-            for step in (self._read_on, self._count_page):
+            for step in (self._prefetch_next, self._count_page):
                 while not self._stopping:
                     began = clock.monotonic()
                     if await offload(step):
@@ -56,7 +56,7 @@ class ShardCount:
         """Come to an end with the present page. Not by cancelling: a thread may be reading."""
         self._stopping = True
 
-    def _read_on(self) -> bool:
+    def _prefetch_next(self) -> bool:
         """Whether all of the file was read. Its rows come in another order, in which a hard disk would seek for
         each page that is not in memory."""
         if self._fd is None:

@@ -10,23 +10,23 @@ from typing import NamedTuple
 
 from storage_node.formats.segment_record import (
     HEADER_SIZE_BYTES,
+    encode_record_prefix,
     envelope_of_record,
-    record_start,
     shard_key,
 )
-from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, footer_start
-from storage_node.index.index import Entry
+from storage_node.formats.shard import FOOTER_SIZE_BYTES, decode_footer, encode_footer_prefix
+from storage_node.index.index import IndexEntry
 from storage_node.interface import Buffer, ShardId
 
 Pread = Callable[[int, int], Buffer | None]
 """Reads (length, offset) of a file; None when that would have to wait."""
 
 
-class NotTheShard(Exception):
+class ShardMismatch(Exception):
     """What lies at a shard's place is not that shard."""
 
 
-class Span(NamedTuple):
+class ShardSpan(NamedTuple):
     """Bytes of a shard in its file: `length` of them, `skip` bytes after `offset`. They are the shard's if
     `proof` stands at `proof_at`; in a segment that is where the span begins."""
 
@@ -48,30 +48,32 @@ class Span(NamedTuple):
         if found is None:
             return None
         if len(view) != size or memoryview(found)[: len(self.proof)] != self.proof:
-            raise NotTheShard(self.path)
+            raise ShardMismatch(self.path)
         return view[self.skip :] if self.skip else data
 
 
-def span_of(path: str, shard: ShardId, entry: Entry, offset: int, length: int) -> Span:
+def locate_span(
+    path: str, shard: ShardId, entry: IndexEntry, offset: int, length: int
+) -> ShardSpan:
     """Where [offset, offset + length) of the shard lies in its file, cut to what it has. Raises
     NotTheShard for an entry that can be no shard's."""
-    if not entry.is_possible:
-        raise NotTheShard(path)
+    if not entry.is_plausible:
+        raise ShardMismatch(path)
     length = max(0, min(length, entry.length - offset))
     if entry.segment:
         key = shard_key(shard.blob, shard.index)
-        proof = record_start(entry.segment, entry.offset, key, entry.envelope_length)
+        proof = encode_record_prefix(entry.segment, entry.offset, key, entry.envelope_length)
         skip = HEADER_SIZE_BYTES + entry.envelope_length + offset
-        return Span(path, entry.offset, skip, length, proof, entry.offset)
-    proof = footer_start(shard, entry.envelope_length, entry.length)
-    return Span(path, offset, 0, length, proof, entry.length + entry.envelope_length)
+        return ShardSpan(path, entry.offset, skip, length, proof, entry.offset)
+    proof = encode_footer_prefix(shard, entry.envelope_length, entry.length)
+    return ShardSpan(path, offset, 0, length, proof, entry.length + entry.envelope_length)
 
 
-def read_envelope(shard: ShardId, entry: Entry, pread: Pread) -> bytes | None:
+def read_envelope(shard: ShardId, entry: IndexEntry, pread: Pread) -> bytes | None:
     """The shard's envelope, or None when reading it has to wait. Raises NotTheShard when it fails its
     checksum or is another's, and OSError."""
     envelope = None
-    if entry.is_possible:
+    if entry.is_plausible:
         in_segment = entry.segment != 0
         length = entry.envelope_length + (HEADER_SIZE_BYTES if in_segment else FOOTER_SIZE_BYTES)
         data = pread(length, entry.offset if in_segment else entry.length)
@@ -84,5 +86,5 @@ def read_envelope(shard: ShardId, entry: Entry, pread: Pread) -> bytes | None:
             footer = decode_footer(bytes(data), entry.length + length)
             envelope = footer.envelope if footer is not None and footer.shard == shard else None
     if envelope is None or len(envelope) != entry.envelope_length:
-        raise NotTheShard(f"{shard.blob.hex()}.{shard.index}")
+        raise ShardMismatch(f"{shard.blob.hex()}.{shard.index}")
     return envelope

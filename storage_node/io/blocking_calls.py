@@ -28,9 +28,9 @@ class BlockingCalls:
         self._offload = offload
         self._on_stalled = on_stalled
         self._call_seconds = call_seconds
-        self._free = asyncio.Semaphore(CALLS_MAX)
+        self._slots = asyncio.Semaphore(CALLS_MAX)
         self._is_stalled = False
-        self._moved_at = 0.0
+        self._last_progress_at = 0.0
         """When a call last began or ended."""
 
     async def __call__(
@@ -42,12 +42,12 @@ class BlockingCalls:
         of this drive was.
         """
         if not self._is_stalled:
-            await self._enter(what)
+            await self._acquire_slot(what)
         if self._is_stalled:
             raise OSError(errno.ETIMEDOUT, f"{what}: the drive stalls")
-        self._moved_at = asyncio.get_running_loop().time()
+        self._last_progress_at = asyncio.get_running_loop().time()
         running = self._offload(work)
-        running.add_done_callback(self._leave)
+        running.add_done_callback(self._release_slot)
         ended = False
         try:
             done, _ = await asyncio.wait({running}, timeout=self._call_seconds)
@@ -59,7 +59,7 @@ class BlockingCalls:
             raise self._stall(what)
         return running.result()
 
-    def let(self, work: Callable[[], object]) -> None:
+    def run_detached(self, work: Callable[[], object]) -> None:
         """Run it some time; nobody waits, and errors do not matter (closing of descriptors)."""
         try:
             running = self._offload(work)
@@ -67,28 +67,28 @@ class BlockingCalls:
             return
         running.add_done_callback(lambda ended: _dispose(ended, None))
 
-    async def _enter(self, what: str) -> None:
-        if not self._free.locked():
-            await self._free.acquire()
+    async def _acquire_slot(self, what: str) -> None:
+        if not self._slots.locked():
+            await self._slots.acquire()
             return
         loop = asyncio.get_running_loop()
-        entering = loop.create_task(self._free.acquire())
+        entering = loop.create_task(self._slots.acquire())
         try:
             while not entering.done():
-                left_seconds = self._moved_at + self._call_seconds - loop.time()
+                left_seconds = self._last_progress_at + self._call_seconds - loop.time()
                 if left_seconds <= 0:
                     raise self._stall(what)
                 await asyncio.wait({entering}, timeout=left_seconds)
         except BaseException:
             if not entering.cancel():
-                self._free.release()
+                self._slots.release()
             raise
         if self._is_stalled:
-            self._free.release()
+            self._slots.release()
 
-    def _leave(self, running: "asyncio.Future[T]") -> None:
-        self._moved_at = running.get_loop().time()
-        self._free.release()
+    def _release_slot(self, running: "asyncio.Future[T]") -> None:
+        self._last_progress_at = running.get_loop().time()
+        self._slots.release()
 
     def _stall(self, what: str) -> OSError:
         self._is_stalled = True

@@ -16,17 +16,17 @@ class FdCache:
         self._count_max = count_max
         self._close = files.close if close is None else close
         self._fds: dict[str, int] = {}
-        self.drops = 0
+        self.drop_count = 0
         """How often a path was dropped by name: its descriptors of before must not come back."""
 
-    def known(self, path: str) -> int:
+    def get(self, path: str) -> int:
         """A descriptor, valid until the next call; -1 when the file is not open."""
         fd = self._fds.pop(path, -1)
         if fd >= 0:
             self._fds[path] = fd
         return fd
 
-    def keep(self, path: str, fd: int) -> None:
+    def add(self, path: str, fd: int) -> None:
         """Take over a descriptor that was opened elsewhere."""
         if path in self._fds:
             self._close(fd)
@@ -40,7 +40,7 @@ class FdCache:
 
     def drop(self, path: str) -> None:
         """Close that file, if it is open."""
-        self.drops += 1
+        self.drop_count += 1
         fd = self._fds.pop(path, -1)
         if fd >= 0:
             self._close(fd)

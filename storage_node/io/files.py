@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from storage_node.interface import Buffer
-from storage_node.io.uninitialized_memory import buffer_of
+from storage_node.io.uninitialized_memory import allocate_buffer
 
 JOIN_SIZE_BYTES_MAX = 64 << 10
 """Buffers of so little in all are joined before they are written."""
@@ -46,7 +46,7 @@ class FileStatus(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Space:
+class DiskSpace:
     """What a filesystem has, in bytes."""
 
     capacity_bytes: int
@@ -72,7 +72,7 @@ class FileLayer(Protocol):
         """Read up to that many bytes; fewer only at the end of the file."""
         ...
 
-    def pread_now(self, fd: int, length: int, offset: int) -> Buffer | None:
+    def pread_cached(self, fd: int, length: int, offset: int) -> Buffer | None:
         """Exactly that many bytes where it needs no disk; None when not all are in memory, or the
         file ends before."""
         ...
@@ -117,7 +117,7 @@ class FileLayer(Protocol):
         """What the descriptor leads to."""
         ...
 
-    def space(self, path: str) -> Space:
+    def space(self, path: str) -> DiskSpace:
         """Capacity and free bytes of the filesystem under that path."""
         ...
 
@@ -177,9 +177,9 @@ class RealFiles:
             got += count
         return got
 
-    def pread_now(self, fd: int, length: int, offset: int) -> Buffer | None:
+    def pread_cached(self, fd: int, length: int, offset: int) -> Buffer | None:
         """See FileLayer."""
-        buffer = buffer_of(length)
+        buffer = allocate_buffer(length)
         try:
             got = os.preadv(fd, (buffer,), offset, os.RWF_NOWAIT)
         except BlockingIOError:
@@ -253,10 +253,10 @@ class RealFiles:
         """See FileLayer."""
         return os.fstat(fd)
 
-    def space(self, path: str) -> Space:
+    def space(self, path: str) -> DiskSpace:
         """See FileLayer."""
         facts = os.statvfs(path)
-        return Space(facts.f_blocks * facts.f_frsize, facts.f_bavail * facts.f_frsize)
+        return DiskSpace(facts.f_blocks * facts.f_frsize, facts.f_bavail * facts.f_frsize)
 
     def sqlite_path(self, path: str) -> str:
         """See FileLayer."""
@@ -281,7 +281,7 @@ def exists(files: FileLayer, path: str) -> bool:
     return True
 
 
-def read_whole(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
+def read_small_file(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
     """A small file's bytes, at most so many."""
     fd = files.open(path, os.O_RDONLY)
     try:
@@ -290,7 +290,7 @@ def read_whole(files: FileLayer, path: str, size_bytes_max: int) -> bytes:
         files.close(fd)
 
 
-def write_whole(files: FileLayer, directory: str, name: str, data: bytes) -> None:
+def write_atomically(files: FileLayer, directory: str, name: str, data: bytes) -> None:
     """Write a small file so that it is either there whole or not there. Its name is durable once
     the directory was flushed."""
     draft = f"{directory}/{name}.new"

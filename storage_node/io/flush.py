@@ -20,14 +20,14 @@ _AIO_DEPTH = 512
 _ERRNO_MAX = 4095
 
 
-class FlushLate(TimeoutError):
+class FlushTimeout(TimeoutError):
     """It has not ended in time. It may yet end well."""
 
 
-class Flush:
+class FlushGroup:
     """A group of flushes under way. `done` resolves when all have ended; `errors` is per file."""
 
-    __slots__ = ("_began", "_left", "_loop", "done", "errors", "seconds")
+    __slots__ = ("_began", "_loop", "_pending", "done", "errors", "seconds")
 
     def __init__(self, count: int, loop: asyncio.AbstractEventLoop) -> None:
         self.errors: list[OSError | None] = [None] * count
@@ -35,35 +35,35 @@ class Flush:
         """How long each took."""
         self._loop = loop
         self._began = loop.time()
-        self._left = set(range(count))
+        self._pending = set(range(count))
         self.done: asyncio.Future[None] = loop.create_future()
         if count == 0:
             self.done.set_result(None)
 
     @property
-    def left(self) -> int:
+    def pending_count(self) -> int:
         """Files whose flush has not ended."""
-        return len(self._left)
+        return len(self._pending)
 
     def end(self, position: int, error: OSError | None) -> None:
         """One file's flush has ended."""
-        if position in self._left:
-            self._left.remove(position)
+        if position in self._pending:
+            self._pending.remove(position)
             self.seconds[position] = self._loop.time() - self._began
             self.errors[position] = error
-            if not self._left and not self.done.done():
+            if not self._pending and not self.done.done():
                 self.done.set_result(None)
 
     def expire(self) -> None:
         """Count what has not ended as failed: a drive that stalls must not hold up the others."""
-        for position in list(self._left):
-            self.end(position, FlushLate(errno.ETIMEDOUT, "the flush stalled"))
+        for position in list(self._pending):
+            self.end(position, FlushTimeout(errno.ETIMEDOUT, "the flush stalled"))
 
 
 class Flusher(Protocol):
     """Puts files on stable storage."""
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         """Call fdatasync on every file of `data`, fsync on every file or directory of `whole`."""
         ...
 
@@ -78,9 +78,9 @@ class InlineFlusher:
     def __init__(self, files: FileLayer) -> None:
         self._files = files
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         """See Flusher."""
-        flush = Flush(len(data) + len(whole), asyncio.get_running_loop())
+        flush = FlushGroup(len(data) + len(whole), asyncio.get_running_loop())
         for position, fd in enumerate([*data, *whole]):
             flush.end(position, _flush_one(self._files, fd, position >= len(data)))
         return flush
@@ -99,10 +99,10 @@ class ThreadFlusher:
         self._files = files
         self._threads = ThreadPoolExecutor(threads, "flush")
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         """See Flusher."""
         loop = asyncio.get_running_loop()
-        flush = Flush(len(data) + len(whole), loop)
+        flush = FlushGroup(len(data) + len(whole), loop)
 
         def work(position: int, fd: int) -> None:
             error = _flush_one(self._files, fd, position >= len(data))
@@ -130,13 +130,13 @@ class AioFlusher:
         self._fallback = fallback
         loop.add_reader(self._context.fileno, self._on_events)
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         """See Flusher."""
-        flush = Flush(len(data) + len(whole), self._loop)
+        flush = FlushGroup(len(data) + len(whole), self._loop)
         operations = [self._operation.fdsync(fd) for fd in data]
         operations += [self._operation.fsync(fd) for fd in whole]
         for position, operation in enumerate(operations):
-            operation.set_callback(_Ending(flush, position))
+            operation.set_callback(_AioCallback(flush, position))
         accepted = 0
         if operations:
             try:
@@ -148,7 +148,7 @@ class AioFlusher:
         return flush
 
     def _flush_by_threads(
-        self, flush: Flush, fds: list[int], accepted: int, data_count: int
+        self, flush: FlushGroup, fds: list[int], accepted: int, data_count: int
     ) -> None:
         split = max(accepted, data_count)
         rest = self._fallback.flush(fds[accepted:split], fds[split:])
@@ -180,12 +180,12 @@ class AioFlusher:
         self._fallback.close()
 
 
-class _Ending:
+class _AioCallback:
     """The callback that caio calls with the kernel's result of one flush."""
 
     __slots__ = ("_flush", "_position")
 
-    def __init__(self, flush: Flush, position: int) -> None:
+    def __init__(self, flush: FlushGroup, position: int) -> None:
         self._flush = flush
         self._position = position
 

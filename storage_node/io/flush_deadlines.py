@@ -9,13 +9,13 @@ leaves the write set, and the flush is never tried again.
 import asyncio
 from dataclasses import dataclass
 
-from storage_node.io.flush import Flush
+from storage_node.io.flush import FlushGroup
 
 SWEEP_SECONDS = 0.25
 
 
 @dataclass(frozen=True, slots=True)
-class Patience:
+class DiskTimeouts:
     """How long flushes of a group may take from their beginning, in seconds."""
 
     minority_seconds: float = 5.0
@@ -45,27 +45,27 @@ class Patience:
 
 
 @dataclass(slots=True)
-class _Watched:
+class _WatchedFlush:
     began: float
     size_bytes: int
     half_ended_seconds: float = -1.0
 
 
-class FlushWatch:
+class FlushWatchdog:
     """Waits for flushes and expires those past their deadline. One a node."""
 
-    def __init__(self, patience: Patience | None = None) -> None:
-        self._patience = patience or Patience()
+    def __init__(self, timeouts: DiskTimeouts | None = None) -> None:
+        self._timeouts = timeouts or DiskTimeouts()
         self._loop = asyncio.get_running_loop()
-        self._watched: dict[Flush, _Watched] = {}
+        self._watched: dict[FlushGroup, _WatchedFlush] = {}
         self._sweeping = False
 
-    async def ended(self, flush: Flush, size_bytes: int = 0) -> None:
+    async def wait(self, flush: FlushGroup, size_bytes: int = 0) -> None:
         """Return when all of the flush's files have ended or are past their deadline.
         `size_bytes`: roughly what the largest of them has to write."""
         if flush.done.done():
             return
-        self._watched[flush] = _Watched(self._loop.time(), size_bytes)
+        self._watched[flush] = _WatchedFlush(self._loop.time(), size_bytes)
         if not self._sweeping:
             self._sweeping = True
             self._loop.call_later(SWEEP_SECONDS, self._sweep)
@@ -78,10 +78,10 @@ class FlushWatch:
         now = self._loop.time()
         for flush, watched in list(self._watched.items()):
             elapsed = now - watched.began
-            count, ended = len(flush.errors), len(flush.errors) - flush.left
+            count, ended = len(flush.errors), len(flush.errors) - flush.pending_count
             if watched.half_ended_seconds < 0 and 2 * ended >= count:
                 watched.half_ended_seconds = elapsed
-            limit = self._patience.limit_seconds(
+            limit = self._timeouts.limit_seconds(
                 count, ended, watched.half_ended_seconds, watched.size_bytes
             )
             if elapsed > limit:

@@ -12,7 +12,7 @@ _AT_FDCWD = -100
 _RESOLVE_CACHED = 0x20
 
 
-class _How(ctypes.Structure):
+class _OpenHow(ctypes.Structure):
     """struct open_how."""
 
     _fields_ = (
@@ -22,21 +22,23 @@ class _How(ctypes.Structure):
     )
 
 
-_HOW = _How(os.O_RDONLY | os.O_CLOEXEC, 0, _RESOLVE_CACHED)
+_OPEN_HOW = _OpenHow(os.O_RDONLY | os.O_CLOEXEC, 0, _RESOLVE_CACHED)
 _system_call = ctypes.CDLL(None, use_errno=True).syscall
 _system_call.restype = ctypes.c_long
 _system_call.argtypes = (
     ctypes.c_long,
     ctypes.c_int,
     ctypes.c_char_p,
-    ctypes.POINTER(_How),
+    ctypes.POINTER(_OpenHow),
     ctypes.c_size_t,
 )
 
 
-def open_now(path: str) -> int:
+def open_if_cached(path: str) -> int:
     """A descriptor, or -1 when the disk would have to be asked. Raises OSError."""
-    fd: int = _system_call(_OPENAT2, _AT_FDCWD, os.fsencode(path), _HOW, ctypes.sizeof(_HOW))
+    fd: int = _system_call(
+        _OPENAT2, _AT_FDCWD, os.fsencode(path), _OPEN_HOW, ctypes.sizeof(_OPEN_HOW)
+    )
     if fd >= 0:
         return fd
     if ctypes.get_errno() == errno.EAGAIN:

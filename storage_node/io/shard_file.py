@@ -53,9 +53,9 @@ class ShardFile:
                 written = 0  # a device with larger blocks
             if written == len(part):
                 return
-            self._be_plain()
+            self._disable_direct_io()
             part, offset = part[written:], offset + written
-        self._write_plain(part, offset)
+        self._write_buffered(part, offset)
         end = offset + len(part)
         if end - self._written_back >= WRITEBACK_SIZE_BYTES:
             begin_writeback(self._descriptor, self._written_back, end - self._written_back)
@@ -64,19 +64,19 @@ class ShardFile:
     def write_end(self, part: Buffer, offset: int) -> None:
         """Write the last bytes, of any length, at any offset. Raises OSError."""
         if self._direct:
-            self._be_plain()
-        self._write_plain(memoryview(part), offset)
+            self._disable_direct_io()
+        self._write_buffered(memoryview(part), offset)
 
     def close(self) -> None:
         """Give the descriptor back."""
         os.close(self._descriptor)
 
-    def _be_plain(self) -> None:
+    def _disable_direct_io(self) -> None:
         flags = fcntl.fcntl(self._descriptor, fcntl.F_GETFL)
         fcntl.fcntl(self._descriptor, fcntl.F_SETFL, flags & ~O_DIRECT)
         self._direct = False
 
-    def _write_plain(self, rest: memoryview, offset: int) -> None:
+    def _write_buffered(self, rest: memoryview, offset: int) -> None:
         """All of it, also when the disk is nearly full or a signal comes."""
         while rest:
             count = os.pwrite(self._descriptor, rest, offset)

@@ -11,7 +11,7 @@ _ffi = cffi.FFI()
 _new: Any = _ffi.new_allocator(should_clear_after_alloc=False)
 
 
-def buffer_of(size_bytes: int) -> bytearray | memoryview:
+def allocate_buffer(size_bytes: int) -> bytearray | memoryview:
     """A writable buffer of that size. What it holds is not defined until it has been written."""
     if size_bytes <= CLEARED_SIZE_BYTES_MAX:
         return bytearray(size_bytes)

@@ -10,7 +10,7 @@ from collections.abc import Callable
 _SYNC_FILE_RANGE_WRITE = 2
 
 
-def _system_call() -> Callable[[int, int, int, int], int] | None:
+def _load_sync_file_range() -> Callable[[int, int, int, int], int] | None:
     """sync_file_range(2), where the C library has it (Linux)."""
     function = getattr(ctypes.CDLL(None, use_errno=True), "sync_file_range", None)
     if function is None:
@@ -20,7 +20,7 @@ def _system_call() -> Callable[[int, int, int, int], int] | None:
     return function  # type: ignore[no-any-return]
 
 
-_sync_file_range = _system_call()
+_sync_file_range = _load_sync_file_range()
 
 
 def begin_writeback(descriptor: int, offset: int, length: int) -> None:

@@ -18,9 +18,9 @@ from placement.metastore.lineage import (
     have_forked,
 )
 from storage_node.formats.identity import ForeignContent
-from storage_node.formats.metadata_mark import newest_mark
-from storage_node.io.files import FileLayer, fsync_directory, read_whole, write_whole
-from storage_node.metadata_log.log import LOOKED_AT, read_tail
+from storage_node.formats.metadata_mark import read_newest_mark
+from storage_node.io.files import FileLayer, fsync_directory, read_small_file, write_atomically
+from storage_node.metadata_log.log import TAIL_WINDOWS_MAX, read_tail
 
 LINEAGE_NAME = "ostraka.lineage"
 LATEST = sys.maxsize
@@ -33,7 +33,7 @@ log = logging.getLogger("ostraka.metadata")
 def read_lineage(files: FileLayer, root: str, cluster_id: bytes) -> Lineage:
     """Return a drive's runs, or no runs if its file is missing or damaged."""
     with contextlib.suppress(OSError):
-        stored = read_whole(files, f"{root}/{LINEAGE_NAME}", _SIZE_BYTES_MAX)
+        stored = read_small_file(files, f"{root}/{LINEAGE_NAME}", _SIZE_BYTES_MAX)
         return decode_lineage(stored, cluster_id)
     return ()
 
@@ -43,16 +43,16 @@ def read_last_records(
 ) -> list[LogRecord]:
     """Return the log records near the end of a drive, at most back to `revision`. Raises OSError."""
     try:
-        return read_tail(files, root, secret, 0, revision, windows_max=LOOKED_AT)
+        return read_tail(files, root, secret, 0, revision, windows_max=TAIL_WINDOWS_MAX)
     except (FileNotFoundError, NotADirectoryError):  # the drive was never opened
         return []
 
 
-def read_copy(
+def describe_drive(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
 ) -> Copy | None:
     """Describe a drive whose log ends with `records`. Returns None if it has seen no metadata yet."""
-    mark = newest_mark(files, [root], cluster_id)
+    mark = read_newest_mark(files, [root], cluster_id)
     marked = BEGINNING if mark is None else Point(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
     if not records:
@@ -106,7 +106,7 @@ class LineageAdmission:
         if flushed is None and not (runs or self._rejected):
             return
         records = read_last_records(self._files, root, self._secret)
-        drive = read_copy(self._files, root, slot, self._cluster_id, records)
+        drive = describe_drive(self._files, root, slot, self._cluster_id, records)
         if drive is None:
             return
         now = Point(LATEST, LATEST)
@@ -126,7 +126,9 @@ class LineageAdmission:
         if read_lineage(files, root, self._cluster_id) == self._runs:
             return
         try:
-            write_whole(files, root, LINEAGE_NAME, encode_lineage(self._runs, self._cluster_id))
+            write_atomically(
+                files, root, LINEAGE_NAME, encode_lineage(self._runs, self._cluster_id)
+            )
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise

@@ -27,18 +27,18 @@ from placement.metastore.commit_log import (
     decode_record,
     encode_record,
 )
-from storage_node.drive.committer import NodeBusy, Part, Ticket
+from storage_node.drive.committer import NodeBusy, PendingRecord, WriteTicket
 from storage_node.drive.drive import Drive
 from storage_node.drive.segments import list_segments, segment_name
-from storage_node.formats.bad_sectors import pread_around
+from storage_node.formats.bad_sectors import pread_skipping_bad_blocks
 from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.log_keys import LogKey, decode_log_key, encode_log_key
 from storage_node.formats.segment_record import (
     ALIGNMENT,
-    COPIED_LOG,
     HEADER_SIZE_BYTES,
-    LOG_MARK,
+    LOG_RECORD_PREFIX,
     MAGIC,
+    OUT_OF_ORDER_LOG,
     RECORD_SIZE_BYTES_MAX,
     RECORD_VERSION,
     SEGMENT_HEADER_SIZE_BYTES,
@@ -55,24 +55,24 @@ from storage_node.node import Node
 PIECE_SIZE_BYTES = 96 << 10
 WINDOW_SIZE_BYTES = 1 << 20
 WINDOW_SIZE_BYTES_MAX = 16 << 20
-LOOKED_AT = 6
+TAIL_WINDOWS_MAX = 6
 """Windows in which a drive of a store that has a log holds some of it."""
-_CODE_SIZE_BYTES = 16
-_PUT_MARK = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
+_MAC_SIZE_BYTES = 16
+_PUT_RECORD_PREFIX = MAGIC + bytes([RECORD_VERSION, RecordKind.PUT])
 _STORED = Outcome.STORED
 _NUMBERS = struct.Struct(">II")
-_NEW, _checksum = b"ostraka metadata log", xxhash.xxh3_64_intdigest
+_SECRET_LABEL, _checksum = b"ostraka metadata log", xxhash.xxh3_64_intdigest
 
 
-class _Piece(NamedTuple):
+class _LogPiece(NamedTuple):
     key: bytes
     is_copy: bool
     number: int
-    of: int
+    total: int
     data: bytes
 
 
-class _Window(NamedTuple):
+class _SegmentWindow(NamedTuple):
     """A part of a segment from `start` on; what begins in its first `length` bytes is there whole."""
 
     data: bytes
@@ -81,27 +81,35 @@ class _Window(NamedTuple):
     length: int
 
 
-def secret_of(cluster_key: bytes) -> bytes:
+def derive_log_secret(cluster_key: bytes) -> bytes:
     """What pieces are signed with."""
-    return hmac.digest(cluster_key, _NEW, hashlib.sha256)
+    return hmac.digest(cluster_key, _SECRET_LABEL, hashlib.sha256)
 
 
 class ShardCargo:
     """Shards that are stored with a record. `outcomes` are known when `is_stored` is."""
 
-    __slots__ = ("_parts", "_refused", "_ticket", "blob", "is_stored", "outcomes", "size_bytes")
+    __slots__ = (
+        "_offline_positions",
+        "_records",
+        "_ticket",
+        "blob",
+        "is_stored",
+        "outcomes",
+        "size_bytes",
+    )
 
     def __init__(self, node: Node, shards: Sequence[PutShard], payload: memoryview) -> None:
         """Of one blob, at least one. Raises ValueError for what cannot be stored."""
-        self._ticket = Ticket(len(shards), _nobody)
-        self._parts, self._refused = node.parts_of(shards, payload, self._ticket)
+        self._ticket = WriteTicket(len(shards), _ignore_outcomes)
+        self._records, self._offline_positions = node.prepare_records(shards, payload, self._ticket)
         self.blob: bytes = shards[0].blob
         self.size_bytes = len(payload)
         self.is_stored = False
         self.outcomes = self._ticket.outcomes
 
-    def take(self, ended: Callable[[], None]) -> list[Part]:
-        """What the committer is to append; `ended` is called when that is settled, and `refuse` was called."""
+    def take(self, ended: Callable[[], None]) -> list[PendingRecord]:
+        """What the committer is to append; `ended` is called when that is settled, and `fail_offline_shards` was called."""
 
         def done(outcomes: list[Outcome]) -> None:
             self.is_stored = outcomes.count(_STORED) == len(outcomes)
@@ -109,16 +117,16 @@ class ShardCargo:
             ended()
 
         self._ticket.done = done
-        parts, self._parts = self._parts, []
+        parts, self._records = self._records, []
         return parts
 
-    def refuse(self) -> None:
+    def fail_offline_shards(self) -> None:
         """Settle the shards whose drives are not in use."""
-        for position in self._refused:
+        for position in self._offline_positions:
             self._ticket.settle(position, Outcome.DRIVE_FAILED)
 
 
-def _nobody(outcomes: list[Outcome]) -> None:
+def _ignore_outcomes(outcomes: list[Outcome]) -> None:
     """Waits for them yet."""
 
 
@@ -154,7 +162,7 @@ class MetadataLog:
         is_late: bool = False,
     ) -> None:
         """See CommitLog."""
-        target = COPIED_LOG if is_late else (0, 0)
+        target = OUT_OF_ORDER_LOG if is_late else (0, 0)
         if record is not None:
             node = self._node
             members = [slot for slot, drive in node.slots.items() if drive not in node.leaving]
@@ -168,11 +176,11 @@ class MetadataLog:
         self._turn += 1
         # A record that is sent again is older than what its drive may hold already.
         flushed = {} if is_late else self.flushed
-        one = _Append(self._node, self._secret, record, cargo, done, target, flushed)
+        one = _LogAppend(self._node, self._secret, record, cargo, done, target, flushed)
         one.begin(None if everywhere else self._turn)
 
 
-class _Append:
+class _LogAppend:
     """One record on its way."""
 
     def __init__(
@@ -192,18 +200,18 @@ class _Append:
         self._record = record
         self._cargo = [one for one in cargo if isinstance(one, ShardCargo)]
         self._done = done
-        self._pieces = [] if record is None else pieces_of(record, secret)
+        self._pieces = [] if record is None else split_into_pieces(record, secret)
         self._tried: set[bytes] = set()
-        self._holding = 0
+        self._stored_copies = 0
         self._left = 0
 
     def begin(self, turn: int | None) -> None:
         """Everything goes into one group. The record goes to as many drives as it must be on, to others in
         each turn; None: to all."""
-        parts: list[Part] = []
+        parts: list[PendingRecord] = []
         self._left = len(self._cargo)
         for one in self._cargo:
-            parts += one.take(self._ended_one)
+            parts += one.take(self._count_completion)
         if self._record is not None:
             drives = self._node.log_drives()
             flushed = {part.drive for part in parts}
@@ -213,14 +221,14 @@ class _Append:
                 drives = drives[shift:] + drives[:shift]
                 drives.sort(key=lambda d: (d.full, d not in flushed))
                 drives = drives[: self._record.copies]
-            parts += self._log_parts(drives)
+            parts += self._make_log_records(drives)
         self._submit(parts)
         for one in self._cargo:
-            one.refuse()
+            one.fail_offline_shards()
         if not parts and not self._cargo:
-            self._ended()
+            self._finish_or_retry()
 
-    def _submit(self, parts: list[Part]) -> None:
+    def _submit(self, parts: list[PendingRecord]) -> None:
         if not parts:
             return
         try:
@@ -229,16 +237,18 @@ class _Append:
             for part in parts:
                 part.ticket.settle(part.position, Outcome.DRIVE_FAILED)
 
-    def _log_parts(self, drives: Collection[Drive]) -> list[Part]:
+    def _make_log_records(self, drives: Collection[Drive]) -> list[PendingRecord]:
         parts = []
         for drive in drives:
             self._tried.add(drive.id)
             self._left += 1
-            ticket = Ticket(len(self._pieces), partial(self._copied, drive.identity.slot))
+            ticket = WriteTicket(
+                len(self._pieces), partial(self._on_copy_done, drive.identity.slot)
+            )
             for position, (key, payload, checksum) in enumerate(self._pieces):
                 size, kind = record_size_bytes(0, len(payload)), RecordKind.LOG
                 parts.append(
-                    Part(
+                    PendingRecord(
                         drive,
                         kind,
                         key,
@@ -252,31 +262,31 @@ class _Append:
                 )
         return parts
 
-    def _copied(self, slot: int, outcomes: list[Outcome]) -> None:
+    def _on_copy_done(self, slot: int, outcomes: list[Outcome]) -> None:
         if outcomes.count(Outcome.STORED) == len(outcomes):
             assert self._record is not None
-            self._holding += 1
+            self._stored_copies += 1
             self._flushed[slot] = self._record.after
-        self._ended_one()
+        self._count_completion()
 
-    def _ended_one(self) -> None:
+    def _count_completion(self) -> None:
         self._left -= 1
         if self._left == 0:
-            self._ended()
+            self._finish_or_retry()
 
-    def _ended(self) -> None:
+    def _finish_or_retry(self) -> None:
         record = self._record
-        if record is None or self._holding >= record.copies:
+        if record is None or self._stored_copies >= record.copies:
             self._done(True)
             return
         others = [d for d in self._node.log_drives() if d.id not in self._tried]
-        if self._holding + len(others) < record.copies:
+        if self._stored_copies + len(others) < record.copies:
             self._done(False)
             return
-        self._submit(self._log_parts(others[: record.copies - self._holding]))
+        self._submit(self._make_log_records(others[: record.copies - self._stored_copies]))
 
 
-def pieces_of(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes, int]]:
+def split_into_pieces(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes, int]]:
     """Key, payload and checksum of each. The payload: a code over the key and the rest, the piece's number
     and how many there are, then its part of the record."""
     data = encode_record(record)
@@ -287,13 +297,13 @@ def pieces_of(record: LogRecord, secret: bytes) -> list[tuple[bytes, bytes, int]
     for number in range(count):
         part = data[number * PIECE_SIZE_BYTES : (number + 1) * PIECE_SIZE_BYTES]
         body = _NUMBERS.pack(number, count) + part
-        payload = _code_of(secret, key, body) + body
+        payload = _compute_mac(secret, key, body) + body
         pieces.append((key, payload, _checksum(payload)))
     return pieces
 
 
-def _code_of(secret: bytes, key: bytes, body: bytes) -> bytes:
-    return hashlib.blake2b(key + body, key=secret, digest_size=_CODE_SIZE_BYTES).digest()
+def _compute_mac(secret: bytes, key: bytes, body: bytes) -> bytes:
+    return hashlib.blake2b(key + body, key=secret, digest_size=_MAC_SIZE_BYTES).digest()
 
 
 def read_tail(
@@ -302,11 +312,11 @@ def read_tail(
     secret: bytes,
     incarnation: int,
     revision: int,
-    passed_over: Callable[[], None] = lambda: None,
+    on_bad_block: Callable[[], None] = lambda: None,
     *,
     windows_max: int | None = None,
 ) -> list[LogRecord]:
-    """The records at the end of a drive's log, back to one that begins at that revision or before. `passed_over`
+    """The records at the end of a drive's log, back to one that begins at that revision or before. `on_bad_block`
     is told of places that the disk cannot read. `windows_max` limits how far back the search goes. Raises
     OSError."""
 
@@ -314,20 +324,20 @@ def read_tail(
         try:
             return files.pread(fd, length, offset)
         except OSError:
-            found = pread_around(files, fd, length, offset)
-            passed_over()
+            found = pread_skipping_bad_blocks(files, fd, length, offset)
+            on_bad_block()
             return found
 
-    pieces: dict[bytes, dict[int, _Piece]] = {}
+    pieces: dict[bytes, dict[int, _LogPiece]] = {}
     records: list[LogRecord] = []
-    for window in islice(_windows(files, root, pread), windows_max):
+    for window in islice(_read_windows_backward(files, root, pread), windows_max):
         is_enough = False
-        for piece in _pieces_in(window, secret):
+        for piece in _find_pieces(window, secret):
             own = pieces.setdefault(piece.key, {})
             own[piece.number] = piece
-            if len(own) == piece.of:
+            if len(own) == piece.total:
                 try:
-                    record = decode_record(b"".join([own[n].data for n in range(piece.of)]))
+                    record = decode_record(b"".join([own[n].data for n in range(piece.total)]))
                 except (LogDamaged, KeyError):
                     continue
                 records.append(record)
@@ -338,12 +348,15 @@ def read_tail(
     return records
 
 
-def newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
+def read_newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
     """That of the last records of a drive's log; 0: there is none near its end. Raises OSError."""
-    for window in islice(_windows(files, root, partial(pread_around, files)), LOOKED_AT):
+    for window in islice(
+        _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)),
+        TAIL_WINDOWS_MAX,
+    ):
         found = [0]
-        for piece in _pieces_in(window, secret):
-            if piece.of == 1:
+        for piece in _find_pieces(window, secret):
+            if piece.total == 1:
                 with contextlib.suppress(LogDamaged):
                     found.append(decode_record(piece.data).incarnation)
         if max(found):
@@ -351,26 +364,26 @@ def newest_incarnation(files: FileLayer, root: str, secret: bytes) -> int:
     return 0
 
 
-def blobs_in_tail(
+def find_shards_in_tail(
     files: FileLayer, root: str, secret: bytes, blobs: Collection[bytes], before: int
 ) -> Iterator[tuple[bytes, int, int]]:
     """Blob, index and k of those blobs' whole shards that came after the log's revision `before`: with a
     record that begins there. What lies where the disk cannot read is passed over. Raises OSError."""
-    for window in _windows(files, root, partial(pread_around, files)):
-        for at, record in _records_in(window, _PUT_MARK):
+    for window in _read_windows_backward(files, root, partial(pread_skipping_bad_blocks, files)):
+        for at, record in _find_records(window, _PUT_RECORD_PREFIX):
             if record.key[:16] in blobs:
                 start = at + HEADER_SIZE_BYTES
                 with contextlib.suppress(ValueError):
                     envelope = decode_envelope(window.data[start : start + record.envelope_length])
                     yield record.key[:16], record.key[16], envelope.k
-        pieces = [piece for piece in _pieces_in(window, secret) if not piece.is_copy]
+        pieces = [piece for piece in _find_pieces(window, secret) if not piece.is_copy]
         if any(decode_log_key(piece.key).before < before for piece in pieces):
             return
 
 
-def _windows(
+def _read_windows_backward(
     files: FileLayer, root: str, pread: Callable[[int, int, int], bytes]
-) -> Iterator[_Window]:
+) -> Iterator[_SegmentWindow]:
     """A drive's segments, window by window from the end."""
     size = WINDOW_SIZE_BYTES
     for segment in reversed(list_segments(files, f"{root}/{SEGMENTS}")):
@@ -381,13 +394,13 @@ def _windows(
                 start = max(0, end - size)
                 # Beyond the window, for what begins in it.
                 data = pread(fd, end - start + RECORD_SIZE_BYTES_MAX, start)
-                yield _Window(data, segment, start, end - start)
+                yield _SegmentWindow(data, segment, start, end - start)
                 end, size = start, min(size * 2, WINDOW_SIZE_BYTES_MAX)
         finally:
             files.close(fd)
 
 
-def _records_in(window: _Window, mark: bytes) -> Iterator[tuple[int, ScannedRecord]]:
+def _find_records(window: _SegmentWindow, mark: bytes) -> Iterator[tuple[int, ScannedRecord]]:
     """The whole records that begin with that mark in the window, and where."""
     at = window.data.find(mark)
     while 0 <= at < window.length:
@@ -398,14 +411,14 @@ def _records_in(window: _Window, mark: bytes) -> Iterator[tuple[int, ScannedReco
         at = window.data.find(mark, at + 1)
 
 
-def _pieces_in(window: _Window, secret: bytes) -> list[_Piece]:
+def _find_pieces(window: _SegmentWindow, secret: bytes) -> list[_LogPiece]:
     found = []
-    for at, record in _records_in(window, LOG_MARK):
+    for at, record in _find_records(window, LOG_RECORD_PREFIX):
         body = at + HEADER_SIZE_BYTES + record.envelope_length
-        code = window.data[body : body + _CODE_SIZE_BYTES]
-        rest = window.data[body + _CODE_SIZE_BYTES : body + record.payload_length]
-        if hmac.compare_digest(code, _code_of(secret, record.key, rest)):
+        code = window.data[body : body + _MAC_SIZE_BYTES]
+        rest = window.data[body + _MAC_SIZE_BYTES : body + record.payload_length]
+        if hmac.compare_digest(code, _compute_mac(secret, record.key, rest)):
             number, count = _NUMBERS.unpack_from(rest)
-            is_copy = record.target == COPIED_LOG
-            found.append(_Piece(record.key, is_copy, number, count, rest[_NUMBERS.size :]))
+            is_copy = record.target == OUT_OF_ORDER_LOG
+            found.append(_LogPiece(record.key, is_copy, number, count, rest[_NUMBERS.size :]))
     return found

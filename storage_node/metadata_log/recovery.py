@@ -14,39 +14,39 @@ from functools import partial
 from placement.metastore.commit_log import LogEnd, LogRecord, Place, follow, is_overtaken
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.draft import MetadataDraft
-from placement.metastore.sqlite.log_use import Position, apply_records, position_of
+from placement.metastore.sqlite.log_state import LogPosition, apply_records, read_position
 from storage_node.io.files import FileLayer
-from storage_node.metadata_log.log import blobs_in_tail, newest_incarnation, read_tail
+from storage_node.metadata_log.log import find_shards_in_tail, read_newest_incarnation, read_tail
 
 log = logging.getLogger("ostraka.metadata")
 
-_NO_PLACE = Place(0, 0)
+_NO_TERM = Place(0, 0)
 
 
 @dataclass(frozen=True, slots=True)
-class DrivesLog:
+class LogTail:
     """The end of the log, from where the metadata's file or its copy ends (`since`), as the drives tell it.
-    `away` are those that cannot be read, `partly` those of `roots` that cannot be read everywhere."""
+    `offline` are those that cannot be read, `partly_readable` those of `roots` that cannot be read everywhere."""
 
     files: FileLayer
     roots: Sequence[str]
     secret: bytes
-    since: Position
+    since: LogPosition
     records: list[LogRecord]
-    away: Sequence[str] = field(default=())
-    partly: Collection[str] = field(default=())
+    offline: Sequence[str] = field(default=())
+    partly_readable: Collection[str] = field(default=())
     slots: Mapping[str, int] = field(default_factory=dict)
     """The slot of each drive, by path."""
 
     @property
-    def lacks_too_many(self) -> int:
+    def drives_needed(self) -> int:
         """How many drives must come back before the log can be believed: they may hold the last records
         alone."""
         last = max(self.records, key=lambda record: (record.place, record.after), default=None)
         if last is None:
             return 0
         if last.is_short:  # each drive that was there has it, and DIR
-            place, revision = self.since.place or _NO_PLACE, self.since.revision
+            place, revision = self.since.place or _NO_TERM, self.since.revision
             is_in_file = place >= last.place and revision >= last.after
             return 0 if is_in_file else max(0, last.copies - len(self.roots))
         # Drives that were added since have no part in it. What one hides nobody can bring back, but others that
@@ -54,11 +54,11 @@ class DrivesLog:
         away = last.drives - len(self.roots)
         if last.members and self.slots and not self._has_gap():
             away = len(set(last.members) - {self.slots[root] for root in self.roots})
-        return max(0, min(away, away + len(self.partly) - last.copies + 1))
+        return max(0, min(away, away + len(self.partly_readable) - last.copies + 1))
 
     def _has_gap(self) -> bool:
         """Whether earlier records are missing. They may be on drives that have since left the log."""
-        place = self.since.place or _NO_PLACE
+        place = self.since.place or _NO_TERM
         return follow(self.records, self.since.revision, place, lambda _: True).is_broken
 
     def follow(self, revision: int, place: Place) -> LogEnd:
@@ -71,7 +71,7 @@ class DrivesLog:
         there: dict[bytes, set[int]] = {}
         least: dict[bytes, int] = {}
         for root in self.roots if needed else ():
-            for blob, index, k in blobs_in_tail(
+            for blob, index, k in find_shards_in_tail(
                 self.files, root, self.secret, needed, record.before
             ):
                 there.setdefault(blob, set()).add(index)
@@ -83,11 +83,11 @@ class DrivesLog:
 
 
 def read_log(
-    files: FileLayer, paths: Sequence[str], here: Sequence[str], secret: bytes, since: Position
-) -> DrivesLog:
+    files: FileLayer, paths: Sequence[str], here: Sequence[str], secret: bytes, since: LogPosition
+) -> LogTail:
     """What the drives `here`, of all those at `paths`, hold of the log from there on. Nobody may write to them
     meanwhile."""
-    place = since.place or _NO_PLACE
+    place = since.place or _NO_TERM
     partly: set[str] = set()
 
     def tail(root: str) -> list[LogRecord] | None:
@@ -103,15 +103,15 @@ def read_log(
     away = [path for path in paths if tails.get(path) is None]
     roots = [root for root in here if root not in away]
     records = [record for root in roots for record in tails[root] or ()]
-    return DrivesLog(files, roots, secret, since, records, away, partly.intersection(roots))
+    return LogTail(files, roots, secret, since, records, away, partly.intersection(roots))
 
 
-def incarnation_of_log(files: FileLayer, here: Sequence[str], secret: bytes) -> int:
+def read_log_incarnation(files: FileLayer, here: Sequence[str], secret: bytes) -> int:
     """The latest life of the metadata that left a log on these drives; 0: there is none."""
     newest = 0
     for root in here:
         try:
-            newest = max(newest, newest_incarnation(files, root, secret))
+            newest = max(newest, read_newest_incarnation(files, root, secret))
         except OSError as error:
             log.warning("the metadata's log on %s cannot be read: %s", root, error)
     return newest
@@ -119,35 +119,35 @@ def incarnation_of_log(files: FileLayer, here: Sequence[str], secret: bytes) -> 
 
 def bring_up_to_date(
     path: str,
-    read: Callable[[Position], DrivesLog],
-    demand: Callable[[DrivesLog], None],
-    is_begun: Callable[[], bool],
-    tell: Callable[[str], None] = log.info,
-) -> Position | None:
+    read: Callable[[LogPosition], LogTail],
+    require_drives: Callable[[LogTail], None],
+    has_log: Callable[[], bool],
+    report_progress: Callable[[str], None] = log.info,
+) -> LogPosition | None:
     """Apply what the log has beyond the file. Where that is not possible, how much of the file is worth
-    keeping: up to that revision. `demand` raises when too many drives are missing, `is_begun` tells whether the
-    drives hold a log of the same life of the metadata, or a later one. `tell` hears of an upgrade of the file
+    keeping: up to that revision. `require_drives` raises when too many drives are missing, `has_log` tells whether the
+    drives hold a log of the same life of the metadata, or a later one. `report_progress` hears of an upgrade of the file
     that takes long. Raises sqlite3.Error."""
-    since = position_of(path)
+    since = read_position(path)
     if since is None or since.place is None:
         # From before the store had a log: put back, or about to get one.
-        return Position(0, None) if is_begun() else None
+        return LogPosition(0, None) if has_log() else None
     found = read(since)
-    demand(found)
+    require_drives(found)
     if is_overtaken(found.records, since.revision, since.place):
-        return Position(0, since.place)
+        return LogPosition(0, since.place)
     end = found.follow(since.revision, since.place)
     if end.is_broken:
         return since
     if end.records:
         log.warning("%d batches of the metadata are read from the drives", len(end.records))
-    apply_records(path, end.records, end.newest, tell)
+    apply_records(path, end.records, end.newest, report_progress)
     return None
 
 
-def knows_more(path: str, read: Callable[[Position], DrivesLog]) -> bool:
+def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
     """Whether the log has more than a file of a store that was stopped. Raises sqlite3.Error."""
-    since = position_of(path)
+    since = read_position(path)
     if since is None or since.place is None:
         return False
     found = read(since)
@@ -157,7 +157,7 @@ def knows_more(path: str, read: Callable[[Position], DrivesLog]) -> bool:
 
 
 def fill_from_log(
-    draft: MetadataDraft, found: DrivesLog, since: Position, is_wanted: Callable[[KeyValue], bool]
+    draft: MetadataDraft, found: LogTail, since: LogPosition, is_wanted: Callable[[KeyValue], bool]
 ) -> int | None:
     """Go on in a draft, which holds the metadata of that revision, with all that the log has since; up to which
     revision it leads. None where the log does not begin there, or has a gap. What leases hold is left out."""

@@ -12,33 +12,37 @@ from storage_node.interface import (
     CommitShard,
     DriveReport,
     GetShard,
-    Holder,
     Outcome,
     PutShard,
+    ShardHolder,
     ShardId,
     ShardInfo,
     StagedShard,
 )
 from storage_node.rpc import wire
-from storage_node.rpc.wire import Reader, Verb
+from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
-_read_staged: Reader[list[tuple[int, str] | int]] = Reader(list[tuple[int, str] | int])
-_read_sizes: Reader[list[int]] = Reader(list[int])
-_read_infos: Reader[list[wire.InfoTuple]] = Reader(list[wire.InfoTuple])
-_read_located: Reader[list[list[wire.InfoTuple]]] = Reader(list[list[wire.InfoTuple]])
-_read_holders: Reader[wire.HoldersAnswer] = Reader(wire.HoldersAnswer)
-_read_stats: Reader[list[wire.InfoTuple | int]] = Reader(list[wire.InfoTuple | int])
-_read_shards: Reader[list[wire.ShardTuple]] = Reader(list[wire.ShardTuple])
-_read_reports: Reader[list[wire.ReportMessage]] = Reader(list[wire.ReportMessage])
-_read_reason: Reader[str] = Reader(str)
-_read_counters: Reader[dict[str, Any]] = Reader(dict[str, Any])
+_read_staged: MessageDecoder[list[tuple[int, str] | int]] = MessageDecoder(
+    list[tuple[int, str] | int]
+)
+_read_sizes: MessageDecoder[list[int]] = MessageDecoder(list[int])
+_read_infos: MessageDecoder[list[wire.InfoTuple]] = MessageDecoder(list[wire.InfoTuple])
+_read_located: MessageDecoder[list[list[wire.InfoTuple]]] = MessageDecoder(
+    list[list[wire.InfoTuple]]
+)
+_read_holders: MessageDecoder[wire.HoldersResponse] = MessageDecoder(wire.HoldersResponse)
+_read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wire.InfoTuple | int])
+_read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
+_read_reports: MessageDecoder[list[wire.ReportMessage]] = MessageDecoder(list[wire.ReportMessage])
+_read_reason: MessageDecoder[str] = MessageDecoder(str)
+_read_counters: MessageDecoder[dict[str, Any]] = MessageDecoder(dict[str, Any])
 
 TIMEOUT_SECONDS = 30.0
 SLOW_TIMEOUT_SECONDS = 120.0
 """For verbs that may have to read or flush much."""
 
 
-_NEVER_BACKGROUND = frozenset({Verb.REPORTS, Verb.STATS, Verb.ABORT})
+_NEVER_BACKGROUND = frozenset({NodeVerb.REPORTS, NodeVerb.STATS, NodeVerb.ABORT})
 """Short, and what health and status are told by."""
 
 
@@ -61,7 +65,7 @@ class NodeClient:
 
     async def _call(
         self,
-        verb: Verb,
+        verb: NodeVerb,
         header: bytes,
         payload: Sequence[Buffer] = (),
         *,
@@ -85,7 +89,7 @@ class NodeClient:
     ) -> tuple[Outcome, ...]:
         """See NodePort."""
         message = wire.encode(shards)
-        reply = await self._call(Verb.PUT, message, payload, background=background)
+        reply = await self._call(NodeVerb.PUT, message, payload, background=background)
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def open(
@@ -93,7 +97,7 @@ class NodeClient:
     ) -> tuple[StagedShard | Outcome, ...]:
         """See NodePort."""
         reply = await self._call(
-            Verb.OPEN, wire.encode(_shard_tuples(shards)), background=background
+            NodeVerb.OPEN, wire.encode(_shard_tuples(shards)), background=background
         )
         results: list[StagedShard | Outcome] = []
         for (drive, shard), value in zip(shards, _read_staged(reply.header), strict=True):
@@ -109,12 +113,12 @@ class NodeClient:
         header = wire.encode((drive, token))
         outcome = Outcome.DONE
         if sum(map(len, payload)) <= wire.READ_SIZE_BYTES_MAX:
-            reply = await self._call(Verb.APPEND, header, payload)
+            reply = await self._call(NodeVerb.APPEND, header, payload)
             return wire.decode_outcomes(reply.header, 1)[0]
         data = memoryview(b"".join(payload))
         for start in range(0, len(data), wire.READ_SIZE_BYTES_MAX):
             piece = data[start : start + wire.READ_SIZE_BYTES_MAX]
-            reply = await self._call(Verb.APPEND, header, [piece])
+            reply = await self._call(NodeVerb.APPEND, header, [piece])
             (outcome,) = wire.decode_outcomes(reply.header, 1)
             if outcome is not Outcome.DONE:
                 break
@@ -124,13 +128,13 @@ class NodeClient:
         """See NodePort."""
         message = [(s.drive, s.token, s.envelope, s.length) for s in shards]
         reply = await self._call(
-            Verb.COMMIT, wire.encode(message), timeout_seconds=SLOW_TIMEOUT_SECONDS
+            NodeVerb.COMMIT, wire.encode(message), timeout_seconds=SLOW_TIMEOUT_SECONDS
         )
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def abort(self, shards: Sequence[tuple[DriveId, int]]) -> None:
         """See NodePort."""
-        await self._call(Verb.ABORT, wire.encode(list(shards)))
+        await self._call(NodeVerb.ABORT, wire.encode(list(shards)))
 
     async def get(self, reads: Sequence[GetShard]) -> tuple[Buffer | Outcome, ...]:
         """See NodePort. More than one message may hold is read in several."""
@@ -166,7 +170,7 @@ class NodeClient:
 
     async def _get_batch(self, reads: Sequence[GetShard]) -> list[Buffer | Outcome]:
         message = [(r.drive, r.shard.blob, r.shard.index, r.offset, r.length) for r in reads]
-        reply = await self._call(Verb.GET, wire.encode(message))
+        reply = await self._call(NodeVerb.GET, wire.encode(message))
         sizes = _read_sizes(reply.header)
         if len(sizes) != len(reads):
             raise ProtocolError("not the reads that were asked for")
@@ -184,16 +188,16 @@ class NodeClient:
 
     async def locate(self, blobs: Sequence[BlobId]) -> tuple[tuple[ShardInfo, ...], ...]:
         """See NodePort."""
-        reply = await self._call(Verb.LOCATE, wire.encode(list(blobs)))
+        reply = await self._call(NodeVerb.LOCATE, wire.encode(list(blobs)))
         return tuple(
             tuple([wire.info_from_wire(info) for info in infos])
             for infos in _read_located(reply.header)
         )
 
-    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
         """See NodePort. A node of an earlier version is asked for all that it knows of the shards."""
         try:
-            reply = await self._call(Verb.HOLDERS, wire.encode(list(blobs)))
+            reply = await self._call(NodeVerb.HOLDERS, wire.encode(list(blobs)))
         except _UnknownVerb:
             located = await self.locate(blobs)
             return [[(info.drive, info.shard.index) for info in infos] for infos in located]
@@ -204,7 +208,7 @@ class NodeClient:
     ) -> tuple[ShardInfo | Outcome, ...]:
         """See NodePort."""
         reply = await self._call(
-            Verb.STAT,
+            NodeVerb.STAT,
             wire.encode((_shard_tuples(shards), verify)),
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
         )
@@ -215,7 +219,7 @@ class NodeClient:
         outcomes: list[Outcome] = []
         for start in range(0, len(shards), wire.BATCH_COUNT_MAX):
             batch = shards[start : start + wire.BATCH_COUNT_MAX]
-            reply = await self._call(Verb.DELETE, wire.encode(_shard_tuples(batch)))
+            reply = await self._call(NodeVerb.DELETE, wire.encode(_shard_tuples(batch)))
             outcomes += wire.decode_outcomes(reply.header, len(batch))
         return tuple(outcomes)
 
@@ -224,7 +228,7 @@ class NodeClient:
         what is surplus until it is upgraded."""
         try:
             await self._rpc.call(
-                Verb.BEGIN_TERM, wire.encode(term), timeout_seconds=TIMEOUT_SECONDS
+                NodeVerb.BEGIN_TERM, wire.encode(term), timeout_seconds=TIMEOUT_SECONDS
             )
         except RemoteError as error:
             if error.code != ErrorCode.UNKNOWN_VERB:
@@ -235,14 +239,14 @@ class NodeClient:
     ) -> tuple[Outcome, ...]:
         """See NodePort. At most `BATCH_COUNT_MAX` shards."""
         message = wire.encode((term, _shard_tuples(shards)))
-        reply = await self._call(Verb.DELETE_SURPLUS, message)
+        reply = await self._call(NodeVerb.DELETE_SURPLUS, message)
         return wire.decode_outcomes(reply.header, len(shards))
 
     async def adopt(self, dead: DriveId, *, no_mount: bool) -> str:
         """Let the new drive that lies where a dead one was take its place; why that cannot be, or "".
         `no_mount`: the folder never was a mount point. Raises PeerUnavailable."""
         message = wire.encode((dead, no_mount))
-        reply = await self._call(Verb.ADOPT, message, timeout_seconds=SLOW_TIMEOUT_SECONDS)
+        reply = await self._call(NodeVerb.ADOPT, message, timeout_seconds=SLOW_TIMEOUT_SECONDS)
         return _read_reason(reply.header)
 
     async def list(
@@ -251,7 +255,7 @@ class NodeClient:
         """See NodePort."""
         blob, index = (b"", 0) if after is None else (after.blob, after.index)
         reply = await self._call(
-            Verb.LIST,
+            NodeVerb.LIST,
             wire.encode((drive, blob, index, limit)),
             background=True,
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
@@ -261,7 +265,7 @@ class NodeClient:
     async def report_damage(self, drive: DriveId, shard: ShardId) -> None:
         """See NodePort."""
         await self._call(
-            Verb.REPORT_DAMAGE,
+            NodeVerb.REPORT_DAMAGE,
             wire.encode((drive, shard.blob, shard.index)),
             background=True,
             timeout_seconds=SLOW_TIMEOUT_SECONDS,
@@ -269,7 +273,7 @@ class NodeClient:
 
     async def damaged(self, limit: int) -> tuple[tuple[DriveId, ShardId], ...]:
         """See NodePort."""
-        reply = await self._call(Verb.DAMAGED, wire.encode(limit), background=True)
+        reply = await self._call(NodeVerb.DAMAGED, wire.encode(limit), background=True)
         return tuple(
             [
                 (DriveId(d), ShardId(BlobId(blob), index))
@@ -279,12 +283,12 @@ class NodeClient:
 
     async def reports(self) -> tuple[DriveReport, ...]:
         """See NodePort."""
-        reply = await self._call(Verb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
+        reply = await self._call(NodeVerb.REPORTS, wire.encode(wire.REPORT_FIELDS_ADDED))
         return tuple([wire.report_from_wire(report) for report in _read_reports(reply.header)])
 
     async def stats(self) -> dict[str, Any]:
         """The node's plain counters, for metrics."""
-        return _read_counters((await self._call(Verb.STATS, wire.encode(None))).header)
+        return _read_counters((await self._call(NodeVerb.STATS, wire.encode(None))).header)
 
     async def close(self) -> None:
         """See NodePort."""

@@ -13,22 +13,22 @@ from placement.errors import PeerUnavailable
 from placement.membership.records import NodeRecord
 from placement.membership.view import LiveView
 from placement.rpc.client import Reply
-from storage_node.interface import Buffer, NodePort
+from storage_node.interface import Buffer, NodeInterface
 from storage_node.rpc.client import NodeClient
-from storage_node.rpc.wire import Verb
+from storage_node.rpc.wire import NodeVerb
 
-GONE_MAX = 256
+UNREGISTERED_CLIENTS_MAX = 256
 """Clients kept of nodes that are not registered any more."""
 
-Connect = Callable[[NodeRecord], NodePort]
+Connect = Callable[[NodeRecord], NodeInterface]
 """Makes a client that connects by itself."""
 
-_Way = tuple[str, bool, str]
+_ConnectionKey = tuple[str, bool, str]
 """What a client is made by: a node's address, whether it speaks TLS there, and the kernel that it shares files
 with. A node that starts again may have others."""
 
 
-class AbsentNode(NodeClient):
+class UnregisteredNode(NodeClient):
     """A node of which only the name is known."""
 
     def __init__(self, name: str) -> None:
@@ -36,7 +36,7 @@ class AbsentNode(NodeClient):
 
     async def _call(
         self,
-        verb: Verb,
+        verb: NodeVerb,
         header: bytes,
         payload: Sequence[Buffer] = (),
         *,
@@ -49,22 +49,22 @@ class AbsentNode(NodeClient):
         """Nothing to release."""
 
 
-class NodeDirectory(Mapping[str, NodePort]):
+class NodeDirectory(Mapping[str, NodeInterface]):
     """Clients of all nodes known. Iterating is safe while nodes come and go."""
 
     def __init__(self, view: LiveView, connect: Connect) -> None:
         self._view = view
         self._connect = connect
-        self._clients: dict[str, tuple[_Way, NodePort]] = {}
+        self._clients: dict[str, tuple[_ConnectionKey, NodeInterface]] = {}
         self._closing: set[asyncio.Task[None]] = set()
-        self.live = _Live(self, view)
+        self.live = _LiveNodes(self, view)
         """Those of nodes whose lease lives."""
-        view.changed.append(self._follow)
-        self._follow()
+        view.changed.append(self._update_clients)
+        self._update_clients()
 
-    def __getitem__(self, name: str) -> NodePort:
+    def __getitem__(self, name: str) -> NodeInterface:
         known = self._clients.get(name)
-        return AbsentNode(name) if known is None else known[1]
+        return UnregisteredNode(name) if known is None else known[1]
 
     def __iter__(self) -> Iterator[str]:
         return iter(tuple(self._clients))
@@ -78,21 +78,21 @@ class NodeDirectory(Mapping[str, NodePort]):
     async def close(self) -> None:
         """Release every connection."""
         with suppress(ValueError):
-            self._view.changed.remove(self._follow)
+            self._view.changed.remove(self._update_clients)
         clients, self._clients = self._clients, {}
         for _, client in clients.values():
             await client.close()
         if self._closing:
             await asyncio.wait(self._closing)
 
-    def _follow(self) -> None:
+    def _update_clients(self) -> None:
         for name, record in self._view.nodes.items():
             known, way = self._clients.get(name), (record.address, record.tls, record.boot_id)
             if known is None or known[0] != way:
                 self._drop(name)
                 self._clients[name] = (way, self._connect(record))
         gone = [name for name in self._clients if name not in self._view.nodes]
-        for name in gone[: max(len(gone) - GONE_MAX, 0)]:
+        for name in gone[: max(len(gone) - UNREGISTERED_CLIENTS_MAX, 0)]:
             self._drop(name)
 
     def _drop(self, name: str) -> None:
@@ -103,14 +103,14 @@ class NodeDirectory(Mapping[str, NodePort]):
             task.add_done_callback(self._closing.discard)
 
 
-class _Live(Mapping[str, NodePort]):
+class _LiveNodes(Mapping[str, NodeInterface]):
     """The part whose lease lives."""
 
     def __init__(self, directory: NodeDirectory, view: LiveView) -> None:
         self._directory = directory
         self._view = view
 
-    def __getitem__(self, name: str) -> NodePort:
+    def __getitem__(self, name: str) -> NodeInterface:
         return self._directory[name]
 
     def __iter__(self) -> Iterator[str]:

@@ -21,10 +21,10 @@ from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import AnswerLost, NotSent, RemoteError
 from storage_node.interface import Buffer, Outcome, PutShard
 from storage_node.rpc import wire
-from storage_node.rpc.wire import Reader, Verb
+from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 TIMEOUT_SECONDS = 30.0
-FULL_SIZE_BYTES = 1 << 20
+BATCH_SIZE_BYTES = 1 << 20
 """So much is sent at once."""
 
 
@@ -39,7 +39,7 @@ class PutAndCommitMessage(msgspec.Struct, array_like=True, gc=False):
     size_bytes: int
 
 
-class PutAndCommitAnswer(msgspec.Struct, array_like=True, gc=False):
+class PutAndCommitResponse(msgspec.Struct, array_like=True, gc=False):
     """What became of the shards and, if all were stored, of the transaction; or the code and the words of an
     error."""
 
@@ -48,15 +48,17 @@ class PutAndCommitAnswer(msgspec.Struct, array_like=True, gc=False):
     error: tuple[int, str] | None = None
 
 
-Told = tuple[tuple[Outcome, ...], TxnResult | None]
+PutAndCommitResult = tuple[tuple[Outcome, ...], TxnResult | None]
 
-_read_answers: Reader[list[PutAndCommitAnswer]] = Reader(list[PutAndCommitAnswer])
+_read_responses: MessageDecoder[list[PutAndCommitResponse]] = MessageDecoder(
+    list[PutAndCommitResponse]
+)
 
 
-class _Waiting(NamedTuple):
+class _PendingWrite(NamedTuple):
     message: PutAndCommitMessage
     payload: Sequence[Buffer]
-    told: "asyncio.Future[Told]"
+    future: "asyncio.Future[PutAndCommitResult]"
 
 
 class PutAndCommitClient:
@@ -69,13 +71,13 @@ class PutAndCommitClient:
         self.node = node
         self._rpc = rpc
         self._loop = asyncio.get_running_loop()
-        self._waiting: list[_Waiting] = []
+        self._waiting: list[_PendingWrite] = []
         self._waiting_bytes = 0
-        self._is_leaving = False
+        self._is_send_scheduled = False
 
     async def put_and_commit(
         self, shards: list[PutShard], payload: Sequence[Buffer], txn: Txn
-    ) -> Told:
+    ) -> PutAndCommitResult:
         """What became of each shard and, if all were stored, of the transaction.
 
         Raises as `Metastore.txn` does. After OutcomeUnknown nothing is known of either; after
@@ -83,42 +85,42 @@ class PutAndCommitClient:
         """
         size = sum(map(len, payload))
         message = PutAndCommitMessage(shards, txn.compares, txn.success, txn.failure, size)
-        told: asyncio.Future[Told] = self._loop.create_future()
-        self._waiting.append(_Waiting(message, payload, told))
+        told: asyncio.Future[PutAndCommitResult] = self._loop.create_future()
+        self._waiting.append(_PendingWrite(message, payload, told))
         # Envelopes bear the record, and so does the transaction.
         self._waiting_bytes += size + (len(shards) + 1) * len(shards[0].envelope)
-        if self._waiting_bytes >= FULL_SIZE_BYTES:
+        if self._waiting_bytes >= BATCH_SIZE_BYTES:
             self._send()
-        elif not self._is_leaving:
-            self._is_leaving = True
+        elif not self._is_send_scheduled:
+            self._is_send_scheduled = True
             self._loop.call_soon(self._send)
         return await told
 
     def _send(self) -> None:
-        self._is_leaving = False
+        self._is_send_scheduled = False
         waiting, self._waiting, self._waiting_bytes = self._waiting, [], 0
         if not waiting:
             return
         call = self._rpc.call(
-            Verb.PUT_AND_COMMIT,
+            NodeVerb.PUT_AND_COMMIT,
             wire.encode([one.message for one in waiting]),
             [part for one in waiting for part in one.payload],
             timeout_seconds=TIMEOUT_SECONDS,
         )
-        call.add_done_callback(partial(_answered, waiting))
+        call.add_done_callback(partial(_deliver_responses, waiting))
 
 
-def _answered(waiting: list[_Waiting], call: "asyncio.Future[Reply]") -> None:
+def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply]") -> None:
     """Tell each what is his."""
     try:
-        answers = _read_answers(call.result().header)
+        answers = _read_responses(call.result().header)
         for one, answer in zip(waiting, answers, strict=True):
             if answer.error is not None:
                 _fail(one, RemoteError(*answer.error))
-            elif not one.told.done():
+            elif not one.future.done():
                 outcomes = wire.decode_outcomes(answer.outcomes, len(one.message.shards))
                 result = None if answer.result is None else unpack_txn_result(*answer.result)
-                one.told.set_result((outcomes, result))
+                one.future.set_result((outcomes, result))
     except (AnswerLost, NotSent, RemoteError) as error:
         for one in waiting:
             _fail(one, error)
@@ -127,8 +129,8 @@ def _answered(waiting: list[_Waiting], call: "asyncio.Future[Reply]") -> None:
             _fail(one, AnswerLost(f"an answer that nobody here understands: {error}"))
 
 
-def _fail(one: _Waiting, error: AnswerLost | NotSent | RemoteError) -> None:
-    if not one.told.done():
+def _fail(one: _PendingWrite, error: AnswerLost | NotSent | RemoteError) -> None:
+    if not one.future.done():
         own = txn_failure(error)
         own.__cause__ = error
-        one.told.set_exception(own)
+        one.future.set_exception(own)

@@ -11,52 +11,54 @@ from storage_node.fencing import TermEnded
 from storage_node.interface import CommitShard, GetShard, Outcome, ShardId, StagedShard
 from storage_node.node import Node
 from storage_node.rpc import wire
-from storage_node.rpc.wire import NodeErrorCode, Reader, Verb
+from storage_node.rpc.wire import MessageDecoder, NodeErrorCode, NodeVerb
 
-_read_put: Reader[wire.PutMessage] = Reader(wire.PutMessage)
-_read_open: Reader[wire.OpenMessage] = Reader(wire.OpenMessage)
-_read_append: Reader[wire.AppendMessage] = Reader(wire.AppendMessage)
-_read_commit: Reader[wire.CommitMessage] = Reader(wire.CommitMessage)
-_read_abort: Reader[wire.AbortMessage] = Reader(wire.AbortMessage)
-_read_get: Reader[wire.GetMessage] = Reader(wire.GetMessage)
-_read_locate: Reader[wire.LocateMessage] = Reader(wire.LocateMessage)
-_read_stat: Reader[wire.StatMessage] = Reader(wire.StatMessage)
-_read_delete: Reader[wire.DeleteMessage] = Reader(wire.DeleteMessage)
-_read_term: Reader[int] = Reader(int)
-_read_delete_surplus: Reader[wire.DeleteSurplusMessage] = Reader(wire.DeleteSurplusMessage)
-_read_list: Reader[wire.ListMessage] = Reader(wire.ListMessage)
-_read_shard: Reader[wire.ShardTuple] = Reader(wire.ShardTuple)
-_read_limit: Reader[int] = Reader(int)
-_read_reports: Reader[wire.ReportsMessage] = Reader(wire.ReportsMessage)
+_read_put: MessageDecoder[wire.PutMessage] = MessageDecoder(wire.PutMessage)
+_read_open: MessageDecoder[wire.OpenMessage] = MessageDecoder(wire.OpenMessage)
+_read_append: MessageDecoder[wire.AppendMessage] = MessageDecoder(wire.AppendMessage)
+_read_commit: MessageDecoder[wire.CommitMessage] = MessageDecoder(wire.CommitMessage)
+_read_abort: MessageDecoder[wire.AbortMessage] = MessageDecoder(wire.AbortMessage)
+_read_get: MessageDecoder[wire.GetMessage] = MessageDecoder(wire.GetMessage)
+_read_locate: MessageDecoder[wire.LocateMessage] = MessageDecoder(wire.LocateMessage)
+_read_stat: MessageDecoder[wire.StatMessage] = MessageDecoder(wire.StatMessage)
+_read_delete: MessageDecoder[wire.DeleteMessage] = MessageDecoder(wire.DeleteMessage)
+_read_term: MessageDecoder[int] = MessageDecoder(int)
+_read_delete_surplus: MessageDecoder[wire.DeleteSurplusMessage] = MessageDecoder(
+    wire.DeleteSurplusMessage
+)
+_read_list: MessageDecoder[wire.ListMessage] = MessageDecoder(wire.ListMessage)
+_read_shard: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
+_read_limit: MessageDecoder[int] = MessageDecoder(int)
+_read_reports: MessageDecoder[wire.ReportsMessage] = MessageDecoder(wire.ReportsMessage)
 
 _STAGED = "storage_node.staged"
 
 
 def serve_node(node: Node) -> Mapping[int, Handler]:
     """Handlers by verb, to be given to an RpcServer."""
-    handlers = _Handlers(node)
+    handlers = _NodeHandlers(node)
     return {
-        Verb.PUT: handlers.put,
-        Verb.OPEN: _translated(handlers.open),
-        Verb.APPEND: _translated(handlers.append),
-        Verb.COMMIT: _translated(handlers.commit),
-        Verb.ABORT: _translated(handlers.abort),
-        Verb.GET: _translated(handlers.get),
-        Verb.LOCATE: _translated(handlers.locate),
-        Verb.HOLDERS: _translated(handlers.holders),
-        Verb.STAT: _translated(handlers.stat),
-        Verb.DELETE: _translated(handlers.delete),
-        Verb.BEGIN_TERM: _translated(handlers.begin_term),
-        Verb.DELETE_SURPLUS: _translated(handlers.delete_surplus),
-        Verb.LIST: _translated(handlers.list),
-        Verb.REPORT_DAMAGE: _translated(handlers.report_damage),
-        Verb.DAMAGED: _translated(handlers.damaged),
-        Verb.REPORTS: _translated(handlers.reports),
-        Verb.STATS: _translated(handlers.stats),
+        NodeVerb.PUT: handlers.put,
+        NodeVerb.OPEN: _with_error_frames(handlers.open),
+        NodeVerb.APPEND: _with_error_frames(handlers.append),
+        NodeVerb.COMMIT: _with_error_frames(handlers.commit),
+        NodeVerb.ABORT: _with_error_frames(handlers.abort),
+        NodeVerb.GET: _with_error_frames(handlers.get),
+        NodeVerb.LOCATE: _with_error_frames(handlers.locate),
+        NodeVerb.HOLDERS: _with_error_frames(handlers.holders),
+        NodeVerb.STAT: _with_error_frames(handlers.stat),
+        NodeVerb.DELETE: _with_error_frames(handlers.delete),
+        NodeVerb.BEGIN_TERM: _with_error_frames(handlers.begin_term),
+        NodeVerb.DELETE_SURPLUS: _with_error_frames(handlers.delete_surplus),
+        NodeVerb.LIST: _with_error_frames(handlers.list),
+        NodeVerb.REPORT_DAMAGE: _with_error_frames(handlers.report_damage),
+        NodeVerb.DAMAGED: _with_error_frames(handlers.damaged),
+        NodeVerb.REPORTS: _with_error_frames(handlers.reports),
+        NodeVerb.STATS: _with_error_frames(handlers.stats),
     }
 
 
-def _translated(handle: Callable[[Request], Awaitable[None]]) -> Handler:
+def _with_error_frames(handle: Callable[[Request], Awaitable[None]]) -> Handler:
     """Turn what the node raises into error frames."""
 
     @wraps(handle)
@@ -75,7 +77,7 @@ def _translated(handle: Callable[[Request], Awaitable[None]]) -> Handler:
     return handler
 
 
-class _Handlers:
+class _NodeHandlers:
     """Decode, do, encode."""
 
     def __init__(self, node: Node) -> None:
@@ -88,16 +90,18 @@ class _Handlers:
             request.reply(wire.encode_outcomes(outcomes))
 
         try:
-            self._node.put(wire.bounded(_read_put(request.header)), request.payload, done)
+            self._node.put(
+                wire.require_batch_size(_read_put(request.header)), request.payload, done
+            )
         except NodeBusy as error:
             request.fail(NodeErrorCode.BUSY, str(error))
         except (ProtocolError, ValueError) as error:
             request.fail(NodeErrorCode.BAD_REQUEST, str(error))
 
     async def open(self, request: Request) -> None:
-        shards = _shards(_read_open(request.header))
+        shards = _parse_shards(_read_open(request.header))
         opened = await self._node.open_shards(shards)
-        tokens = self._tokens_of(request.connection)
+        tokens = self._staged_tokens(request.connection)
         tokens.update(staged.token for staged in opened if isinstance(staged, StagedShard))
         request.reply(wire.encode([wire.staged_to_wire(staged) for staged in opened]))
 
@@ -106,24 +110,26 @@ class _Handlers:
         request.reply(wire.encode_outcomes([await self._node.append(token, request.payload)]))
 
     async def commit(self, request: Request) -> None:
-        message = wire.bounded(_read_commit(request.header))
+        message = wire.require_batch_size(_read_commit(request.header))
         commits = [
             CommitShard(DriveId(drive), token, envelope, length)
             for drive, token, envelope, length in message
         ]
-        self._tokens_of(request.connection).difference_update(c.token for c in commits)
+        self._staged_tokens(request.connection).difference_update(c.token for c in commits)
         request.reply(wire.encode_outcomes(await self._node.commit(commits)))
 
     async def abort(self, request: Request) -> None:
-        tokens = [token for _, token in wire.bounded(_read_abort(request.header))]
-        self._tokens_of(request.connection).difference_update(tokens)
+        tokens = [token for _, token in wire.require_batch_size(_read_abort(request.header))]
+        self._staged_tokens(request.connection).difference_update(tokens)
         self._node.abort(tokens)
         request.reply(wire.encode_outcomes([]))
 
     async def get(self, request: Request) -> None:
         reads = [
             GetShard(DriveId(drive), ShardId(BlobId(blob), index), offset, length)
-            for drive, blob, index, offset, length in wire.bounded(_read_get(request.header))
+            for drive, blob, index, offset, length in wire.require_batch_size(
+                _read_get(request.header)
+            )
         ]
         if sum(read.length for read in reads) > wire.READ_SIZE_BYTES_MAX:
             raise ValueError("more is asked for than one answer may hold")
@@ -138,21 +144,21 @@ class _Handlers:
         request.reply(wire.encode(sizes), payload)
 
     async def locate(self, request: Request) -> None:
-        blobs = [BlobId(blob) for blob in wire.bounded(_read_locate(request.header))]
+        blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
         found = await self._node.locate(blobs)
         request.reply(wire.encode([[wire.info_to_wire(info) for info in infos] for infos in found]))
 
     async def holders(self, request: Request) -> None:
-        blobs = [BlobId(blob) for blob in wire.bounded(_read_locate(request.header))]
+        blobs = [BlobId(blob) for blob in wire.require_batch_size(_read_locate(request.header))]
         request.reply(wire.encode(await self._node.holders(blobs)))
 
     async def stat(self, request: Request) -> None:
         message, verify = _read_stat(request.header)
-        found = await self._node.stat(_shards(message), verify=verify)
+        found = await self._node.stat(_parse_shards(message), verify=verify)
         request.reply(wire.encode([wire.info_or_outcome_to_wire(value) for value in found]))
 
     async def delete(self, request: Request) -> None:
-        outcomes = await self._node.delete(_shards(_read_delete(request.header)))
+        outcomes = await self._node.delete(_parse_shards(_read_delete(request.header)))
         request.reply(wire.encode_outcomes(outcomes))
 
     async def begin_term(self, request: Request) -> None:
@@ -161,7 +167,7 @@ class _Handlers:
 
     async def delete_surplus(self, request: Request) -> None:
         term, message = _read_delete_surplus(request.header)
-        outcomes = await self._node.delete_surplus(term, _shards(message))
+        outcomes = await self._node.delete_surplus(term, _parse_shards(message))
         request.reply(wire.encode_outcomes(outcomes))
 
     async def list(self, request: Request) -> None:
@@ -171,7 +177,7 @@ class _Handlers:
         request.reply(wire.encode([wire.info_to_wire(info) for info in infos]))
 
     async def report_damage(self, request: Request) -> None:
-        ((drive, shard),) = _shards([_read_shard(request.header)])
+        ((drive, shard),) = _parse_shards([_read_shard(request.header)])
         await self._node.report_damage(drive, shard)
         request.reply(wire.encode_outcomes([]))
 
@@ -187,17 +193,22 @@ class _Handlers:
     async def stats(self, request: Request) -> None:
         request.reply(wire.encode(self._node.stats()))
 
-    def _tokens_of(self, connection: Connection) -> set[int]:
+    def _staged_tokens(self, connection: Connection) -> set[int]:
         """What this connection has staged; dropped when it ends."""
         tokens = connection.state.get(_STAGED)
         if tokens is None:
             tokens = connection.state[_STAGED] = set()
-            connection.on_close.append(lambda: self._node.abort(list(self._tokens_of(connection))))
+            connection.on_close.append(
+                lambda: self._node.abort(list(self._staged_tokens(connection)))
+            )
         assert isinstance(tokens, set)
         return tokens
 
 
-def _shards(message: list[wire.ShardTuple]) -> list[tuple[DriveId, ShardId]]:
-    if any(len(blob) != 16 or not 0 <= index < 256 for _, blob, index in wire.bounded(message)):
+def _parse_shards(message: list[wire.ShardTuple]) -> list[tuple[DriveId, ShardId]]:
+    if any(
+        len(blob) != 16 or not 0 <= index < 256
+        for _, blob, index in wire.require_batch_size(message)
+    ):
         raise ValueError("not the id of a shard")
     return [(DriveId(drive), ShardId(BlobId(blob), index)) for drive, blob, index in message]

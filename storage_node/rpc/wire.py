@@ -17,9 +17,9 @@ from storage_node.interface import (
     Buffer,
     DriveCondition,
     DriveReport,
-    Holder,
     Outcome,
     PutShard,
+    ShardHolder,
     ShardId,
     ShardInfo,
     StagedShard,
@@ -34,7 +34,7 @@ BATCH_COUNT_MAX = 4096
 """Shards in one message."""
 
 
-class Verb(IntEnum):
+class NodeVerb(IntEnum):
     """Numbers 1–63 belong to the node."""
 
     PUT = 1
@@ -89,7 +89,7 @@ ListMessage = tuple[bytes, bytes, int, int]
 
 InfoTuple = tuple[bytes, bytes, int, int, bytes, float]
 """Drive, blob, index, length, envelope, age in seconds."""
-HoldersAnswer = list[tuple[bytes, bytes]]
+HoldersResponse = list[tuple[bytes, bytes]]
 """Each drive with the keys of its shards, joined: blob and index, as the index has them."""
 ReportsMessage = int | None
 REPORT_FIELDS_ADDED = 3
@@ -111,7 +111,7 @@ class ReportMessage(msgspec.Struct, array_like=True, gc=False):
     errors: int
     reason: str
     busy: float = 0.0
-    mended: str = ""
+    repairs: str = ""
     device: int = 0
 
 
@@ -131,7 +131,7 @@ def encode(message: Any) -> bytes:
     return _VERSION_BYTE + _encoder.encode(message)
 
 
-class Reader(Generic[T]):
+class MessageDecoder(Generic[T]):
     """Reads one type of message."""
 
     def __init__(self, message_type: Any) -> None:
@@ -147,7 +147,7 @@ class Reader(Generic[T]):
             raise ProtocolError(f"not a message of this verb: {error}") from None
 
 
-def bounded(messages: list[T]) -> list[T]:
+def require_batch_size(messages: list[T]) -> list[T]:
     """The list, if it is none too long for one message. Raises ValueError."""
     if len(messages) > BATCH_COUNT_MAX:
         raise ValueError("too many shards in one message")
@@ -193,9 +193,11 @@ def info_from_wire(fields: InfoTuple) -> ShardInfo:
     return ShardInfo(DriveId(drive), ShardId(BlobId(blob), index), length, envelope, age)
 
 
-def holders_from_wire(answer: HoldersAnswer, blobs: Sequence[BlobId]) -> tuple[list[Holder], ...]:
+def holders_from_wire(
+    answer: HoldersResponse, blobs: Sequence[BlobId]
+) -> tuple[list[ShardHolder], ...]:
     """For each blob who holds it. Raises ProtocolError for shards that were not asked for."""
-    found: dict[bytes, list[Holder]] = {blob: [] for blob in blobs}
+    found: dict[bytes, list[ShardHolder]] = {blob: [] for blob in blobs}
     try:
         for drive, keys in answer:
             holder = DriveId(drive)
@@ -241,7 +243,7 @@ def report_to_wire(report: DriveReport, *, added: int) -> tuple[object, ...]:
         report.errors,
         report.reason,
         report.busy,
-        report.mended,
+        report.repairs,
         report.device,
     )
     return fields[: _REPORT_FIELDS_FIRST + max(added, 0)]
@@ -264,6 +266,6 @@ def report_from_wire(message: ReportMessage) -> DriveReport:
         message.errors,
         message.reason,
         message.busy,
-        message.mended,
+        message.repairs,
         message.device,
     )

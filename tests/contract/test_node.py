@@ -28,7 +28,7 @@ from storage_node.node import Node
 from storage_node.rpc.client import NodeClient
 from storage_node.rpc.local_node import LocalNodeClient
 from storage_node.rpc.server import serve_node
-from storage_node.rpc.wire import Verb
+from storage_node.rpc.wire import NodeVerb
 from tests.support.storage.nodes import (
     body_of,
     copies,
@@ -249,8 +249,8 @@ def test_a_vanished_drive_costs_only_itself_and_comes_back_empty_under_a_new_ide
         blob, body = os.urandom(16), body_of(b"z" * 10)
         outcomes = await client.put(copies(drives, blob, body, 10), [body])
         assert outcomes == (Outcome.DRIVE_FAILED, Outcome.STORED, Outcome.STORED)
-        await node.tend()
-        await node.tend()
+        await node.run_maintenance()
+        await node.run_maintenance()
         assert (await client.reports())[0].condition in (
             DriveCondition.MISSING,
             DriveCondition.FAILED,
@@ -376,7 +376,7 @@ def test_a_node_of_an_earlier_version_keeps_what_is_surplus(
         real = client._rpc.call
 
         async def call(verb: int, *arguments: Any, **options: Any) -> Reply:
-            unknown = verb in {Verb.BEGIN_TERM, Verb.DELETE_SURPLUS}
+            unknown = verb in {NodeVerb.BEGIN_TERM, NodeVerb.DELETE_SURPLUS}
             return await real(63 if unknown else verb, *arguments, **options)
 
         client._rpc.call = call  # type: ignore[method-assign, assignment]
@@ -394,7 +394,7 @@ def test_holders_are_the_drives_of_what_is_located(tmp_path: Path, kind: type[No
         blobs, body = [BlobId(os.urandom(16)) for _ in range(140)], body_of(b"x")
         for blob in blobs[:-1]:
             await client.put(copies(drives, blob, body, 1), [body])
-        for drive in node._care.drives.values():
+        for drive in node._supervisor.drives.values():
             await drive.write_back()
         await client.delete([(drives[1], ShardId(blobs[3], 1)), (drives[0], ShardId(blobs[4], 0))])
         await client.put(copies(drives, blobs[-1], body, 1), [body])
@@ -410,7 +410,7 @@ def test_holders_are_the_drives_of_what_is_located(tmp_path: Path, kind: type[No
         real = client._rpc.call
 
         async def call(verb: int, *arguments: Any, **options: Any) -> Reply:
-            return await real(63 if verb == Verb.HOLDERS else verb, *arguments, **options)
+            return await real(63 if verb == NodeVerb.HOLDERS else verb, *arguments, **options)
 
         client._rpc.call = call  # type: ignore[method-assign, assignment]
         await same(blobs)
@@ -443,11 +443,19 @@ def test_a_background_client_marks_its_work_and_nothing_that_status_needs(
             assert isinstance(staged, StagedShard)
             await client.commit([CommitShard(drives[0], staged.token, b"", 5)])
             await client.delete([(drives[0], shard)])
-            work = {Verb.PUT, Verb.GET, Verb.LOCATE, Verb.STAT, Verb.OPEN, Verb.COMMIT, Verb.DELETE}
+            work = {
+                NodeVerb.PUT,
+                NodeVerb.GET,
+                NodeVerb.LOCATE,
+                NodeVerb.STAT,
+                NodeVerb.OPEN,
+                NodeVerb.COMMIT,
+                NodeVerb.DELETE,
+            }
             assert {verb: seen[verb] for verb in work} == dict.fromkeys(work, background)
             await client.reports()
             await client.stats()
-            assert not seen[Verb.REPORTS]
-            assert not seen[Verb.STATS]
+            assert not seen[NodeVerb.REPORTS]
+            assert not seen[NodeVerb.STATS]
 
     play(tmp_path, kind, scene)

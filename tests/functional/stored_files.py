@@ -20,7 +20,7 @@ from storage_node.formats.layout import INDEX_NAME
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, RecordKind, scan_segment
 from storage_node.formats.shard import decode_envelope, decode_footer, shard_size_bytes
 from storage_node.index.index import IndexDamaged, decode_entry
-from storage_node.interface import SNAPSHOT_MARK
+from storage_node.interface import SNAPSHOT_ID_SUFFIX
 from storage_node.io.files import RealFiles
 
 Regions = Callable[[Path], Iterator[tuple[str, int, int]]]
@@ -80,7 +80,7 @@ def records_of(path: Path) -> Iterator[tuple[str, int, int]]:
             for record in found
             if record.kind == RecordKind.PUT
             and (not used or (int(path.stem, 16), record.offset) in used)
-            and not record.key[:-1].endswith(SNAPSHOT_MARK)
+            and not record.key[:-1].endswith(SNAPSHOT_ID_SUFFIX)
         ]
     if not puts:
         return

@@ -35,7 +35,7 @@ SMALL_KEYS = 200
 """So many more stay, whose records lie in the metadata's file: those of a few are always in its log."""
 SMALL_SIZE_BYTES = 900
 OFTEN = {
-    "storage_node.drive.supervisor.NAMES_SECONDS": 5.0,
+    "storage_node.drive.supervisor.IDENTITY_CHECK_SECONDS": 5.0,
     "ops.keeper.repair.scrub_plan.BATCH_PARTITIONS_MAX": 1 << 16,
 }
 """A pass of the scrub asks each drive once, however busy the machine is."""

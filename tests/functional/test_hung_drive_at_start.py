@@ -16,7 +16,7 @@ from tests.support.waiting import eventually
 
 IMPATIENT = {
     "ops.store.drive_probe.TIMEOUT_SECONDS": 2.0,
-    "storage_node.drive.supervisor.OPEN_SECONDS": 1.0,
+    "storage_node.drive.supervisor.OPEN_TIMEOUT_SECONDS": 1.0,
 }
 READY_SECONDS = 40
 """Less than the 45 seconds after which the kernel takes a lease away."""

@@ -7,8 +7,8 @@ import sys
 from contextlib import closing
 
 from placement.runtime.clock import SystemClock
-from storage_node.index.index import Index
-from storage_node.index.shard_count import ShardCount
+from storage_node.index.index import ShardIndex
+from storage_node.index.shard_count import ShardCounter
 from storage_node.io.offload import InlineOffload
 from tests.support.store_process import served
 from tests.support.waiting import eventually
@@ -49,9 +49,9 @@ def test_inspecting_the_databases_of_a_running_store_does_no_harm(tmp_path):
 
 def test_counting_the_shards_of_an_index_keeps_it_locked(tmp_path):
     path = tmp_path / "index.sqlite"
-    index = Index(str(path))
+    index = ShardIndex(str(path))
     try:
-        assert asyncio.run(ShardCount(index).run(InlineOffload(), SystemClock())) == 0
+        assert asyncio.run(ShardCounter(index).run(InlineOffload(), SystemClock())) == 0
         assert log_survives_a_query(path)
     finally:
         index.close()

@@ -17,7 +17,7 @@ from storage_node.interface import (
 )
 from storage_node.rpc import wire
 from storage_node.rpc.put_and_commit import PutAndCommitMessage
-from storage_node.rpc.wire import Reader, Verb
+from storage_node.rpc.wire import MessageDecoder, NodeVerb
 
 DRIVE, BLOB = DriveId(b"d" * 16), BlobId(b"b" * 16)
 SHARD = ShardId(BLOB, 3)
@@ -31,26 +31,30 @@ D, B = "c410" + "64" * 16, "c410" + "62" * 16
 """A drive and a blob in MessagePack: 16 bytes of binary."""
 
 MESSAGES = [
-    (Verb.PUT, [PUT], f"01 91 96 {D} {B} 03 c403656e76 00 0d"),
-    (Verb.OPEN, [(DRIVE, BLOB, 3)], f"01 91 93 {D} {B} 03"),
-    (Verb.APPEND, (DRIVE, 300), f"01 92 {D} cd012c"),
-    (Verb.COMMIT, [(DRIVE, 300, b"env", 1 << 20)], f"01 91 94 {D} cd012c c403656e76 ce00100000"),
-    (Verb.ABORT, [(DRIVE, 1)], f"01 91 92 {D} 01"),
-    (Verb.GET, [(DRIVE, BLOB, 3, 8, 9)], f"01 91 95 {D} {B} 03 08 09"),
-    (Verb.LOCATE, [BLOB], f"01 91 {B}"),
-    (Verb.HOLDERS, [BLOB], f"01 91 {B}"),
-    (Verb.STAT, ([(DRIVE, BLOB, 3)], True), f"01 92 91 93 {D} {B} 03 c3"),
-    (Verb.DELETE, [(DRIVE, BLOB, 3)], f"01 91 93 {D} {B} 03"),
-    (Verb.BEGIN_TERM, 300, "01 cd012c"),
-    (Verb.ADOPT, (DRIVE, True), f"01 92 {D} c3"),
-    (Verb.DELETE_SURPLUS, (300, [(DRIVE, BLOB, 3)]), f"01 92 cd012c 91 93 {D} {B} 03"),
-    (Verb.LIST, (DRIVE, b"", 0, 100), f"01 94 {D} c400 00 64"),
-    (Verb.REPORT_DAMAGE, (DRIVE, BLOB, 3), f"01 93 {D} {B} 03"),
-    (Verb.DAMAGED, 10, "01 0a"),
-    (Verb.REPORTS, None, "01 c0"),
-    (Verb.REPORTS, wire.REPORT_FIELDS_ADDED, "01 03"),
+    (NodeVerb.PUT, [PUT], f"01 91 96 {D} {B} 03 c403656e76 00 0d"),
+    (NodeVerb.OPEN, [(DRIVE, BLOB, 3)], f"01 91 93 {D} {B} 03"),
+    (NodeVerb.APPEND, (DRIVE, 300), f"01 92 {D} cd012c"),
     (
-        Verb.PUT_AND_COMMIT,
+        NodeVerb.COMMIT,
+        [(DRIVE, 300, b"env", 1 << 20)],
+        f"01 91 94 {D} cd012c c403656e76 ce00100000",
+    ),
+    (NodeVerb.ABORT, [(DRIVE, 1)], f"01 91 92 {D} 01"),
+    (NodeVerb.GET, [(DRIVE, BLOB, 3, 8, 9)], f"01 91 95 {D} {B} 03 08 09"),
+    (NodeVerb.LOCATE, [BLOB], f"01 91 {B}"),
+    (NodeVerb.HOLDERS, [BLOB], f"01 91 {B}"),
+    (NodeVerb.STAT, ([(DRIVE, BLOB, 3)], True), f"01 92 91 93 {D} {B} 03 c3"),
+    (NodeVerb.DELETE, [(DRIVE, BLOB, 3)], f"01 91 93 {D} {B} 03"),
+    (NodeVerb.BEGIN_TERM, 300, "01 cd012c"),
+    (NodeVerb.ADOPT, (DRIVE, True), f"01 92 {D} c3"),
+    (NodeVerb.DELETE_SURPLUS, (300, [(DRIVE, BLOB, 3)]), f"01 92 cd012c 91 93 {D} {B} 03"),
+    (NodeVerb.LIST, (DRIVE, b"", 0, 100), f"01 94 {D} c400 00 64"),
+    (NodeVerb.REPORT_DAMAGE, (DRIVE, BLOB, 3), f"01 93 {D} {B} 03"),
+    (NodeVerb.DAMAGED, 10, "01 0a"),
+    (NodeVerb.REPORTS, None, "01 c0"),
+    (NodeVerb.REPORTS, wire.REPORT_FIELDS_ADDED, "01 03"),
+    (
+        NodeVerb.PUT_AND_COMMIT,
         [PutAndCommitMessage([PUT], (absent(b"k"),), (Put(b"k", b"v"),), (), 13)],
         f"01 91 95 91 96 {D} {B} 03 c403656e76 00 0d 91 95 c4016b 02 00 00 c0 91 94 00 c4016b c40176 00 90 0d",
     ),
@@ -58,12 +62,12 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize(("verb", "message", "expected"), MESSAGES)
-def test_requests(verb: Verb, message: object, expected: str) -> None:
+def test_requests(verb: NodeVerb, message: object, expected: str) -> None:
     assert wire.encode(message) == bytes.fromhex(expected), verb.name
 
 
 def test_verbs_and_outcomes_keep_their_numbers() -> None:
-    assert {verb.name: verb.value for verb in Verb} == {
+    assert {verb.name: verb.value for verb in NodeVerb} == {
         "PUT": 1, "OPEN": 2, "APPEND": 3, "COMMIT": 4, "ABORT": 5, "GET": 6, "LOCATE": 7,
         "STAT": 8, "DELETE": 9, "LIST": 10, "REPORT_DAMAGE": 11, "DAMAGED": 12, "REPORTS": 13,
         "STATS": 14, "PUT_AND_COMMIT": 15, "BEGIN_TERM": 16, "DELETE_SURPLUS": 17,
@@ -109,14 +113,14 @@ def test_answers() -> None:
 
 def test_answers_are_read_back() -> None:
     assert wire.decode_outcomes(bytes.fromhex("01 00 01 02 03 04 05"), 6) == tuple(Outcome)
-    infos: Reader[wire.InfoTuple] = Reader(wire.InfoTuple)
+    infos: MessageDecoder[wire.InfoTuple] = MessageDecoder(wire.InfoTuple)
     assert wire.info_from_wire(infos(wire.encode(wire.info_to_wire(INFO)))) == INFO
-    reports: Reader[wire.ReportMessage] = Reader(wire.ReportMessage)
+    reports: MessageDecoder[wire.ReportMessage] = MessageDecoder(wire.ReportMessage)
     late = wire.encode(wire.report_to_wire(REPORT, added=wire.REPORT_FIELDS_ADDED))
     assert wire.report_from_wire(reports(late)) == REPORT
     early = wire.encode(wire.report_to_wire(REPORT, added=0))
     told = wire.report_from_wire(reports(early))
-    assert told == msgspec.structs.replace(REPORT, busy=0.0, mended="", device=0)
+    assert told == msgspec.structs.replace(REPORT, busy=0.0, repairs="", device=0)
     assert wire.info_or_outcome_from_wire(3) is Outcome.MISSING
 
 
@@ -134,7 +138,7 @@ def test_answers_are_read_back() -> None:
     ],
 )
 def test_other_bytes_are_refused(data: str) -> None:
-    shards: Reader[wire.ShardTuple] = Reader(wire.ShardTuple)
+    shards: MessageDecoder[wire.ShardTuple] = MessageDecoder(wire.ShardTuple)
     with pytest.raises(ProtocolError):
         shards(bytes.fromhex(data))
 
@@ -148,7 +152,7 @@ def test_other_outcomes_are_refused(data: str) -> None:
 def test_conditions_and_outcomes_of_a_newer_node_are_refused() -> None:
     with pytest.raises(ProtocolError):
         wire.outcome_from_wire(6)
-    reports: Reader[wire.ReportMessage] = Reader(wire.ReportMessage)
+    reports: MessageDecoder[wire.ReportMessage] = MessageDecoder(wire.ReportMessage)
     message = reports(wire.encode(wire.report_to_wire(REPORT, added=0)))
     with pytest.raises(ProtocolError):
         wire.report_from_wire(msgspec.structs.replace(message, condition="melting"))

@@ -22,7 +22,7 @@ from types import FrameType
 
 from storage_node.formats.layout import CLEAN_MARKER_NAME, INDEX_NAME
 from storage_node.interface import Buffer
-from storage_node.io.files import Space
+from storage_node.io.files import DiskSpace
 
 SECTOR_SIZE_BYTES = 512
 
@@ -161,7 +161,7 @@ class SimFiles:
         inode = self._at("pread", fd)
         return bytes(inode.data[offset : offset + length])
 
-    def pread_now(self, fd: int, length: int, offset: int) -> bytes | None:
+    def pread_cached(self, fd: int, length: int, offset: int) -> bytes | None:
         return self.pread(fd, length, offset)
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
@@ -229,9 +229,9 @@ class SimFiles:
     def fstat(self, fd: int) -> Status:
         return self._status(self._at("fstat", fd))
 
-    def space(self, path: str) -> Space:
+    def space(self, path: str) -> DiskSpace:
         self._step("space", path)
-        return Space(1 << 40, self.free_bytes)
+        return DiskSpace(1 << 40, self.free_bytes)
 
     def sqlite_path(self, path: str) -> str:
         return str(self._root / path.strip("/").replace("/", "_"))

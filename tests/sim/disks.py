@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from storage_node.interface import Buffer
-from storage_node.io.files import Space
-from storage_node.io.flush import Flush
+from storage_node.io.files import DiskSpace
+from storage_node.io.flush import FlushGroup
 from storage_node.io.offload import InlineOffload
 from tests.sim.disk import SimFiles, Status
 from tests.sim.loop import Process
@@ -134,7 +134,7 @@ class MountedFiles:
         disk, below = self._at(fd)
         return disk.pread(below, length, offset)
 
-    def pread_now(self, fd: int, length: int, offset: int) -> bytes | None:
+    def pread_cached(self, fd: int, length: int, offset: int) -> bytes | None:
         return self.pread(fd, length, offset)
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
@@ -173,7 +173,7 @@ class MountedFiles:
         disk, below = self._at(fd)
         return disk.fstat(below)
 
-    def space(self, path: str) -> Space:
+    def space(self, path: str) -> DiskSpace:
         return self._disk(path).space(path)
 
     def sqlite_path(self, path: str) -> str:
@@ -191,9 +191,9 @@ class DelayedFlusher:
         self._files = files
         self._process = process
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         loop = asyncio.get_running_loop()
-        flush = Flush(len(data) + len(whole), loop)
+        flush = FlushGroup(len(data) + len(whole), loop)
         for position, fd in enumerate([*data, *whole]):
             disk = self._files.disk_of(fd)
             seconds = self._process.random.uniform(0.0002, 0.004)
@@ -202,7 +202,7 @@ class DelayedFlusher:
             loop.call_later(seconds, self._end, flush, position, fd, position >= len(data))
         return flush
 
-    def _end(self, flush: Flush, position: int, fd: int, whole: bool) -> None:
+    def _end(self, flush: FlushGroup, position: int, fd: int, whole: bool) -> None:
         error = None
         try:
             if self._files.disk_of(fd) is None:

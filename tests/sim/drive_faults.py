@@ -15,7 +15,7 @@ from placement.ids import DriveId
 from placement.map_changes import MapRefused, add_drives, drain, remove, replace
 from placement.membership.records import DriveRecord
 from storage_node.formats.identity import read_identity
-from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_of
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_shard_key
 from storage_node.formats.shard import FOOTER_SIZE_BYTES
 from storage_node.index.index import decode_entry
 from tests.sim.disks import Looking
@@ -80,7 +80,7 @@ class DriveFaults:
         self._random.shuffle(drives)
         for drive in drives[:3]:
             for key, data in self._random.sample(all_entries(drive), k=len(all_entries(drive))):
-                shard, entry = shard_of(key), decode_entry(data)
+                shard, entry = parse_shard_key(key), decode_entry(data)
                 ref = used.get(shard.blob)
                 if ref is None or not entry.length or len(held.get(shard.blob, {})) <= ref.k:
                     continue

@@ -148,7 +148,7 @@ class World:
             flusher=InlineFlusher(self.files),
             offload=self.offload,
             boot_id=f"boot{self.boot}",
-            tended=False,
+            runs_maintenance=False,
             cpu_pressure=no_cpu_pressure,
         )
         for _ in range(3):
@@ -164,9 +164,9 @@ class World:
         """The process ends without a word."""
         self.node._committer._task.cancel()
         await asyncio.sleep(0)
-        for drive in list(self.node._care.drives.values()):
+        for drive in list(self.node._supervisor.drives.values()):
             drive.index.abandon()
-        for place in self.node._care._places:
+        for place in self.node._supervisor._drive_slots:
             if place.drive is not None:
                 place.drive.index.abandon()
 
@@ -231,7 +231,7 @@ class World:
     async def decay(self) -> None:
         """A bit of some record flips; its shard is lost, and no other."""
         assert self.expected is not None
-        drive = self.node._care.drives.get(self.expected)
+        drive = self.node._supervisor.drives.get(self.expected)
         shard = self.random.choice(sorted(self.kept or [None], key=repr))
         if drive is None or shard is None:
             return
@@ -268,19 +268,19 @@ class World:
             raise Loss("an empty folder was taken for the drive")
 
     async def write_back(self) -> None:
-        for drive in list(self.node._care.drives.values()):
+        for drive in list(self.node._supervisor.drives.values()):
             await drive.write_back()
 
     async def tend(self) -> None:
         await self.write_back()
         self.clock.now += 1
-        await self.node.tend()
+        await self.node.run_maintenance()
 
     async def check(self, *, deletes_hold: bool) -> None:
         """Everything acknowledged reads back, and is what it was."""
         assert self.expected is not None
         (report,) = self.node.reports()
-        if self.expected not in self.node._care.drives:
+        if self.expected not in self.node._supervisor.drives:
             raise Loss(f"the drive did not come back: {report.reason}")
         for shard, body in self.kept.items():
             (info,) = await self.node.stat([(self.expected, shard)], verify=True)

@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from storage_node.io.flush import Flush
+from storage_node.io.flush import FlushGroup
 from storage_node.io.offload import InlineOffload
 from tests.sim.disk import SimFiles
 from tests.sim.loop import Process
@@ -99,7 +99,7 @@ class StrandOffload(InlineOffload):
         chance = self._process.random
         name = work.__qualname__
         is_rebuild = "._rebuild." in name
-        if chance.random() < (0.2 if is_rebuild else 0.5) or "_open_place" in name:
+        if chance.random() < (0.2 if is_rebuild else 0.5) or "_open_slot" in name:
             return super().__call__(work)
         if is_rebuild:
             share, seconds = 0.1, 0.5
@@ -145,16 +145,16 @@ class LateFlusher:
         self._files = files
         self._process = process
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         """See Flusher."""
         loop, chance = asyncio.get_running_loop(), self._process.random
-        flush = Flush(len(data) + len(whole), loop)
+        flush = FlushGroup(len(data) + len(whole), loop)
         for position, fd in enumerate([*data, *whole]):
             seconds = chance.choice((0.0, 0.001, 0.01, 0.1)) * chance.random()
             loop.call_later(seconds, self._end, flush, position, fd, position >= len(data))
         return flush
 
-    def _end(self, flush: Flush, position: int, fd: int, whole: bool) -> None:
+    def _end(self, flush: FlushGroup, position: int, fd: int, whole: bool) -> None:
         error = None
         try:
             (self._files.fsync if whole else self._files.fdatasync)(fd)

@@ -28,7 +28,7 @@ from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.committer import NodeBusy
 from storage_node.drive.drive import Drive
 from storage_node.formats.layout import file_path, parse_file_name
-from storage_node.formats.segment_record import shard_key, shard_of
+from storage_node.formats.segment_record import parse_shard_key, shard_key
 from storage_node.index.index import decode_entry
 from storage_node.interface import (
     CommitShard,
@@ -127,7 +127,7 @@ class LateLife:
         drive = self.drive
         if drive is None or drive.recovering:
             self._forget_deleted_files()
-        for place in self.node._care._places:
+        for place in self.node._supervisor._drive_slots:
             if place.drive is not None:
                 place.drive.index.abandon()
         self._forget_running()
@@ -177,7 +177,7 @@ class LateLife:
     @property
     def drive(self) -> Drive | None:
         assert self.expected is not None
-        return self.node._care.drives.get(self.expected)
+        return self.node._supervisor.drives.get(self.expected)
 
     # -- what clients and keepers do -------------------------------------------------------------
 
@@ -402,7 +402,9 @@ class LateLife:
         assert drive is not None
         errors = self.node.reports()[0].errors
         if errors and not self.faulty:
-            self.wrong(f"the drive failed: {self.node._care._places[0].reason} {drive.reason}")
+            self.wrong(
+                f"the drive failed: {self.node._supervisor._drive_slots[0].reason} {drive.reason}"
+            )
         for known in self.known:
             (info,) = await self.node.stat([(self.expected, known.shard)], verify=True)
             (got,) = await self.node.get([GetShard(self.expected, known.shard, 0, 1 << 20)])
@@ -424,8 +426,12 @@ class LateLife:
     async def _named(self, drive: Drive) -> set[str]:
         """The files of which the index knows."""
         await drive.write_back()
-        rows = drive.index.after(b"", 1 << 20)
-        return {file_path(ROOT, shard_of(k)) for k, data in rows if not decode_entry(data).segment}
+        rows = drive.index.list_after(b"", 1 << 20)
+        return {
+            file_path(ROOT, parse_shard_key(k))
+            for k, data in rows
+            if not decode_entry(data).segment
+        }
 
     def _there(self) -> set[str]:
         folders = self.files.listdir(f"{ROOT}/files")

@@ -23,7 +23,7 @@ from placement.ids import BlobId, DriveId, Slot
 from placement.metastore.commit_log import CargoLost, Place
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn, TxnResult
 from placement.metastore.sqlite.draft import MetadataDraft
-from placement.metastore.sqlite.log_use import Position
+from placement.metastore.sqlite.log_state import LogPosition
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock
 from placement.runtime.cpu_pressure import no_cpu_pressure
@@ -140,20 +140,20 @@ class World:
 
     # -- starting and ending ----------------------------------------------------------------------
 
-    def _read(self, since: Position) -> log_recovery.DrivesLog:
+    def _read(self, since: LogPosition) -> log_recovery.LogTail:
         here = [root for root in ROOTS if root not in self.files.away]
         return log_recovery.read_log(self.files, ROOTS, here, SECRET, since)
 
     def _recover(self) -> None:
         """As `serve` does before it opens its metadata."""
 
-        def demand(found: log_recovery.DrivesLog) -> None:
-            if found.lacks_too_many:
+        def demand(found: log_recovery.LogTail) -> None:
+            if found.drives_needed:
                 raise _Refused
 
         def is_begun() -> bool:
             here = [root for root in ROOTS if root not in self.files.away]
-            return log_recovery.incarnation_of_log(self.files, here, SECRET) > 0
+            return log_recovery.read_log_incarnation(self.files, here, SECRET) > 0
 
         if self.boot == 0:
             return
@@ -162,7 +162,7 @@ class World:
                 log_recovery.bring_up_to_date(str(self.path), self._read, demand, is_begun) is None
             ):
                 return
-        since = Position(0, Place(1, 0))
+        since = LogPosition(0, Place(1, 0))
         draft = MetadataDraft(str(self.path), CLUSTER)
         found = self._read(since)
         demand(found)
@@ -201,7 +201,7 @@ class World:
             flusher=InlineFlusher(self.files),
             offload=InlineOffload(),
             boot_id=f"boot{self.boot}",
-            tended=False,
+            runs_maintenance=False,
             cpu_pressure=no_cpu_pressure,
             keeps_log=True,
         )
@@ -210,7 +210,7 @@ class World:
         for number, report in enumerate(self.node.reports()):
             if any(report.drive):
                 self.ids[number] = report.drive
-        self.unsure = self.owner.unsure_blobs()
+        self.unsure = self.owner.unconfirmed_blobs()
         log = MetadataLog(self.node, SECRET, COPIES, DRIVES)
         if first is not None:
             await self.owner.txn(first)
@@ -236,7 +236,7 @@ class World:
         os.close(self.owner._lock)
         self.node._committer._task.cancel()
         await asyncio.sleep(0)
-        for place in self.node._care._places:
+        for place in self.node._supervisor._drive_slots:
             if place.drive is not None:
                 place.drive.index.abandon()
         self.put_back(left, cut=False)
@@ -411,7 +411,7 @@ class World:
                 self.files.away = set()
                 self.clock.now += 100
                 for _ in range(3):
-                    await self.node.tend()
+                    await self.node.run_maintenance()
                 await self.work()
                 if not self.owner._is_behind:
                     self.lacking = set()

@@ -157,7 +157,7 @@ class NodeLife:
         self._dead = True
         self.process.kill()
         if self.node is not None:
-            for place in self.node._care._places:
+            for place in self.node._supervisor._drive_slots:
                 if place.drive is not None:
                     place.drive.index.abandon()
         for disk in self.files.disks.values():

@@ -11,7 +11,7 @@ from typing import Any
 
 import ops.keeper.gc.garbage
 import ops.keeper.gc.write_windows
-from storage_node.formats.identity import DriveRefused
+from storage_node.formats.identity import DriveRejected
 from tests.sim.buckets import check_all_versions
 from tests.sim.drive_life import Loss, live
 from tests.sim.health import HealthWatch
@@ -127,7 +127,7 @@ def run_drive_seed(seed: int, broken: Callable[[], None] | None = None) -> Verdi
         error = ""
         try:
             live(Path(folder) / "drive", seed)
-        except (Loss, AssertionError, DriveRefused) as caught:
+        except (Loss, AssertionError, DriveRejected) as caught:
             error = str(caught) or repr(caught)
         return Verdict(seed=seed, operations=0, faults=0, seconds=0.0, digest="", error=error)
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from storage_node.drive.committer import Part
-from storage_node.formats.identity import DriveRefused
-from storage_node.formats.layout import file_folder, file_path
+from storage_node.drive.committer import PendingRecord
+from storage_node.formats.identity import DriveRejected
+from storage_node.formats.layout import file_directory, file_path
 from storage_node.formats.segment_record import RecordKind, shard_key
 from storage_node.interface import DriveCondition, GetShard, Outcome, PutShard, ShardInfo
 from tests.sim.drive_life import Loss, World, envelope_of, live, lose_indexes
@@ -88,7 +88,7 @@ def test_taking_out_any_one_flush_loses_something(tmp_path: Path, label: str) ->
     for seed in [*range(first, 80), *range(first)]:
         try:
             live(tmp_path / f"sqlite{seed}", seed, skipped=label, troubled=seed % 2 == 1)
-        except (Loss, DriveRefused):
+        except (Loss, DriveRejected):
             return
     pytest.fail(f"the flush {label!r} is not needed, or the simulation is too mild")
 
@@ -147,12 +147,12 @@ def test_a_drive_that_errs_fails_its_part_and_is_taken_back_later(
         before = dict(world.kept)
         await world.put()
         assert world.kept == before
-        await world.node.tend()
+        await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.FAILED
         world.files.fault = lambda happening, path: None
         for _ in range(8):
             world.clock.now += 1
-            await world.node.tend()
+            await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.UP
         await world.put()
         assert len(world.kept) > len(before)
@@ -178,7 +178,7 @@ def test_a_full_drive_refuses_puts_and_takes_them_again_when_there_is_space(tmp_
         world.files.fault = fault
         assert await put_shards(world.node, [put], [body]) == (Outcome.DRIVE_FULL,)
         world.files.free_bytes = 0
-        await world.node.tend()
+        await world.node.run_maintenance()
         assert world.node.reports()[0].condition is DriveCondition.FULL
         world.files.fault = lambda happening, path: None
         assert await put_shards(world.node, [put], [body]) == (Outcome.DRIVE_FULL,)
@@ -186,7 +186,7 @@ def test_a_full_drive_refuses_puts_and_takes_them_again_when_there_is_space(tmp_
         del world.kept[victim]
         assert await world.node.delete([(world.expected, victim)]) == (Outcome.DONE,)
         world.files.free_bytes = 1 << 40
-        await world.node.tend()
+        await world.node.run_maintenance()
         assert await put_shards(world.node, [put], [body]) == (Outcome.STORED,)
         await world.check(deletes_hold=True)
         await world.node.close()
@@ -251,7 +251,7 @@ def test_a_decayed_file_that_a_power_cut_brings_back_is_not_taken_for_the_shard(
         damaged = () if repaired else ((world.expected, shard),)
         assert await world.node.damaged(9) == damaged
         await world.tend()
-        assert not world.files.listdir(file_folder("/drive1", shard))
+        assert not world.files.listdir(file_directory("/drive1", shard))
         assert repaired <= (not world.files.listdir("/drive1/quarantine"))
         await world.node.close()
 
@@ -269,7 +269,7 @@ def test_a_shard_whose_header_had_decayed_when_its_segment_was_compacted_fails_n
         for _ in range(60):
             await world.put()
         assert world.expected is not None
-        drive = world.node._care.drives[world.expected]
+        drive = world.node._supervisor.drives[world.expected]
         entries = {shard: drive.find(shard_key(shard.blob, shard.index)) for shard in world.kept}
         decayed, entry = next(
             (s, e) for s, e in entries.items() if e is not None and e.segment == 1
@@ -288,7 +288,7 @@ def test_a_shard_whose_header_had_decayed_when_its_segment_was_compacted_fails_n
         else:
             await world.node.report_damage(world.expected, decayed)
         await world.tend()
-        assert world.node._care.drives[world.expected] is drive
+        assert world.node._supervisor.drives[world.expected] is drive
         assert not drive.failed
         await world.check(deletes_hold=True)
         await world.node.close()
@@ -323,7 +323,7 @@ def test_a_file_in_the_place_of_which_a_segment_holds_the_shard_goes_whenever_th
         await world.open()
         await world.check(deletes_hold=True)
         await world.tend()
-        assert not world.files.listdir(file_folder("/drive1", shard))
+        assert not world.files.listdir(file_directory("/drive1", shard))
         assert not world.files.listdir("/drive1/quarantine")
         await world.node.close()
 
@@ -400,7 +400,7 @@ def test_a_delete_while_a_file_gets_its_name_leaves_no_file(tmp_path: Path) -> N
         await world.store_file(*large)
         submit, deleting = world.node._committer.submit, []
 
-        def with_a_delete(parts: Sequence[Part]) -> None:
+        def with_a_delete(parts: Sequence[PendingRecord]) -> None:
             submit(parts)
             if parts[0].kind == RecordKind.FILE:
                 deleting.append(asyncio.ensure_future(delete))
@@ -413,7 +413,7 @@ def test_a_delete_while_a_file_gets_its_name_leaves_no_file(tmp_path: Path) -> N
         await world.tend()
         await world.tend()
         assert await world.node.stat([(world.expected, shard)]) == (Outcome.MISSING,)
-        assert not world.files.listdir(file_folder("/drive1", shard))
+        assert not world.files.listdir(file_directory("/drive1", shard))
         await world.node.close()
 
     asyncio.run(scene())
@@ -443,9 +443,9 @@ def test_a_shard_that_is_deleted_while_it_is_compacted_does_not_come_back(
         await world.put_all([world.make(5000)])
         ((shard, _),) = world.kept.items()
         await fill_and_empty(world, 10)
-        submit, held = world.node._committer.submit, list[Part]()
+        submit, held = world.node._committer.submit, list[PendingRecord]()
 
-        def after_the_copy(parts: Sequence[Part]) -> None:
+        def after_the_copy(parts: Sequence[PendingRecord]) -> None:
             if parts[0].kind == RecordKind.TOMBSTONE and parts[0].expected is None:
                 held.extend(parts)
             else:
@@ -543,7 +543,7 @@ def test_a_complaint_follows_a_shard_that_is_moved_by_compaction(tmp_path: Path)
         world = World(tmp_path, 5)
         await world.open()
         assert world.expected is not None
-        drive = world.node._care.drives[world.expected]
+        drive = world.node._supervisor.drives[world.expected]
         await world.put_all([world.make(5000)])
         (shard,) = world.kept
         entry = drive.find(shard_key(shard.blob, shard.index))
@@ -576,7 +576,7 @@ def test_a_deleted_file_goes_though_its_shard_is_in_a_segment_when_the_process_d
         await world.die()
         await world.open()
         await world.check(deletes_hold=False)
-        assert not world.files.listdir(file_folder("/drive1", shard))
+        assert not world.files.listdir(file_directory("/drive1", shard))
         await world.node.close()
 
     asyncio.run(scene())
@@ -603,7 +603,7 @@ def test_a_power_cut_after_a_stop_brings_no_file_back(tmp_path: Path, decayed: b
         world.files.crash()
         world.boot += 1
         await world.open()
-        assert not world.files.listdir(file_folder("/drive1", shard))
+        assert not world.files.listdir(file_directory("/drive1", shard))
         assert not world.files.listdir("/drive1/quarantine")
         await world.node.close()
 

@@ -52,7 +52,7 @@ async def is_up(world: World) -> bool:
 async def fill(world: World, segments: int) -> None:
     while len(world.files.listdir("/drive1/segments")) < segments:
         await world.put()
-    (drive,) = world.node._care.drives.values()
+    (drive,) = world.node._supervisor.drives.values()
     await drive.write_back(durably=True)
 
 

@@ -12,7 +12,7 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import LogRecord
 from placement.metastore.interface import KeyValue, Put, Txn
 from placement.metastore.sqlite import store as sqlite
-from placement.metastore.sqlite.log_use import LogUse
+from placement.metastore.sqlite.log_state import LogState
 from storage_node.drive.committer import Committer
 from storage_node.metadata_log import log as metadata_log
 from storage_node.metadata_log import recovery as log_recovery
@@ -164,7 +164,7 @@ def terms_mean_nothing(patch: Patch) -> None:
 
 def blobs_are_not_looked_for(patch: Patch) -> None:
     """The last batch counts without its shards."""
-    patch.setattr(log_recovery.DrivesLog, "_is_whole", lambda self, record: True)
+    patch.setattr(log_recovery.LogTail, "_is_whole", lambda self, record: True)
 
 
 def nothing_is_taken_back(patch: Patch) -> None:
@@ -174,16 +174,18 @@ def nothing_is_taken_back(patch: Patch) -> None:
 
 def one_copy(patch: Patch) -> None:
     """A record counts once a single drive has it."""
-    parts = metadata_log._Append._log_parts
+    parts = metadata_log._LogAppend._make_log_records
     patch.setattr(
-        metadata_log._Append, "_log_parts", lambda self, drives: parts(self, list(drives)[:1])
+        metadata_log._LogAppend,
+        "_make_log_records",
+        lambda self, drives: parts(self, list(drives)[:1]),
     )
-    patch.setattr(metadata_log._Append, "_ended", lambda self: self._done(True))
+    patch.setattr(metadata_log._LogAppend, "_finish_or_retry", lambda self: self._done(True))
 
 
 def kept_records_are_forgotten(patch: Patch) -> None:
     """What too few drives took they never get."""
-    patch.setattr(LogUse, "keep", lambda self, record: None)
+    patch.setattr(LogState, "add_to_backlog", lambda self, record: None)
 
 
 RULES: dict[Callable[[Patch], None], int] = {

@@ -21,7 +21,7 @@ from placement.metastore.interface import Range, prefix_end
 from placement.metastore.memory import MemoryMetastore
 from placement.metastore.transactions import EVERYTHING_AFTER
 from storage_node.drive.shard_verification import verify_shard
-from storage_node.formats.segment_record import shard_of
+from storage_node.formats.segment_record import parse_shard_key
 from storage_node.index.index import decode_entry
 from tests.sim.disks import Looking
 from tests.sim.ledger import refs_in
@@ -54,7 +54,7 @@ def held_shards(world: "World") -> Held:
             continue
         for drive in life.node._drives.values():
             for key, entry in all_entries(drive):
-                shard = shard_of(key)
+                shard = parse_shard_key(key)
                 good = False
                 with Looking(), suppress(FileNotFoundError):  # it is just being stored, or removed
                     good = verify_shard(drive, shard, decode_entry(entry))

@@ -285,7 +285,7 @@ def prepare(world: World) -> None:
     ops.keeper.gc.garbage.GRACE_SECONDS = world.tilt.garbage_seconds
     ops.keeper.gc.orphan_rules.RETENTION_HOURS = 0.0  # the hardest case for slow commits
     storage_node.drive.supervisor.WRITE_BACK_TICK_SECONDS = TICK_SECONDS
-    storage_node.drive.supervisor.TEND_TICKS = 2
+    storage_node.drive.supervisor.MAINTENANCE_TICKS = 2
     root = logging.getLogger()
     root.handlers[:] = [_Complaints(world)]
     root.setLevel(logging.ERROR)

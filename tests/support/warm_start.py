@@ -29,7 +29,7 @@ LOADED_LATE = (
     "ops.machine.etcd.runner",
     "ops.machine.etcd.maintenance",
     "placement.balance_tuning",
-    "placement.metastore.sqlite.log",
+    "placement.metastore.sqlite.wal_repair",
     "pydantic.v1",
     "uvicorn.lifespan.off",
     "uvicorn.protocols.http.auto",

@@ -60,7 +60,7 @@ from ops.store.clients import Clients
 from ops.store.empty_directories import EmptyDirectories
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.metastore.sqlite.damage import FORMER
+from placement.metastore.sqlite.damage import REPLACED_SUFFIX
 from placement.rpc.client import RpcClient
 from storage_node.interface import LOST, DriveReport
 
@@ -211,7 +211,7 @@ class AdminBackend:
         told = self._duties.headway()
         told["scrub"] |= self._duties.scrub.told()
         told["snapshot"] |= self._duties.snapshot_told()
-        former = f"{self._settings.directory}/metadata/metadata.sqlite{FORMER}"
+        former = f"{self._settings.directory}/metadata/metadata.sqlite{REPLACED_SUFFIX}"
         with contextlib.suppress(OSError):
             # It was renamed then.
             told["repair"]["former_metadata"] = {

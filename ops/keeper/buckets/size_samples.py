@@ -12,7 +12,7 @@ from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
 from placement.metastore.pages import all_under
 from placement.runtime.clock import Clock
-from storage_node.interface import LOST, NodePort
+from storage_node.interface import LOST, NodeInterface
 
 BUCKETS_A_TXN: Final = 50
 PAGE_KEYS: Final = 500
@@ -24,7 +24,7 @@ class SizeSamples:
     def __init__(
         self,
         metadata: Metadata,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         clock: Clock,
         placed: Callable[[], frozenset[DriveId]],
     ) -> None:

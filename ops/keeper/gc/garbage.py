@@ -33,7 +33,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import pages_under
 from placement.runtime.clock import Clock
-from storage_node.interface import NodePort, ShardId
+from storage_node.interface import NodeInterface, ShardId
 
 GRACE_SECONDS = 30.0
 """Longer than a gateway takes from reading a record to having its shards open."""
@@ -62,7 +62,11 @@ class Garbage:
     """The duty. `pending` counts entries whose shards may still be there."""
 
     def __init__(
-        self, metastore: Metastore, objects: Objects, nodes: Mapping[str, NodePort], clock: Clock
+        self,
+        metastore: Metastore,
+        objects: Objects,
+        nodes: Mapping[str, NodeInterface],
+        clock: Clock,
     ) -> None:
         self._metastore = metastore
         self._objects = objects
@@ -249,7 +253,7 @@ class Garbage:
             self.waiting.dropped()
 
 
-async def delete_blobs(nodes: Mapping[str, NodePort], refs: list[BlobRef]) -> int:
+async def delete_blobs(nodes: Mapping[str, NodeInterface], refs: list[BlobRef]) -> int:
     """Delete every shard of these blobs on every node; how many there were."""
     deleted = 0
     blobs = [BlobId(ref.blob) for ref in refs]

@@ -10,7 +10,7 @@ from ops.keeper.repair.shard_rebuild import Destination, NotRebuilt, Source, reb
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from storage_node.formats.shard import encode_envelope
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 
 log = logging.getLogger("ostraka.keeper.sweep")
 
@@ -22,7 +22,7 @@ def leaving_drives(view: View) -> frozenset[DriveId]:
 
 
 async def move_off_leaving_drives(
-    orphan: BlobEnvelopes, view: View, nodes: Mapping[str, NodePort]
+    orphan: BlobEnvelopes, view: View, nodes: Mapping[str, NodeInterface]
 ) -> None:
     """Copy an orphan's shards from leaving drives to other drives, then delete the originals.
 

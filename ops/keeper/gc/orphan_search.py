@@ -24,7 +24,7 @@ from placement.ids import BlobId
 from placement.metastore.interface import KeyValue, Metastore
 from placement.runtime.clock import Clock
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
-from storage_node.interface import NodePort, ShardInfo
+from storage_node.interface import NodeInterface, ShardInfo
 
 KEYS_PER_READ = 120
 
@@ -54,7 +54,7 @@ class OrphanSearch:
     def __init__(
         self,
         metastore: Metastore,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         clock: Clock,
         objects: Objects | None,
     ) -> None:
@@ -70,7 +70,7 @@ class OrphanSearch:
         self.disputed: list[str] = []
         """Blobs whose shards name different owners, with no majority."""
 
-    async def suspects(self, node: NodePort, page: Iterable[ShardInfo]) -> list[Suspect]:
+    async def suspects(self, node: NodeInterface, page: Iterable[ShardInfo]) -> list[Suspect]:
         """Return the shards that their owner's record does not name, and report damaged ones."""
         mislabeled: list[Suspect] = []
         candidates: dict[ShardEnvelope, ShardInfo] = {}

@@ -32,7 +32,7 @@ from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
-from storage_node.interface import LOST, DriveReport, NodePort, ShardId
+from storage_node.interface import LOST, DriveReport, NodeInterface, ShardId
 
 GRACE_SECONDS = 30.0
 """Shards younger than this are ignored, because their commit may still arrive."""
@@ -106,7 +106,7 @@ class Sweep:
     def __init__(
         self,
         metastore: Metastore,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         view: Callable[[], View],
         clock: Clock,
         objects: Objects | None = None,
@@ -165,7 +165,7 @@ class Sweep:
         self.progress.left = 0
         self._ended_at = self._clock.monotonic()
 
-    async def _drives(self) -> list[tuple[NodePort, DriveReport]]:
+    async def _drives(self) -> list[tuple[NodeInterface, DriveReport]]:
         return [
             (node, report)
             for node in list(self._nodes.values())
@@ -173,7 +173,7 @@ class Sweep:
             if report.condition not in LOST
         ]
 
-    async def _scan_drive(self, scan: _Scan, node: NodePort, report: DriveReport) -> None:
+    async def _scan_drive(self, scan: _Scan, node: NodeInterface, report: DriveReport) -> None:
         after: ShardId | None = None
         is_low, is_leaving = is_low_on_space(report), report.drive in leaving_drives(self._view())
         while not scan.must_halt and (page := await node.list(report.drive, after, PAGE_SHARDS)):

@@ -15,7 +15,7 @@ from ops.keeper.blob_usage import ref_of
 from ops.keeper.repair.shard_rebuild import Destination, Source, rebuild_shard
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_envelope
-from storage_node.interface import NodePort, Outcome, ShardId, ShardInfo
+from storage_node.interface import NodeInterface, Outcome, ShardId, ShardInfo
 
 log = logging.getLogger("ostraka.keeper.envelopes")
 
@@ -24,7 +24,7 @@ log = logging.getLogger("ostraka.keeper.envelopes")
 class HeldShard:
     """A shard that was found, and its envelope."""
 
-    node: NodePort
+    node: NodeInterface
     drive: DriveId
     shard: ShardId
     envelope: ShardEnvelope
@@ -66,7 +66,7 @@ class BlobEnvelopes:
         return min((held.age_seconds for held in self.shards), default=0.0)
 
 
-async def envelopes_of(nodes: Mapping[str, NodePort], blob: BlobId) -> BlobEnvelopes:
+async def envelopes_of(nodes: Mapping[str, NodeInterface], blob: BlobId) -> BlobEnvelopes:
     """Ask every node for the blob's shards. Those whose envelope fails are reported to their node.
     Raises PeerUnavailable."""
     found: list[HeldShard] = []
@@ -85,14 +85,14 @@ async def envelopes_of(nodes: Mapping[str, NodePort], blob: BlobId) -> BlobEnvel
     return BlobEnvelopes(tuple(found), unread)
 
 
-async def held_shard(node: NodePort, drive: DriveId, shard: ShardId) -> HeldShard | None:
+async def held_shard(node: NodeInterface, drive: DriveId, shard: ShardId) -> HeldShard | None:
     """One shard with its envelope; None when that cannot be read. Raises PeerUnavailable."""
     (answer,) = await node.stat([(drive, shard)])
     return await _heard(node, drive, shard, answer)
 
 
 async def _heard(
-    node: NodePort, drive: DriveId, shard: ShardId, answer: ShardInfo | Outcome
+    node: NodeInterface, drive: DriveId, shard: ShardId, answer: ShardInfo | Outcome
 ) -> HeldShard | None:
     if answer is Outcome.MISSING or answer is Outcome.DRIVE_FAILED:
         return None

@@ -34,7 +34,7 @@ from placement.ids import BlobId
 from placement.metastore.interface import KeyValue, Metastore, Operation, Put, Txn, unchanged
 from placement.metastore.pages import pages_under
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
-from storage_node.interface import NodePort, ShardInfo
+from storage_node.interface import NodeInterface, ShardInfo
 
 MENDED_AT_ONCE = 100
 """What an inventory finds beyond these waits for the next."""
@@ -68,7 +68,7 @@ class DamagedRecords:
 
     metastore: Metastore
     objects: Objects
-    nodes: Mapping[str, NodePort]
+    nodes: Mapping[str, NodeInterface]
     count: int = 0
     left: tuple[str, ...] = ()
     mended: int = 0
@@ -184,7 +184,7 @@ class DamagedRecords:
         return None
 
 
-async def _envelope(node: NodePort, info: ShardInfo) -> ShardEnvelope | None:
+async def _envelope(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
     """What a shard tells, once its node has read and verified it."""
     (found,) = await node.stat([(info.drive, info.shard)], verify=True)
     if not isinstance(found, ShardInfo):

@@ -12,7 +12,7 @@ from placement.errors import MetastoreUnavailable
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.clock import Clock
-from storage_node.interface import LOST, NodePort
+from storage_node.interface import LOST, NodeInterface
 
 NAME = "sightings"
 KEY = PROGRESS + NAME.encode()
@@ -52,7 +52,7 @@ class DriveSightings:
     def __init__(
         self,
         metastore: Metastore,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         clock: Clock,
         *,
         placed: Callable[[], frozenset[str]],

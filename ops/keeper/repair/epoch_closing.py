@@ -28,7 +28,7 @@ from placement.ids import DriveId
 from placement.map_changes import MapRefused, close_epochs
 from placement.membership.records import DRIVES, DriveRecord, decode
 from placement.metastore.interface import Compare, Metastore, Range, prefix_end
-from storage_node.interface import LOST, DriveCondition, NodePort
+from storage_node.interface import LOST, DriveCondition, NodeInterface
 
 log = logging.getLogger("ostraka.keeper.moves")
 _TAKES_NOTHING = frozenset(
@@ -53,7 +53,7 @@ def registered_conditions(metastore: Metastore) -> Conditions:
     return read
 
 
-def reported_conditions(node: NodePort) -> Conditions:
+def reported_conditions(node: NodeInterface) -> Conditions:
     """On one machine: as its node reports them. Nobody puts drives out there after a while, so one that
     cannot be used is away until it is back, or another is in its place."""
 

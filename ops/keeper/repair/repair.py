@@ -41,7 +41,7 @@ from storage_node.formats.shard import ShardEnvelope, encode_envelope
 from storage_node.interface import (
     READABLE,
     SEGMENT_SHARD_SIZE_BYTES_MAX,
-    NodePort,
+    NodeInterface,
     ShardId,
     ShardInfo,
 )
@@ -143,7 +143,7 @@ class Repair:
         self,
         metastore: Metastore,
         objects: Objects,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         view: Callable[[], View],
         clock: Clock,
         *,
@@ -505,7 +505,7 @@ class Repair:
             raise NotRebuilt("no envelope of the blob can be relied on")
         return encode_envelope(msgspec.structs.replace(envelope, index=index))
 
-    async def _nodes_told(self) -> Mapping[str, NodePort]:
+    async def _nodes_told(self) -> Mapping[str, NodeInterface]:
         """The nodes there are now, once each knows of our term: no keeper of an earlier one deletes
         what we see or store there from then on. Raises PeerUnavailable."""
         nodes = dict(self._nodes)
@@ -538,7 +538,7 @@ class Repair:
             self.unrepairable.clear()
         return busy
 
-    async def _settle(self, node: NodePort, drive: DriveId, shard: ShardId) -> None:
+    async def _settle(self, node: NodeInterface, drive: DriveId, shard: ShardId) -> None:
         envelope = await self._describe(shard.blob)
         if envelope is None:
             self.unrepairable.discard(shard.blob)

@@ -34,7 +34,7 @@ from storage_node.interface import (
     READABLE,
     DriveCondition,
     GetShard,
-    NodePort,
+    NodeInterface,
     Outcome,
     ShardId,
     ShardInfo,
@@ -85,7 +85,7 @@ class Scrub:
     def __init__(
         self,
         metastore: Metastore,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         partitions: Callable[[], int],
         clock: Clock,
         randomness: Randomness,
@@ -196,10 +196,10 @@ class Scrub:
                 state = scrub_plan.drive_done(state, position.drive)
         return state
 
-    async def _drives(self) -> dict[DriveId, NodePort]:
+    async def _drives(self) -> dict[DriveId, NodeInterface]:
         """The drives that can be read; none while one of them does not know yet all that it holds, which
         would pass for verified. Also learns how much they hold, and so the rate."""
-        drives: dict[DriveId, NodePort] = {}
+        drives: dict[DriveId, NodeInterface] = {}
         used_bytes = 0
         for node in self._nodes.values():
             for report in await node.reports():
@@ -215,7 +215,7 @@ class Scrub:
         took = self._clock.monotonic() - began
         await self._clock.sleep(self._pace.rest_seconds(size_bytes, took, self._rate_bytes))
 
-    async def _verify(self, node: NodePort, call: Sequence[ShardInfo]) -> None:
+    async def _verify(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
         try:
             if call[0].length > IN_PLACE_SIZE_BYTES_MAX:
                 await self._verify_long(node, call[0])
@@ -230,14 +230,16 @@ class Scrub:
             log.warning("shard %s on a drive cannot be verified", _name(call[0].shard))
             self.progress.skipped += 1
 
-    async def _verify_in_place(self, node: NodePort, call: Sequence[ShardInfo]) -> None:
+    async def _verify_in_place(self, node: NodeInterface, call: Sequence[ShardInfo]) -> None:
         began = self._clock.monotonic()
         answers = await node.stat([(info.drive, info.shard) for info in call], verify=True)
         for info, answer in zip(call, answers, strict=True):
             await self._judge(node, info, answer)
         await self._rest(sum(info.length for info in call), began)
 
-    async def _judge(self, node: NodePort, info: ShardInfo, answer: ShardInfo | Outcome) -> None:
+    async def _judge(
+        self, node: NodeInterface, info: ShardInfo, answer: ShardInfo | Outcome
+    ) -> None:
         if answer is Outcome.DRIVE_FAILED:
             self.progress.skipped += 1  # repair, not the scrub, looks after a drive that fails
             return
@@ -252,7 +254,7 @@ class Scrub:
             log.warning("the scrub found shard %s damaged", _name(info.shard))
             await node.report_damage(info.drive, info.shard)
 
-    async def _verify_long(self, node: NodePort, info: ShardInfo) -> None:
+    async def _verify_long(self, node: NodeInterface, info: ShardInfo) -> None:
         """A shard of many stripes, a few at a time, with rests between."""
         try:
             geometry = geometry_of(ref_of(decode_envelope(info.envelope)))

@@ -13,7 +13,7 @@ from storage_node.interface import (
     Buffer,
     CommitShard,
     GetShard,
-    NodePort,
+    NodeInterface,
     Outcome,
     PutShard,
     ShardId,
@@ -32,7 +32,7 @@ class NotRebuilt(Exception):
 class Source:
     """Where a good shard of the blob lies."""
 
-    node: NodePort
+    node: NodeInterface
     drive: DriveId
     index: int
 
@@ -41,7 +41,7 @@ class Source:
 class Destination:
     """Where the missing shard goes."""
 
-    node: NodePort
+    node: NodeInterface
     drive: DriveId
     index: int
     envelope: bytes

@@ -22,7 +22,7 @@ from placement.ids import BlobId, DriveId
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
 from placement.metastore.pages import pages_under
 from placement.runtime.supervised_tasks import gather_all
-from storage_node.interface import Holder, NodePort
+from storage_node.interface import NodeInterface, ShardHolder
 
 PAGE_RECORDS = 500
 PAGE_REFERENCES = 100
@@ -259,7 +259,7 @@ async def blobs_of(record: Record, objects: Objects) -> list[BlobRef]:
             return []
 
 
-async def find(refs: Sequence[BlobRef], nodes: Mapping[str, NodePort]) -> list[Found]:
+async def find(refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface]) -> list[Found]:
     """Where the shards of these blobs are, on all drives of all nodes. Raises PeerUnavailable."""
     # In their order they lie beside each other in the indexes.
     unique = dict(sorted({ref.blob: ref for ref in refs}.items()))
@@ -269,15 +269,15 @@ async def find(refs: Sequence[BlobRef], nodes: Mapping[str, NodePort]) -> list[F
     return placed(tuple(unique.values()), dict(zip(names, answers, strict=True)))
 
 
-async def _holders(node: NodePort, wanted: Sequence[BlobId]) -> list[Sequence[Holder]]:
-    answer: list[Sequence[Holder]] = []
+async def _holders(node: NodeInterface, wanted: Sequence[BlobId]) -> list[Sequence[ShardHolder]]:
+    answer: list[Sequence[ShardHolder]] = []
     for start in range(0, len(wanted), BLOBS_PER_CALL):
         answer += await node.holders(wanted[start : start + BLOBS_PER_CALL])
     return answer
 
 
 def placed(
-    refs: Sequence[BlobRef], answers: Mapping[str, Sequence[Sequence[Holder]]]
+    refs: Sequence[BlobRef], answers: Mapping[str, Sequence[Sequence[ShardHolder]]]
 ) -> list[Found]:
     """What nodes told of the shards of these blobs, each of which is named once, put together."""
     places: list[dict[int, list[Holding]]] = [{} for _ in refs]

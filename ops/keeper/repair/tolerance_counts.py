@@ -14,7 +14,7 @@ from ops.keeper.repair.shard_scan import Found, blobs, find
 from placement.ids import DriveId
 from placement.metastore.interface import Metastore
 from placement.runtime.clock import Clock
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 
 SETS_MAX = 1 << 16
 """Distinct sets of drives that are counted apart: a store has about as many as partitions, times the
@@ -140,7 +140,7 @@ class ToleranceCounts:
         self,
         metastore: Metastore,
         objects: Objects,
-        nodes: Mapping[str, NodePort],
+        nodes: Mapping[str, NodeInterface],
         waits: Callable[[], frozenset[DriveId]],
         clock: Clock,
     ) -> None:

@@ -14,9 +14,9 @@ from placement.metastore.interface import Metastore
 from placement.rpc.server import Request
 from storage_node.node import Node
 from storage_node.rpc import wire
-from storage_node.rpc.wire import Reader
+from storage_node.rpc.wire import MessageDecoder
 
-_read: Reader[tuple[bytes, bool]] = Reader(tuple[bytes, bool])
+_read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 
 
 def adoption_of(

@@ -22,7 +22,7 @@ from storage_node.drive.lock import in_use_message, is_in_use
 from storage_node.drive.supervisor import DriveConfig
 from storage_node.formats.identity import (
     DriveIdentity,
-    DriveRefused,
+    DriveRejected,
     IdentityDamaged,
     read_identity,
 )
@@ -109,7 +109,7 @@ async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveCo
     for path, probe in probes.items():
         try:
             identities[path] = await asyncio.to_thread(_identity_in, path, probe)
-        except DriveRefused as error:
+        except DriveRejected as error:
             raise Refused(str(error)) from error
         except _Unusable as error:
             # Most likely a mount that is not mounted, or a dead drive: no reason to keep the others back.

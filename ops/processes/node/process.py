@@ -41,12 +41,12 @@ from placement.runtime.supervised_tasks import end, supervised
 from placement.runtime.tls import server_context
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
-from storage_node.formats.identity import DriveRefused
+from storage_node.formats.identity import DriveRejected
 from storage_node.interface import LOST, DriveCondition, DriveReport
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
 from storage_node.rpc.server import serve_node
-from storage_node.rpc.wire import Verb
+from storage_node.rpc.wire import NodeVerb
 
 REPORT_SECONDS = 1.0
 FREE_SHARE = 0.02
@@ -119,7 +119,7 @@ async def _serve(
         node = await _open_node(drives, cluster, clock, randomness, successor.take_over)
         _refuse_twins(node.reports())
         adopting = adoption_of(node, metastore, name, cluster.cluster_id)
-        verbs = {**serve_node(node), Verb.ADOPT: adopting, Verb.STATS: stats_handler(node)}
+        verbs = {**serve_node(node), NodeVerb.ADOPT: adopting, NodeVerb.STATS: stats_handler(node)}
         server = RpcServer(verbs, name="node")
         node.yielding.calls = lambda: server.calls
         try:
@@ -277,11 +277,11 @@ async def _open_node(
     on_adopted: OnAdopted,
 ) -> Node:
     config = NodeConfig(
-        cluster.cluster_id, cluster.incarnation, drives, dispensable=len(drives) - 1
+        cluster.cluster_id, cluster.incarnation, drives, optional_drives=len(drives) - 1
     )
     try:
         return await Node.open(config, RealFiles(), clock, randomness, on_adopted=on_adopted)
-    except DriveRefused as error:
+    except DriveRejected as error:
         raise Refused(str(error)) from error
 
 

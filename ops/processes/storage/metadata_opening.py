@@ -43,15 +43,15 @@ from placement.membership.records import (
 from placement.membership.records import encode as encode_membership
 from placement.metastore.commit_log import Place
 from placement.metastore.interface import KeyValue
-from placement.metastore.sqlite.damage import FORMER, is_damage, is_damaged
-from placement.metastore.sqlite.draft import MetadataDraft, put_aside
-from placement.metastore.sqlite.log_use import Position
+from placement.metastore.sqlite.damage import REPLACED_SUFFIX, confirm_damage, is_corruption_error
+from placement.metastore.sqlite.draft import MetadataDraft, move_database
+from placement.metastore.sqlite.log_state import LogPosition
 from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SpaceReserve
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import Clock, Randomness
-from storage_node.drive.identification import mend_identity
-from storage_node.formats.identity import EMPTY_NAMES, DriveIdentity
-from storage_node.formats.metadata_mark import MetadataMark, newest_mark
+from storage_node.drive.identification import repair_identity
+from storage_node.formats.identity import ALLOWED_IN_EMPTY_DRIVE, DriveIdentity
+from storage_node.formats.metadata_mark import MetadataMark, read_newest_mark
 from storage_node.interface import LOST, READABLE, DriveReport
 from storage_node.io.files import RealFiles
 from storage_node.metadata_log.recovery import bring_up_to_date, fill_from_log
@@ -90,7 +90,7 @@ async def open_metadata(
         trouble = "is not that of the chosen drives"
     elif _is_gone(path) and identities(settings):
         trouble = "is gone"
-    elif await asyncio.to_thread(is_damaged, path):
+    elif await asyncio.to_thread(confirm_damage, path):
         trouble = "is damaged"
     elif (lacking := await asyncio.to_thread(_bring_log, settings, path)) is not None:
         trouble, older = "is older than the log on the drives", lacking
@@ -102,7 +102,7 @@ async def open_metadata(
             await opened.owner.close()
             trouble, older = "is older than the drives remember", behind
         except MetastoreUnavailable as error:
-            if not is_damage(error.__cause__):
+            if not is_corruption_error(error.__cause__):
                 raise Refused(str(error)) from error
             trouble = f"is damaged ({error})"
     await _write_anew(settings, survey, path, trouble, older)
@@ -117,7 +117,7 @@ def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
     """Apply what the log on the drives has beyond the file; how old that is when it is not possible. Raises
     Refused."""
 
-    def bring() -> Position | None:
+    def bring() -> LogPosition | None:
         return bring_up_to_date(
             path,
             lambda since: read_drives_log(settings, since),
@@ -130,7 +130,7 @@ def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
         try:
             worth = bring()
         except sqlite3.Error as error:
-            if is_damage(error):
+            if is_corruption_error(error):
                 raise
             log.warning("%s cannot be brought up to date: %s", path, error)
             reserve = SpaceReserve(path)
@@ -138,7 +138,7 @@ def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
             worth = bring()
             reserve.make(RESERVE_SIZE_BYTES)
     except sqlite3.Error as error:
-        if is_damage(error):
+        if is_corruption_error(error):
             log.warning("%s cannot be brought up to date: %s", path, error)
             return _Older()
         # As it is it would void what the drives alone have.
@@ -157,7 +157,9 @@ async def _open(
 ) -> tuple[Opened, _Older | None]:
     """What is there, and how old it is if the drives may know better. Raises Refused,
     MetastoreUnavailable."""
-    owner = SqliteOwner(path, clock, cluster_id=settings.cluster_id, tell=tell_supervisor(settings))
+    owner = SqliteOwner(
+        path, clock, cluster_id=settings.cluster_id, report_progress=tell_supervisor(settings)
+    )
     owner.is_starting = True
     try:
         with contextlib.suppress(TimeoutError):  # many keys are looked at later, beside clients
@@ -171,13 +173,15 @@ async def _open(
             raise Refused("the metadata belongs to another store")
         (current,) = await owner.get_many([keys.MAP_CURRENT])
         readable = [drive.path for drive in settings.drives if not drive.is_withheld]
-        remembered = newest_mark(RealFiles(), readable, settings.cluster_id)
+        remembered = read_newest_mark(RealFiles(), readable, settings.cluster_id)
         if remembered is not None and remembered.incarnation > record.incarnation:
             return Opened(owner, record.incarnation, None), _Older(
                 record.incarnation, owner.revision
             )
         if current is not None:
-            await hold_if_older(owner, remembered, is_cut=owner.is_cut and not owner.keeps_log)
+            await hold_if_older(
+                owner, remembered, is_cut=owner.has_lost_commits and not owner.keeps_log
+            )
         now = await present(owner)
         assert now is not None
         held = now.rebuilt
@@ -215,8 +219,8 @@ async def _write_anew(
     drives = identities(settings)
     for root, identity in drives:
         with contextlib.suppress(OSError):  # no map tells their places yet, as opening them needs
-            mend_identity(RealFiles(), root, identity)
-    remembered = newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
+            repair_identity(RealFiles(), root, identity)
+    remembered = read_newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
     # Drives that an operator takes over may hold shards that the chosen drives need to read their own copy.
     taken_over = [replace(d, is_withheld=False) for d in survey.rejected if survey.is_chosen]
     others = identities(replace(settings, drives=taken_over))
@@ -235,11 +239,11 @@ async def _write_anew(
                 tell(f"the metadata stays as it is: {error}")
                 return
             if never_used(settings.drives, reports):
-                put_aside(path, path + FORMER)  # a first start that did not get far
+                move_database(path, path + REPLACED_SUFFIX)  # a first start that did not get far
                 return
             raise Refused(f"the metadata {trouble}, and {error}") from error
         end = newest.plan.end
-        since = Position(end.last_revision, Place(end.incarnation, 0))
+        since = LogPosition(end.last_revision, Place(end.incarnation, 0))
         draft = MetadataDraft(path, settings.cluster_id)
         try:
             copied = await fill_draft(draft, newest, nodes, settings.cluster_key, tell)
@@ -259,7 +263,7 @@ async def _write_anew(
             if (needed := len(away) - copied.map.scheme.m) > 0:
                 refuse_without(settings, away, needed, "the newest metadata may be on them alone")
             if await _continue(settings, draft, since, remembered):
-                draft.finish(path + FORMER)
+                draft.finish(path + REPLACED_SUFFIX)
                 return
             if end.incarnation <= older.incarnation and end.last_revision <= older.revision:
                 draft.drop()
@@ -280,7 +284,7 @@ async def _write_anew(
             draft.apply(
                 [(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision
             )
-            draft.finish(path + FORMER)
+            draft.finish(path + REPLACED_SUFFIX)
         except (Unreadable, RecordError, MetastoreUnavailable) as error:
             draft.drop()
             raise Refused(f"the metadata {trouble}, and cannot be written anew: {error}") from error
@@ -301,7 +305,7 @@ def never_used(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport])
             names = set(os.listdir(drive.path))
         except OSError:
             return False
-        if not drive.may_adopt or names - EMPTY_NAMES:
+        if not drive.may_adopt or names - ALLOWED_IN_EMPTY_DRIVE:
             return False
     return True
 
@@ -315,8 +319,8 @@ async def _write_from_log(
     """The same of a young store, of which there is no copy yet: its log tells all, from the beginning."""
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
-    if await _continue(settings, draft, Position(0, Place(incarnation, 0)), remembered):
-        draft.finish(path + FORMER)
+    if await _continue(settings, draft, LogPosition(0, Place(incarnation, 0)), remembered):
+        draft.finish(path + REPLACED_SUFFIX)
         return True
     draft.drop()
     return False
@@ -330,7 +334,7 @@ def _is_wanted(kv: KeyValue) -> bool:
 async def _continue(
     settings: ProcessSettings,
     draft: MetadataDraft,
-    since: Position,
+    since: LogPosition,
     remembered: MetadataMark | None,
 ) -> bool:
     """Whether the log leads from the end of the copy to the newest change: then nothing is missing."""

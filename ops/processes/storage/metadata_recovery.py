@@ -22,23 +22,27 @@ from placement.ids import Epoch, Slot
 from placement.membership.records import CLUSTER, ClusterRecord, MembershipRefused
 from placement.membership.records import decode as decode_membership
 from placement.metastore.interface import Metastore
-from placement.metastore.sqlite.log_use import Position
-from placement.metastore.sqlite.rows import read_names
+from placement.metastore.sqlite.log_state import LogPosition
+from placement.metastore.sqlite.rows import load_schema
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.drive.identification import identity_told
+from storage_node.drive.identification import infer_identity
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.identity import (
     DriveIdentity,
-    DriveRefused,
+    DriveRejected,
     IdentityDamaged,
     read_identity,
 )
-from storage_node.formats.metadata_mark import MetadataMark, MetadataMemory, roots_of
-from storage_node.interface import NodePort
+from storage_node.formats.metadata_mark import (
+    MetadataMark,
+    MetadataMarkWriter,
+    usable_drives_by_path,
+)
+from storage_node.interface import NodeInterface
 from storage_node.io.files import RealFiles
-from storage_node.metadata_log.log import secret_of
-from storage_node.metadata_log.recovery import DrivesLog, incarnation_of_log, read_log
+from storage_node.metadata_log.log import derive_log_secret
+from storage_node.metadata_log.recovery import LogTail, read_log, read_log_incarnation
 from storage_node.node import Node
 
 REMEMBER_SECONDS = 1.0
@@ -58,7 +62,7 @@ async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealF
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
 
     @asynccontextmanager
-    async def nodes() -> AsyncIterator[Mapping[str, NodePort]]:
+    async def nodes() -> AsyncIterator[Mapping[str, NodeInterface]]:
         async with node_of(settings, drives, files) as (_, clients):
             yield clients
 
@@ -107,14 +111,14 @@ def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
             except IdentityDamaged:
                 identity = None
             if identity is None:
-                identity = identity_told(
+                identity = infer_identity(
                     files,
                     drive.path,
                     settings.cluster_id,
                     Slot(drive.slot),
-                    is_made_here=drive.may_adopt,
+                    is_managed=drive.may_adopt,
                 )
-        except (DriveRefused, OSError):
+        except (DriveRejected, OSError):
             continue
         if identity is not None and identity.cluster_id == settings.cluster_id:
             found.append((drive.path, identity))
@@ -124,7 +128,7 @@ def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
 @asynccontextmanager
 async def node_of(
     settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: RealFiles
-) -> AsyncIterator[tuple[Node, Mapping[str, NodePort]]]:
+) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
     """The drives as their identities say, served for a moment: to read from them what the metadata does not
     tell. Raises Refused."""
     from ops.rebuild.served_node import served
@@ -140,9 +144,9 @@ async def node_of(
     try:
         # They hold the log of the metadata, which is yet to be read: nothing is moved there meanwhile.
         node = await Node.open(
-            config, files, SystemClock(), SystemRandomness(), tended=False, keeps_log=True
+            config, files, SystemClock(), SystemRandomness(), runs_maintenance=False, keeps_log=True
         )
-    except DriveRefused as error:
+    except DriveRejected as error:
         raise Refused(str(error)) from error
     try:
         async with served(node, Path(settings.run)) as client:
@@ -181,11 +185,11 @@ async def bring_shards(settings: ProcessSettings) -> None:
         await clients.close()
 
 
-def read_drives_log(settings: ProcessSettings, since: Position) -> DrivesLog:
+def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
     """What the drives hold of the metadata's log from there on."""
     paths = [drive.path for drive in settings.drives]
     here = [path for path, _ in identities(settings)]
-    found = read_log(RealFiles(), paths, here, secret_of(settings.cluster_key), since)
+    found = read_log(RealFiles(), paths, here, derive_log_secret(settings.cluster_key), since)
     return replace(found, slots={drive.path: drive.slot for drive in settings.drives})
 
 
@@ -193,11 +197,11 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
     """Whether they hold a log of the life of the metadata that is in that file, or of a later one. Raises
     sqlite3.Error."""
     here = [path for path, _ in identities(settings)]
-    newest = incarnation_of_log(RealFiles(), here, secret_of(settings.cluster_key))
+    newest = read_log_incarnation(RealFiles(), here, derive_log_secret(settings.cluster_key))
     if not newest:
         return False
     with closing(sqlite3.connect(f"{Path(path).as_uri()}?immutable=1", uri=True)) as connection:
-        read_names(connection)
+        load_schema(connection)
         row = connection.execute("SELECT value FROM kv WHERE key = ?", (CLUSTER,)).fetchone()
     try:
         return row is None or newest >= decode_membership(ClusterRecord, row[0]).incarnation
@@ -205,13 +209,13 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
         return True
 
 
-def demand_drives(found: DrivesLog, settings: ProcessSettings) -> None:
+def demand_drives(found: LogTail, settings: ProcessSettings) -> None:
     """Raises Refused when the last changes may be on missing drives alone."""
-    if found.lacks_too_many:
+    if found.drives_needed:
         refuse_without(
             settings,
-            found.away,
-            found.lacks_too_many,
+            found.offline,
+            found.drives_needed,
             "the last changes of the metadata may be on them alone",
         )
 
@@ -245,7 +249,7 @@ class Memory:
         self._incarnation = incarnation
         self._owner = owner
         self._node = node
-        self._memory = MetadataMemory(RealFiles(), node.is_in_place)
+        self._memory = MetadataMarkWriter(RealFiles(), node.is_in_place)
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -254,9 +258,9 @@ class Memory:
 
     async def _run(self) -> None:
         while True:
-            self._owner.look_for_damage()
+            self._owner.stop_if_damaged()
             await self._look_at_copy()
-            self._memory.remember(self._mark(), roots_of(self._node.reports()))
+            self._memory.write(self._mark(), usable_drives_by_path(self._node.reports()))
             await asyncio.sleep(REMEMBER_SECONDS)
 
     async def _look_at_copy(self) -> None:
@@ -267,7 +271,7 @@ class Memory:
             if state is not None and state.is_restorable:
                 floor = self._node.log_floor
                 floor.covered = max(floor.covered or 0, state.told)
-                await self._owner.cover(floor.covered)
+                await self._owner.trim_backlog(floor.covered)
 
     def _mark(self) -> MetadataMark:
         return MetadataMark(self._cluster_id, self._incarnation, self._owner.revision)
@@ -276,5 +280,5 @@ class Memory:
         """At the end of an orderly stop."""
         if self._task is not None:
             self._task.cancel()
-            mark, roots = self._mark(), roots_of(self._node.reports())
+            mark, roots = self._mark(), usable_drives_by_path(self._node.reports())
             await asyncio.to_thread(self._memory.finish, mark, roots)

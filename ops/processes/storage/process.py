@@ -51,11 +51,11 @@ from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.cpu_pressure import RunQueueDelay
 from placement.schemes import Scheme
-from storage_node.drive.supervisor import Admission, DriveConfig, NodeConfig
-from storage_node.formats.identity import DriveRefused
+from storage_node.drive.supervisor import DriveAdmission, DriveConfig, NodeConfig
+from storage_node.formats.identity import DriveRejected
 from storage_node.interface import LOST, DriveCondition, DriveReport
 from storage_node.io.files import RealFiles
-from storage_node.metadata_log.log import MetadataLog, secret_of
+from storage_node.metadata_log.log import MetadataLog, derive_log_secret
 from storage_node.node import Node
 from storage_node.rpc.put_and_commit_server import serve_put_and_commit
 from storage_node.rpc.server import serve_node
@@ -166,9 +166,9 @@ async def _use_log(
     copies = log_copies(now)
     try:
         await asyncio.to_thread(raise_format, Path(settings.directory))
-        unsure = owner.unsure_blobs()
+        unsure = owner.unconfirmed_blobs()
         metadata_log = MetadataLog(
-            node, secret_of(settings.cluster_key), copies, len(now.drives), run
+            node, derive_log_secret(settings.cluster_key), copies, len(now.drives), run
         )
         # Before the drives have the last batch again: after that no start would know of it.
         await _have_repaired(owner, now, unsure)
@@ -193,7 +193,7 @@ def _commits_of(owner: SqliteOwner) -> CommitFacts:
 
 def _room_of(owner: SqliteOwner) -> MetadataFacts | None:
     try:
-        return MetadataFacts(*owner.room())
+        return MetadataFacts(*owner.space_usage())
     except MetastoreUnavailable as error:
         log.warning("the metadata's room cannot be told: %s", error)
         return None
@@ -205,7 +205,7 @@ async def _open_node(
     now: ClusterMap | None,
     maps: MapKeeper,
     files: RealFiles,
-    admission: Admission,
+    admission: DriveAdmission,
 ) -> Node:
     expected = {drive.slot: drive.drive_id for drive in now.drives} if now else {}
     config = NodeConfig(
@@ -220,7 +220,7 @@ async def _open_node(
             )
             for drive in settings.drives
         ),
-        dispensable=now.scheme.m + len(unneeded_slots(now)) if now else 0,
+        optional_drives=now.scheme.m + len(unneeded_slots(now)) if now else 0,
         admission=admission,
     )
     try:
@@ -232,7 +232,7 @@ async def _open_node(
             on_adopted=maps.adopted,
             keeps_log=True,
         )
-    except DriveRefused as error:
+    except DriveRejected as error:
         raise Refused(str(error)) from error
 
 

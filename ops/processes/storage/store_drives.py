@@ -227,12 +227,12 @@ class StoreDrives:
         for drive in await asyncio.to_thread(not_forgotten, settings, now):
             if drive.slot not in self._node.slots:
                 config = DriveConfig(Slot(drive.slot), drive.path, may_adopt=drive.may_adopt)
-                if reason := await self._node.take(config):
+                if reason := await self._node.add_drive(config):
                     return reason
         if not await self._change_map(removed):
             return "the cluster map changes too fast: try again"
         for slot in removed & self._node.slots.keys():
-            await self._node.release(slot)
+            await self._node.remove_drive(slot)
         return ""
 
     async def _change_map(self, removed: Collection[Slot]) -> bool:

@@ -16,7 +16,7 @@ from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import Randomness
 from storage_node.io.files import RealFiles
 from storage_node.metadata_log.drive_lineage import LineageAdmission
-from storage_node.metadata_log.log import secret_of
+from storage_node.metadata_log.log import derive_log_secret
 
 RUN_ID_SIZE_BYTES = 8
 
@@ -43,7 +43,7 @@ async def begin_run(
     return incarnation, LineageAdmission(
         RealFiles(),
         settings.cluster_id,
-        secret_of(settings.cluster_key),
+        derive_log_secret(settings.cluster_key),
         runs,
         rejected=() if survey.is_chosen else survey.agreement.rejected,
         reason=rejection_reason(Path(settings.directory)),

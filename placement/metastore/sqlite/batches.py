@@ -8,41 +8,41 @@ from placement.metastore.history import Change
 from placement.metastore.interface import Txn
 
 BATCH_MAX = 512
-DUTIES_MIN = 16
+BACKGROUND_TXNS_MIN = 16
 """So many of the keeper's transactions go with a batch, or twice as many as there are of clients, whose deletes
 leave it two each. One takes some 0.1 ms, in which clients wait."""
 
-Work = Callable[[int], tuple[object, list[Change]]]
+BatchWork = Callable[[int], tuple[object, list[Change]]]
 
 
-class Waiting(NamedTuple):
-    """A transaction, or other work, and who is told of it. `is_duty`: no client waits for it."""
+class QueuedTxn(NamedTuple):
+    """A transaction, or other work, and who is told of it. `is_background`: no client waits for it."""
 
-    work: Txn | Work
+    work: Txn | BatchWork
     promise: Any
     cargo: Cargo | None = None
-    is_duty: bool = False
+    is_background: bool = False
 
 
-class Applied(NamedTuple):
+class AppliedTxn(NamedTuple):
     """One of the running batch."""
 
-    member: Waiting
+    member: QueuedTxn
     result: object
     has_changed: bool
 
 
-def clients_among(waiting: list[Waiting]) -> int:
+def count_client_txns(waiting: list[QueuedTxn]) -> int:
     """How many of these are for clients."""
-    return len(waiting) - sum([one.is_duty for one in waiting])
+    return len(waiting) - sum([one.is_background for one in waiting])
 
 
-def next_batch(waiting: list[Waiting]) -> tuple[list[Waiting], list[Waiting]]:
+def split_next_batch(waiting: list[QueuedTxn]) -> tuple[list[QueuedTxn], list[QueuedTxn]]:
     """What goes now, and what waits on."""
-    duties = [one for one in waiting if one.is_duty]
-    allowed = max(DUTIES_MIN, 2 * (len(waiting) - len(duties)))
+    duties = [one for one in waiting if one.is_background]
+    allowed = max(BACKGROUND_TXNS_MIN, 2 * (len(waiting) - len(duties)))
     if len(duties) <= allowed:
         return waiting[:BATCH_MAX], waiting[BATCH_MAX:]
-    clients = [one for one in waiting if not one.is_duty]
+    clients = [one for one in waiting if not one.is_background]
     now = clients[:BATCH_MAX] + duties[:allowed]
     return now, clients[BATCH_MAX:] + duties[allowed:]

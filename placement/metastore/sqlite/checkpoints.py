@@ -9,15 +9,15 @@ from functools import partial
 
 from placement.metastore.sqlite.file import DiskThread, connect
 
-ROWS = 4_000
+CHECKPOINT_ROWS = 4_000
 """Written between checkpoints: with one 4 KiB page a row, about 16 MiB of WAL."""
-ROWS_SCARCE = 128
+CHECKPOINT_ROWS_WHEN_FULL = 128
 """The same while the disk is full: the WAL must fit into what little was kept back."""
 WAL_PAGES_MAX = 16_384
 """A WAL beyond this (64 MiB) waits for its readers, so that it can start from its beginning."""
 
 
-class Checkpoints:
+class Checkpointer:
     """One at a time."""
 
     def __init__(
@@ -28,7 +28,7 @@ class Checkpoints:
     ) -> None:
         """`done` is told of an error, if any, and whether commits waited."""
         self._path = path
-        self._side = DiskThread(loop)
+        self._thread = DiskThread(loop)
         self._done = done
         self._rows = 0
         self._is_running = self._is_wal_long = False
@@ -38,29 +38,29 @@ class Checkpoints:
     ) -> bool:
         """After a commit, with so many rows written so far; whether the next one must wait."""
         new = rows - self._rows
-        waits = self._is_wal_long or (scarce and new >= ROWS_SCARCE)
-        if self._is_running or not (waits or new >= ROWS):
+        waits = self._is_wal_long or (scarce and new >= CHECKPOINT_ROWS_WHEN_FULL)
+        if self._is_running or not (waits or new >= CHECKPOINT_ROWS):
             return False
         self._rows = rows
         self._is_running, self._is_wal_long = True, False
         if waits:
-            disk.run(partial(checkpoint, connection), partial(self._ended, waited=True))
+            disk.run(partial(checkpoint, connection), partial(self._on_done, waited=True))
         else:
-            self._side.run(self._work_beside, partial(self._ended, waited=False))
+            self._thread.run(self._checkpoint_in_background, partial(self._on_done, waited=False))
         return waits
 
-    def _work_beside(self) -> None:
+    def _checkpoint_in_background(self) -> None:
         with closing(connect(self._path)) as connection:
             _, pages, _ = connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         self._is_wal_long = pages > WAL_PAGES_MAX
 
-    def _ended(self, error: BaseException | None, *, waited: bool) -> None:
+    def _on_done(self, error: BaseException | None, *, waited: bool) -> None:
         self._is_running = False
         self._done(error, waited)
 
     def close(self) -> None:
         """Once the last one has ended."""
-        self._side.close()
+        self._thread.close()
 
 
 def checkpoint(connection: sqlite3.Connection) -> None:

@@ -19,24 +19,30 @@ from placement.metastore.commit_log import Cargo, CargoLost, CommitLog, LogRecor
 from placement.metastore.history import Change, History, Watches
 from placement.metastore.interface import Txn
 from placement.metastore.leases import Leases
-from placement.metastore.sqlite.batches import Applied, Waiting, Work, clients_among, next_batch
-from placement.metastore.sqlite.check import LiveRows
-from placement.metastore.sqlite.checkpoints import Checkpoints, checkpoint
+from placement.metastore.sqlite.batches import (
+    AppliedTxn,
+    BatchWork,
+    QueuedTxn,
+    count_client_txns,
+    split_next_batch,
+)
+from placement.metastore.sqlite.check import RowVerifier
+from placement.metastore.sqlite.checkpoints import Checkpointer, checkpoint
 from placement.metastore.sqlite.damage import note_damage
 from placement.metastore.sqlite.file import (
     DiskThread,
-    error_of,
-    fail,
-    ignore,
-    is_cut,
+    capture_error,
+    fail_promise,
+    log_reserve_error,
     prepare,
+    repair_wal_after_crash,
     take_lock,
 )
 from placement.metastore.sqlite.file import commit as _commit
 from placement.metastore.sqlite.file import connect as _connect
-from placement.metastore.sqlite.log_use import LogUse
-from placement.metastore.sqlite.reading import CommittedReads
-from placement.metastore.sqlite.reserve import RoomWatch, SpaceReserve
+from placement.metastore.sqlite.log_state import LogState
+from placement.metastore.sqlite.reading import CommittedReader
+from placement.metastore.sqlite.reserve import SpaceMonitor, SpaceReserve
 from placement.metastore.sqlite.tables import SqliteSpace, read_leases
 from placement.metastore.sqlite.upgrade import open_tables
 from placement.metastore.transactions import execute, point_keys
@@ -67,9 +73,9 @@ class GroupCommit:
         *,
         cluster_id: bytes = b"",
         randomness: Randomness | None = None,
-        tell: Callable[[str], None] = _logger.info,
+        report_progress: Callable[[str], None] = _logger.info,
     ) -> None:
-        """Open or make the file; `tell` hears of a long upgrade. Raises MetastoreUnavailable when another process
+        """Open or make the file; `report_progress` hears of a long upgrade. Raises MetastoreUnavailable when another process
         owns it, a newer format wrote it, it belongs to another cluster, or SQLite cannot open it."""
         self._path = path
         with ExitStack() as undo:
@@ -77,19 +83,19 @@ class GroupCommit:
             undo.callback(os.close, self._lock)
             try:
                 # Before SQLite needs a page: a WAL cannot be begun on a full disk.
-                self._room = RoomWatch(SpaceReserve(path), self._make_reserve)
+                self._room = SpaceMonitor(SpaceReserve(path), self._make_reserve)
             except OSError as error:
                 raise MetastoreUnavailable(f"cannot use {path}: {error}") from error
-            self.is_cut = is_cut(path)
+            self.has_lost_commits = repair_wal_after_crash(path)
             """Commits are lost that were durable: the log is damaged beyond mending."""
             try:
                 self._connection = undo.enter_context(closing(_connect(path)))
                 prepare(self._connection, path)
-                facts = open_tables(self._connection, path, cluster_id, tell)
+                facts = open_tables(self._connection, path, cluster_id, report_progress)
                 leases = read_leases(self._connection)
-                self._use = LogUse(self._connection)
-                self._use.begin_early(clock.now_ms(), facts.revision)
-                self._reads = CommittedReads(path)
+                self._use = LogState(self._connection)
+                self._use.begin_startup_term(clock.now_ms(), facts.revision)
+                self._reads = CommittedReader(path)
             except sqlite3.Error as error:
                 raise MetastoreUnavailable(f"cannot open {path}: {error}") from error
             undo.pop_all()
@@ -104,9 +110,9 @@ class GroupCommit:
         self._history = History(facts.revision)
         self._revision = facts.revision
         self._watches = Watches(self._history, facts.revision)
-        self._rows = LiveRows(path, facts, lambda: self._watches.revision)
-        self._waiting: list[Waiting] = []
-        self._batch: list[Applied] = []
+        self._rows = RowVerifier(path, facts, lambda: self._watches.revision)
+        self._waiting: list[QueuedTxn] = []
+        self._batch: list[AppliedTxn] = []
         self.is_starting = False
         """What a store changes before it serves is little, and also written on a full disk: until it uses its log."""
         self._log: CommitLog | None = None
@@ -126,27 +132,27 @@ class GroupCommit:
         """Set when nothing can be done any more: the store must be closed and opened again."""
         self._loop = asyncio.get_running_loop()
         self._disk = DiskThread(self._loop)
-        self._checkpoints = Checkpoints(path, self._loop, self._checkpointed)
+        self._checkpoints = Checkpointer(path, self._loop, self._checkpointed)
         self._delay = BatchDelay(self._start_batch)
         if not self._room.is_scarce:  # then it is what deletes live on
             self._make_reserve()
 
     def _make_reserve(self) -> None:
-        self._disk.run(self._room.reserve.make, ignore)
+        self._disk.run(self._room.reserve.make, log_reserve_error)
 
     @property
     def revision(self) -> int:
         """The newest durable revision."""
         return self._watches.revision
 
-    def _run(self, work: Work) -> "asyncio.Future[object]":
+    def _run(self, work: BatchWork) -> "asyncio.Future[object]":
         future: asyncio.Future[object] = self._loop.create_future()
         self._enqueue(work, future)
         return future
 
     def _enqueue(
         self,
-        work: Txn | Work,
+        work: Txn | BatchWork,
         promise: Any,
         cargo: Cargo | None = None,
         *,
@@ -157,7 +163,7 @@ class GroupCommit:
                 MetastoreUnavailable(self._broken or "too many transactions wait")
             )
             return
-        self._waiting.append(Waiting(work, promise, cargo, is_duty))
+        self._waiting.append(QueuedTxn(work, promise, cargo, is_duty))
         if cargo is not None:
             self._cargo_bytes += cargo.size_bytes
         self._schedule()
@@ -173,7 +179,7 @@ class GroupCommit:
         if self._log is None:
             self._start_batch()
         elif self._waiting and not self._committing:
-            if clients := clients_among(self._waiting):
+            if clients := count_client_txns(self._waiting):
                 self._delay.waiting(clients)
             else:
                 self._start_batch()
@@ -182,10 +188,10 @@ class GroupCommit:
         """Apply what waits, then commit it: with a log once that has it."""
         if self._broken is not None or self._committing or self._scheduled:
             return
-        waiting, self._waiting = next_batch(self._waiting)
+        waiting, self._waiting = split_next_batch(self._waiting)
         if not waiting:
             return
-        if clients := clients_among(waiting):
+        if clients := count_client_txns(waiting):
             self._delay.sent(clients)
         durable = self._watches.revision
         self._batch = []
@@ -220,13 +226,13 @@ class GroupCommit:
                     waiting = wanted[:number]
                     break
                 self._apply(one)
-            if self._revision != durable and self._use.is_kept:
+            if self._revision != durable and self._use.has_log:
                 record = self._record(durable, is_short=not has_enough)
             self._is_written = False
             if log is None or not has_enough:
                 self._write()
                 if record is not None:
-                    self._use.keep(record)
+                    self._use.add_to_backlog(record)
         except Exception as error:  # even a bug in one member must not leave the batch half open
             self._roll_back(waiting, error)
             return
@@ -248,11 +254,11 @@ class GroupCommit:
             self._space.flush()
             if self._revision != self._watches.revision:
                 self._rows.write(self._connection, self._revision)
-                self._use.write_place()
+                self._use.write_term()
 
     def _write_meanwhile(self) -> None:
         """The same while the drives are flushed; who waits is told of an error once they have answered."""
-        self._unwritten = self._unwritten or error_of(self._write)
+        self._unwritten = self._unwritten or capture_error(self._write)
 
     def _finish(self) -> None:
         """End the running batch: at once where SQLite flushes nothing, since the drives have the log."""
@@ -262,7 +268,7 @@ class GroupCommit:
         elif self._log is None or self._is_behind:
             self._disk.run(partial(_commit, self._connection), self._committed)
         else:
-            self._committed(error_of(partial(_commit, self._connection)))
+            self._committed(capture_error(partial(_commit, self._connection)))
 
     def _record(self, before: int, *, is_short: bool) -> LogRecord:
         needs = [
@@ -272,11 +278,11 @@ class GroupCommit:
         ]
         log = self._log
         copies = 1 if log is None else max(1, min(log.copies, log.drives))
-        return self._use.record(
+        return self._use.make_record(
             self._space.journal, before, self._revision, copies, needs, is_short=is_short
         )
 
-    def _apply(self, one: Waiting) -> None:
+    def _apply(self, one: QueuedTxn) -> None:
         try:
             if isinstance(one.work, Txn):
                 result: object
@@ -284,13 +290,13 @@ class GroupCommit:
             else:
                 result, changes = one.work(self._revision)
         except PlacementError as error:
-            self._batch.append(Applied(one, error, has_changed=False))
+            self._batch.append(AppliedTxn(one, error, has_changed=False))
             return
         if changes:
             self._revision += 1
             self._history.append(self._revision, changes)
             self._rows.apply(changes)
-        self._batch.append(Applied(one, result, bool(changes)))
+        self._batch.append(AppliedTxn(one, result, bool(changes)))
 
     def _logged(self, is_logged: bool) -> None:
         """The drives have answered."""
@@ -331,7 +337,7 @@ class GroupCommit:
     def _to_send(self, copies: int = 0) -> Iterator[LogRecord]:
         """See LogUse. A file that cannot tell it is given up."""
         try:
-            yield from self._use.to_send(self._watches.revision, copies)
+            yield from self._use.records_to_send(self._watches.revision, copies)
         except sqlite3.Error as error:
             note_damage(self._path, error)
             self._break(f"cannot read what the drives have yet to get: {error}")
@@ -340,8 +346,8 @@ class GroupCommit:
         """The file needs no flush of its own from here on."""
         try:
             self._connection.execute("BEGIN IMMEDIATE")
-            self._use.write_place()
-            self._use.drop_kept()
+            self._use.write_term()
+            self._use.clear_backlog()
             self._connection.execute("COMMIT")
             checkpoint(self._connection)
             self._connection.execute("PRAGMA synchronous=NORMAL")
@@ -351,10 +357,10 @@ class GroupCommit:
                 return
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
-            self._room.filled(error)
+            self._room.mark_full(error)
             self._log_rests_until = self._loop.time() + TRY_SECONDS  # then they are told again
             return
-        self._use.caught_up()
+        self._use.confirm_term()
         self._is_behind = False
 
     async def use_log(
@@ -370,8 +376,8 @@ class GroupCommit:
             # Where the last term ended is decided here, before the drives hear of it.
             self._connection.execute("PRAGMA synchronous=FULL")
             self._connection.execute("BEGIN IMMEDIATE")
-            self._use.write_place()
-            self._use.keep_whole(self._watches.revision)
+            self._use.write_term()
+            self._use.add_initial_record(self._watches.revision)
             self._connection.execute("COMMIT")
             checkpoint(self._connection)
         except sqlite3.Error as error:
@@ -393,12 +399,12 @@ class GroupCommit:
             self._committing = False
             self._schedule()
 
-    async def cover(self, revision: int) -> None:
+    async def trim_backlog(self, revision: int) -> None:
         """A copy of the metadata on the drives leads up to there: what the file keeps for the log need not begin
         before. Else it would grow as long as drives are away. Raises MetastoreUnavailable."""
 
         def drop(_: int) -> tuple[None, list[Change]]:
-            if self._use.counts_covered(revision) >= COVERED_MIN:
+            if self._use.count_covered(revision) >= COVERED_MIN:
                 self._use.drop_covered(revision)
             return None, []
 
@@ -411,19 +417,19 @@ class GroupCommit:
         assert log is not None
         self._use.next_term()
         durable = self._watches.revision
-        record = self._use.beginning(durable, log.copies)
+        record = self._use.make_term_record(durable, log.copies)
         # Where too few drives take that, the metadata's own file says it with its next transaction.
         log.append(record, (), lambda _: then(), everywhere=True)
 
     def _try_others(self) -> None:
         """A batch again without those whose shards are not stored."""
         batch, self._batch = self._batch, []
-        again: list[Waiting] = []
+        again: list[QueuedTxn] = []
         for one, _, _ in batch:
             if one.cargo is None or one.cargo.is_stored:
                 again.append(one._replace(cargo=None))
             else:
-                fail(one.promise, CargoLost("a shard was not stored"))
+                fail_promise(one.promise, CargoLost("a shard was not stored"))
             if one.cargo is not None:
                 self._cargo_bytes -= one.cargo.size_bytes
         self._committing = False
@@ -454,14 +460,14 @@ class GroupCommit:
             _logger.critical("the metadata commit failed", exc_info=error)
             self._history.drop_after(self._watches.revision)
             for one in batch:
-                fail(one.member.promise, OutcomeUnknown(f"the commit failed: {error}"))
+                fail_promise(one.member.promise, OutcomeUnknown(f"the commit failed: {error}"))
             self._break(f"a commit failed and the store must be opened again: {error}")
             return
         self._room.is_full = False
         self.batches += 1
         self.transactions += len(batch)
         self.commit_seconds += self._loop.time() - self._commit_began
-        self._use.committed(has_record=self._has_record)
+        self._use.on_commit(has_record=self._has_record)
         self._rows.commit()
         self._watches.advance(self._revision)
         for (_, promise, cargo, _), result, _ in batch:
@@ -494,7 +500,7 @@ class GroupCommit:
         elif self._waiting:
             self._schedule()
 
-    def _roll_back(self, waiting: list[Waiting], error: BaseException | None) -> None:
+    def _roll_back(self, waiting: list[QueuedTxn], error: BaseException | None) -> None:
         """Nothing of the batch was committed: take it back and say so."""
         kind = MetastoreFull if is_out_of_space(error, self._path) else MetastoreUnavailable
         if kind is MetastoreUnavailable:
@@ -502,12 +508,12 @@ class GroupCommit:
             if error is not None:
                 note_damage(self._path, error)
         else:
-            self._room.filled(error)
+            self._room.mark_full(error)
         self._batch = []
         for one in waiting:
             if one.cargo is not None:
                 self._cargo_bytes -= one.cargo.size_bytes
-            fail(one.promise, kind(f"not applied: {error}"))
+            fail_promise(one.promise, kind(f"not applied: {error}"))
         if self._undo() and self._waiting:
             self._schedule()
 
@@ -536,5 +542,5 @@ class GroupCommit:
         self.broken.set()
         waiting, self._waiting = self._waiting, []
         for one in waiting:
-            fail(one.promise, MetastoreUnavailable(reason))
+            fail_promise(one.promise, MetastoreUnavailable(reason))
         self._watches.fail(MetastoreUnavailable(reason))

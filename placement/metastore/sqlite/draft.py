@@ -16,22 +16,22 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import LogRecord, Place, to_send_again
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import read_sums
-from placement.metastore.sqlite.damage import MARKER
-from placement.metastore.sqlite.log_use import LogUse
-from placement.metastore.sqlite.rows import digest, encode_sums, seed_of
+from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX
+from placement.metastore.sqlite.log_state import LogState
+from placement.metastore.sqlite.rows import checksum_seed, digest, encode_sums
 from placement.metastore.sqlite.tables import (
     DELETE_ROW,
     LOG_SCHEMA,
     SqliteReader,
     create_tables,
-    read_facts,
-    write_facts,
+    read_header,
+    write_header,
 )
 
-Change = tuple[bytes, bytes | None]
+KeyChange = tuple[bytes, bytes | None]
 """A key and its value, None when it is deleted."""
 
-_ROWS_AT_ONCE = 50
+_ROWS_PER_INSERT = 50
 """That one statement puts: a statement costs as much as two rows."""
 _SUFFIXES = ("-wal", "-shm", "")
 """The log goes first: beside another file SQLite would take it for that one's."""
@@ -59,26 +59,26 @@ class MetadataDraft:
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._draft}: {error}") from error
 
-    def apply(self, changes: Iterable[Change], revision: int) -> None:
+    def apply(self, changes: Iterable[KeyChange], revision: int) -> None:
         """Put and delete in this order, as if at that revision."""
         self._revision = revision
         last = dict(changes)
         gone = [key for key, value in last.items() if value is None]
         for key in gone:
             del last[key]
-        seed = seed_of(revision, revision, 1, 0)
+        seed = checksum_seed(revision, revision, 1, 0)
         checksums = map(digest, map(add, last, last.values()), itertools.repeat(seed))
         fields = list(
             itertools.chain.from_iterable(zip(last, last.values(), checksums, strict=True))
         )
         row = f"(?, ?, {revision}, {revision}, 1, 0, ?)"
-        at_once = 3 * _ROWS_AT_ONCE
+        at_once = 3 * _ROWS_PER_INSERT
         whole = len(fields) - len(fields) % at_once
         try:
             if gone:
                 self._connection.executemany(DELETE_ROW, [(key,) for key in gone])
             self._connection.executemany(
-                f"INSERT OR REPLACE INTO kv VALUES {', '.join([row] * _ROWS_AT_ONCE)}",  # noqa: S608
+                f"INSERT OR REPLACE INTO kv VALUES {', '.join([row] * _ROWS_PER_INSERT)}",  # noqa: S608
                 [fields[n : n + at_once] for n in range(0, whole, at_once)],
             )
             self._connection.executemany(
@@ -94,26 +94,26 @@ class MetadataDraft:
 
     def keep_log(self, place: Place, records: Sequence[LogRecord]) -> None:
         """The store has a log, of which these records were applied, up to that term."""
-        use = LogUse(self._connection)
-        use.enter(place)
-        use.write_place()
+        use = LogState(self._connection)
+        use.set_term(place)
+        use.write_term()
         for record in to_send_again(records):
-            use.keep(record)
+            use.add_to_backlog(record)
 
-    def finish(self, aside: str) -> None:
-        """Take the place of the file that is there, if one is; that one is called `aside` from now on."""
+    def finish(self, old_path: str) -> None:
+        """Take the place of the file that is there, if one is; that one is called `old_path` from now on."""
         try:
-            facts = read_facts(self._connection)
+            facts = read_header(self._connection)
             assert facts is not None
             sums = encode_sums(read_sums(self._connection))
-            write_facts(self._connection, facts._replace(revision=self._revision, sums=sums))
+            write_header(self._connection, facts._replace(revision=self._revision, sums=sums))
             self._connection.execute("COMMIT")
             self._connection.close()
             _flush(self._draft, os.O_RDWR)
-            put_aside(self._path, aside)
+            move_database(self._path, old_path)
             os.rename(self._draft, self._path)
             with contextlib.suppress(FileNotFoundError):
-                os.unlink(self._path + MARKER)
+                os.unlink(self._path + DAMAGE_MARKER_SUFFIX)
             _flush(os.path.dirname(self._path), os.O_RDONLY | os.O_DIRECTORY)
         except (sqlite3.Error, OSError) as error:
             raise MetastoreUnavailable(f"cannot write {self._path}: {error}") from error
@@ -125,7 +125,7 @@ class MetadataDraft:
             remove_database(self._draft)
 
 
-def put_aside(path: str, aside: str) -> None:
+def move_database(path: str, aside: str) -> None:
     """Give a database with its log another name; what had that name is removed. Raises OSError."""
     if not any(os.path.exists(path + suffix) for suffix in _SUFFIXES):
         return

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple, Protocol
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import TxnResult
-from placement.metastore.sqlite.rows import read_names
+from placement.metastore.sqlite.rows import load_schema
 
 _logger = logging.getLogger("ostraka.metadata")
 
 
-class Promise(Protocol):
+class TxnPromise(Protocol):
     """Where a transaction's outcome goes, once. A future is one."""
 
     def done(self) -> bool:
@@ -33,7 +33,7 @@ class Promise(Protocol):
         ...
 
 
-class Room(NamedTuple):
+class SpaceUsage(NamedTuple):
     """What the file and its WAL take, what of the file holds something, what they may take before
     the disk is full, and whether it is full now."""
 
@@ -43,14 +43,14 @@ class Room(NamedTuple):
     full: bool
 
 
-def room_of(path: str, in_use_bytes: int, *, full: bool) -> Room:
+def measure_space(path: str, in_use_bytes: int, *, full: bool) -> SpaceUsage:
     """Raises MetastoreUnavailable."""
     try:
         size = sum([os.stat(file).st_size for file in (path, path + "-wal")])
         free = os.statvfs(path)
     except OSError as error:
         raise MetastoreUnavailable(f"cannot measure {path}: {error}") from error
-    return Room(size, in_use_bytes, size + free.f_bavail * free.f_frsize, full)
+    return SpaceUsage(size, in_use_bytes, size + free.f_bavail * free.f_frsize, full)
 
 
 class DiskThread:
@@ -78,12 +78,12 @@ class DiskThread:
     def _run(self) -> None:
         while (item := self._jobs.get()) is not None:
             job, done = item
-            error = error_of(job)
+            error = capture_error(job)
             if not self._loop.is_closed():
                 self._loop.call_soon_threadsafe(done, error)
 
 
-def error_of(job: Callable[[], object]) -> BaseException | None:
+def capture_error(job: Callable[[], object]) -> BaseException | None:
     """Run a job; its error, if any."""
     try:
         job()
@@ -92,7 +92,7 @@ def error_of(job: Callable[[], object]) -> BaseException | None:
     return None
 
 
-def ignore(error: BaseException | None) -> None:
+def log_reserve_error(error: BaseException | None) -> None:
     """Nobody waits for the reserve."""
     if error is not None:
         _logger.error("the metadata's reserve", exc_info=error)
@@ -116,7 +116,7 @@ def connect(path: str) -> sqlite3.Connection:
 def prepare(connection: sqlite3.Connection, path: str) -> None:
     """Set it up as the owner's. Raises MetastoreUnavailable, sqlite3.Error."""
     os.chmod(path, 0o600)
-    read_names(connection)
+    load_schema(connection)
     mode = connection.execute("PRAGMA journal_mode=WAL").fetchone()[0]
     if mode != "wal":
         raise MetastoreUnavailable(f"{path}: SQLite cannot use a WAL here")
@@ -127,14 +127,16 @@ def prepare(connection: sqlite3.Connection, path: str) -> None:
     connection.execute("PRAGMA secure_delete=OFF")
 
 
-def is_cut(path: str) -> bool:
+def repair_wal_after_crash(path: str) -> bool:
     """Mend the log that a process left behind which did not close it. Raises MetastoreUnavailable."""
     try:
         if not os.path.exists(path + "-wal") or not os.path.getsize(path + "-wal"):
             return False
-        from placement.metastore.sqlite.log import mend_log  # and numpy: after a crash alone
+        from placement.metastore.sqlite.wal_repair import (
+            repair_wal,  # and numpy: after a crash alone
+        )
 
-        return mend_log(path).is_cut
+        return repair_wal(path).has_lost_commits
     except OSError as error:
         raise MetastoreUnavailable(f"cannot use {path}: {error}") from error
 
@@ -150,7 +152,7 @@ def take_lock(path: str) -> int:
     return descriptor
 
 
-def sync_folder(path: str) -> None:
+def sync_directory(path: str) -> None:
     """Make the new file's name durable."""
     descriptor = os.open(os.path.dirname(os.path.abspath(path)), os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -159,7 +161,7 @@ def sync_folder(path: str) -> None:
         os.close(descriptor)
 
 
-def fail(promise: Any, error: Exception) -> None:
+def fail_promise(promise: Any, error: Exception) -> None:
     """Tell who still waits."""
     if not promise.done():
         promise.set_exception(error)

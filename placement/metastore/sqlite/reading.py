@@ -23,10 +23,10 @@ from placement.metastore.interface import (
 )
 from placement.metastore.sqlite.damage import note_damage
 from placement.metastore.sqlite.rows import (
-    check_all,
-    damaged,
+    decode_rows,
     digest,
-    read_checked,
+    row_damaged_error,
+    verify_rows,
 )
 from placement.metastore.sqlite.tables import (
     SELECT_GUARDED,
@@ -35,13 +35,13 @@ from placement.metastore.sqlite.tables import (
     SELECT_VALUES,
     SqliteReader,
     connect_to_read,
-    read_facts,
+    read_header,
     read_revision,
 )
 from placement.metastore.transactions import read_present, read_range
 
 
-class CommittedReads:
+class CommittedReader:
     """One read-only connection. Methods raise MetastoreUnavailable when SQLite cannot read."""
 
     def __init__(self, path: str) -> None:
@@ -53,9 +53,9 @@ class CommittedReads:
         path = self._path
         with ExitStack() as undo:
             try:
-                file = _inode_of(path)
+                file = _file_id(path)
                 connection = undo.enter_context(closing(connect_to_read(path)))
-                facts = read_facts(connection)
+                facts = read_header(connection)
             except sqlite3.Error as error:
                 note_damage(path, error)
                 raise MetastoreUnavailable(f"cannot read {path}: {error}") from error
@@ -68,14 +68,14 @@ class CommittedReads:
         self._reader = SqliteReader(connection)
 
     @property
-    def is_there(self) -> bool:
+    def is_current_file(self) -> bool:
         """Whether the file that it reads still has its name."""
-        return _inode_of(self._path) == self._file
+        return _file_id(self._path) == self._file
 
-    def follow(self) -> None:
+    def reopen_if_replaced(self) -> None:
         """Its owner was started anew, and may have written the file anew: read that one then. Raises
         MetastoreUnavailable; the next call tries again."""
-        if not self.is_there:
+        if not self.is_current_file:
             before = self._connection
             self._open()
             before.close()
@@ -87,12 +87,12 @@ class CommittedReads:
             raise RequestTooLarge(f"{count} keys where {OPERATIONS_MAX} are allowed")
         try:
             rows = self._execute(SELECT_KEYS[count], keys).fetchall()
-            found = {kv.key: kv for kv in read_checked(rows)}
+            found = {kv.key: kv for kv in decode_rows(rows)}
             for key in keys if len(found) < count else ():
                 if key not in found:
                     self._reader.check_gap(key)
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._handle_read_error(error) from error
         return tuple(map(found.get, keys))
 
     def get_guarded(self, key: bytes, guard: bytes) -> Guarded:
@@ -108,11 +108,11 @@ class CommittedReads:
             if revision is None:
                 self._reader.check_gap(key)
             elif digest(key + value, seed) != checksum:
-                raise damaged(key)
+                raise row_damaged_error(key)
         except TypeError:
-            raise self._unreadable(damaged(key)) from None
+            raise self._handle_read_error(row_damaged_error(key)) from None
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._handle_read_error(error) from error
         return guard_revision, value, revision
 
     def scan_guarded(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
@@ -125,12 +125,12 @@ class CommittedReads:
                     self._reader.check_gap(guard)
                     return GuardedScan(0, [], [], more=False)
                 rows = self._execute(SELECT_VALUES, (key, end, limit + 1)).fetchall()
-                keys, values = check_all(rows)
+                keys, values = verify_rows(rows)
                 self._reader.check_gap(key, keys[-1] if keys else key)
             finally:
                 self._execute("ROLLBACK")
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._handle_read_error(error) from error
         more = len(keys) > limit
         return GuardedScan(revision[0], keys[:limit], values[:limit], more)
 
@@ -159,7 +159,7 @@ class CommittedReads:
             finally:
                 self._execute("ROLLBACK")
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._handle_read_error(error) from error
 
     def used_bytes(self) -> int:
         """What of the file holds something; the rest is used again before the file grows."""
@@ -168,17 +168,17 @@ class CommittedReads:
             free = self._execute("PRAGMA freelist_count").fetchone()[0]
             size = self._execute("PRAGMA page_size").fetchone()[0]
         except sqlite3.Error as error:
-            raise self._unreadable(error) from error
+            raise self._handle_read_error(error) from error
         return int((pages - free) * size)
 
-    def _unreadable(self, error: sqlite3.Error) -> MetastoreUnavailable:
+    def _handle_read_error(self, error: sqlite3.Error) -> MetastoreUnavailable:
         """What to raise. The file that was read may not be there any more: its owner has found it damaged, too,
         and written it anew."""
-        if self.is_there:
+        if self.is_current_file:
             note_damage(self._path, error)
         else:
             with contextlib.suppress(MetastoreUnavailable):  # with the next read, then
-                self.follow()
+                self.reopen_if_replaced()
         return MetastoreUnavailable(f"cannot read metadata: {error}")
 
     def close(self) -> None:
@@ -186,7 +186,7 @@ class CommittedReads:
         self._connection.close()
 
 
-def _inode_of(path: str) -> tuple[int, int]:
+def _file_id(path: str) -> tuple[int, int]:
     """(0, 0): there is no file."""
     try:
         facts = os.stat(path)

@@ -24,7 +24,7 @@ PLENTY_SIZE_BYTES = 32 << 20
 """With so much free it is made, and all transactions are taken again."""
 MEASURE_SECONDS = 1.0
 """How often a full disk is measured, when somebody writes."""
-TRY_SECONDS = 5.0
+PROBE_INTERVAL_SECONDS = 5.0
 """So much later when only a trial tells: the disk has room, and does not take what is written."""
 
 
@@ -33,10 +33,10 @@ class SpaceReserve:
 
     def __init__(self, database: str) -> None:
         self._path = database + ".reserve"
-        self._folder = os.path.dirname(os.path.abspath(database))
+        self._directory = os.path.dirname(os.path.abspath(database))
 
     @property
-    def held(self) -> bool:
+    def is_held(self) -> bool:
         """Whether it is there, whole."""
         try:
             return os.stat(self._path).st_size >= RESERVE_SIZE_BYTES
@@ -45,22 +45,22 @@ class SpaceReserve:
 
     def free_bytes(self) -> int:
         """What is free beside it. Raises OSError."""
-        facts = os.statvfs(self._folder)
+        facts = os.statvfs(self._directory)
         return facts.f_bavail * facts.f_frsize
 
     def has_plenty(self) -> bool:
         """Whether a file may take `PLENTY_SIZE_BYTES`; found out by making one."""
-        return self._refusal_of(PLENTY_SIZE_BYTES) is None
+        return self._try_allocate(PLENTY_SIZE_BYTES) is None
 
     def is_used_up(self) -> bool:
         """Whether there is no room for a small file either, as where a quota is used up: of that the free space
         says nothing."""
-        refusal = self._refusal_of(SCARCE_SIZE_BYTES)
+        refusal = self._try_allocate(SCARCE_SIZE_BYTES)
         return refusal is not None and refusal.errno in NO_SPACE
 
-    def _refusal_of(self, size_bytes: int) -> OSError | None:
+    def _try_allocate(self, size_bytes: int) -> OSError | None:
         try:
-            with tempfile.TemporaryFile(dir=self._folder) as trial:
+            with tempfile.TemporaryFile(dir=self._directory) as trial:
                 os.posix_fallocate(trial.fileno(), 0, size_bytes)
         except OSError as error:
             return error
@@ -76,7 +76,7 @@ class SpaceReserve:
         """Hold it again, if so much is free. A disk that refuses leaves us without, which is no
         error."""
         try:
-            if self.held or self.free_bytes() < room_bytes:
+            if self.is_held or self.free_bytes() < room_bytes:
                 return
             descriptor = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
@@ -89,15 +89,16 @@ class SpaceReserve:
                 os.unlink(self._path)
 
 
-def frees(txn: Txn) -> bool:
+def may_free_space(txn: Txn) -> bool:
     """Whether it may delete: then it leads to more space, whatever it writes on the way."""
     return any(
-        isinstance(operation, DeleteRange) or (isinstance(operation, Txn) and frees(operation))
+        isinstance(operation, DeleteRange)
+        or (isinstance(operation, Txn) and may_free_space(operation))
         for operation in txn.success
     )
 
 
-class RoomWatch:
+class SpaceMonitor:
     """Whether the metadata's disk takes more than deletes. Belongs to the owner's loop."""
 
     def __init__(self, reserve: SpaceReserve, make_reserve: Callable[[], None]) -> None:
@@ -112,11 +113,11 @@ class RoomWatch:
         if self.is_scarce:
             reserve.release()
 
-    def takes(self, txn: Txn) -> bool:
+    def accepts(self, txn: Txn) -> bool:
         """Whether a transaction may be tried."""
-        return not self.is_scarce or not self._still_scarce() or frees(txn)
+        return not self.is_scarce or not self._is_still_scarce() or may_free_space(txn)
 
-    def filled(self, error: BaseException | None) -> None:
+    def mark_full(self, error: BaseException | None) -> None:
         """SQLite was refused space."""
         if not self.is_full:
             _log.error("no metadata can be written: %s", error)
@@ -124,7 +125,7 @@ class RoomWatch:
         self._measured_at = -MEASURE_SECONDS  # a quota may be full, and the disk not: look now
         self.reserve.release()
 
-    def _still_scarce(self) -> bool:
+    def _is_still_scarce(self) -> bool:
         """Look, now and then, whether there is plenty of space again."""
         now = self._now()
         if now - self._measured_at < MEASURE_SECONDS:
@@ -138,7 +139,7 @@ class RoomWatch:
         # Of a quota that is used up the free space says nothing.
         self.is_scarce = not self.reserve.has_plenty()
         if self.is_scarce:
-            self._measured_at = now + TRY_SECONDS
+            self._measured_at = now + PROBE_INTERVAL_SECONDS
         else:
             self.is_full = False
             _log.warning("the metadata's disk has room again")

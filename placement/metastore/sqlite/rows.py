@@ -37,7 +37,7 @@ class RowDamaged(sqlite3.DatabaseError):
     sqlite_errorname = "SQLITE_CORRUPT"
 
 
-def read_names(connection: sqlite3.Connection) -> None:
+def load_schema(connection: sqlite3.Connection) -> None:
     """To be done first: SQLite reads which tables there are. What it then says of a damaged one may be no text,
     and Python raises what nobody expects. Raises sqlite3.Error."""
     try:
@@ -46,30 +46,30 @@ def read_names(connection: sqlite3.Connection) -> None:
         raise RowDamaged(f"the names of the tables are damaged: {error}") from error
 
 
-def refuse_text(data: bytes) -> NoReturn:
+def reject_text(data: bytes) -> NoReturn:
     """As `text_factory`: no row holds text, but where a bit has flipped."""
     raise RowDamaged(f"text where there is none: {data[:80]!r}")
 
 
-def seed_of(created: int, modified: int, version: int, lease: int) -> int:
+def checksum_seed(created: int, modified: int, version: int, lease: int) -> int:
     """The same as `SEED`."""
     return created + modified + version - lease
 
 
 def checksum_of(kv: KeyValue) -> bytes:
     """Of a row."""
-    seed = seed_of(kv.create_revision, kv.mod_revision, kv.version, kv.lease)
+    seed = checksum_seed(kv.create_revision, kv.mod_revision, kv.version, kv.lease)
     return digest(kv.key + kv.value, seed)
 
 
-def row_of(kv: KeyValue) -> Row:
+def encode_row(kv: KeyValue) -> Row:
     """What `PUT_ROW` takes."""
     key, value, created, modified, version, lease = msgspec.structs.astuple(kv)
     checksum = digest(key + value, created + modified + version - lease)
     return key, value, created, modified, version, lease, checksum
 
 
-def checked(
+def decode_row(
     key: bytes,
     value: bytes,
     created: int,
@@ -84,10 +84,10 @@ def checked(
             return KeyValue(key, value, created, modified, version, lease)
     except TypeError:  # a number where bytes were, or the reverse
         pass
-    raise damaged(key)
+    raise row_damaged_error(key)
 
 
-def check_all(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[bytes], list[bytes]]:
+def verify_rows(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[bytes], list[bytes]]:
     """Keys and values of rows as read: key, value, `SEED` and checksum. Column by column, which takes half the
     time. Raises RowDamaged."""
     if not rows:
@@ -96,20 +96,20 @@ def check_all(rows: Sequence[tuple[bytes, bytes, int, bytes]]) -> tuple[list[byt
     try:
         found = list(map(digest, map(add, keys, values), seeds))
     except TypeError:
-        raise damaged(keys[0]) from None
+        raise row_damaged_error(keys[0]) from None
     if found != checksums:
-        raise damaged(
+        raise row_damaged_error(
             next(row[0] for row, checksum in zip(rows, found, strict=True) if row[3] != checksum)
         )
     return keys, values
 
 
-def damaged(key: object) -> RowDamaged:
+def row_damaged_error(key: object) -> RowDamaged:
     """What to raise for a row that is not as it was written."""
     return RowDamaged(f"the row of key {key!r:.200} fails its checksum")
 
 
-def seal(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
+def checksum_fields(*data: bytes, numbers: Sequence[int] = ()) -> bytes:
     """The checksum of a row of any other table. Raises RowDamaged for what no row can hold."""
     try:
         return digest(b" ".join([*[b"%d" % number for number in numbers], *data]))
@@ -152,9 +152,9 @@ class RowSums:
 def add_change(sums: Sums, change: Change) -> None:
     """A row has taken another's place."""
     key, before, after = change
-    step = 0 if after is None else _number_of(checksum_of(after))
+    step = 0 if after is None else _checksum_to_int(checksum_of(after))
     if before is not None:
-        step -= _number_of(checksum_of(before))
+        step -= _checksum_to_int(checksum_of(before))
     kind = key[:KIND_SIZE_BYTES]
     sums[kind] = (sums.get(kind, 0) + step) & _SUM_MASK
 
@@ -163,7 +163,7 @@ def add_rows(sums: Sums, keys: Iterable[bytes], checksums: Iterable[bytes]) -> N
     """Rows that were read."""
     for key, checksum in zip(keys, checksums, strict=True):
         kind = key[:KIND_SIZE_BYTES]
-        sums[kind] = (sums.get(kind, 0) + _number_of(checksum)) & _SUM_MASK
+        sums[kind] = (sums.get(kind, 0) + _checksum_to_int(checksum)) & _SUM_MASK
 
 
 def encode_sums(sums: Sums) -> bytes:
@@ -182,10 +182,10 @@ def decode_sums(encoded: bytes) -> Sums:
 NO_SUMS: Final = encode_sums({})
 
 
-def _number_of(checksum: bytes) -> int:
+def _checksum_to_int(checksum: bytes) -> int:
     return int.from_bytes(checksum, "little")
 
 
-def read_checked(found: Iterable[Any]) -> list[KeyValue]:
+def decode_rows(found: Iterable[Any]) -> list[KeyValue]:
     """Rows as read (`COLUMNS`). Raises RowDamaged."""
-    return list(starmap(checked, found))
+    return list(starmap(decode_row, found))

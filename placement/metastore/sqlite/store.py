@@ -23,10 +23,10 @@ from placement.metastore.interface import (
     WatchBatch,
 )
 from placement.metastore.leases import LEASES_MAX, clamp_ttl
-from placement.metastore.sqlite.check import SHARE
+from placement.metastore.sqlite.check import CHECK_TIME_SHARE
 from placement.metastore.sqlite.commits import CARGO_SIZE_BYTES_MAX, GroupCommit
-from placement.metastore.sqlite.damage import is_noted, note_damage
-from placement.metastore.sqlite.file import Promise, Room, room_of
+from placement.metastore.sqlite.damage import has_damage_marker, note_damage
+from placement.metastore.sqlite.file import SpaceUsage, TxnPromise, measure_space
 from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SCARCE_SIZE_BYTES
 from placement.metastore.sqlite.tables import delete_lease, put_lease
 from placement.metastore.transactions import check_revision, check_txn, end_lease
@@ -45,10 +45,16 @@ class SqliteOwner(GroupCommit):
         *,
         cluster_id: bytes = b"",
         randomness: Randomness | None = None,
-        tell: Callable[[str], None] = _logger.info,
+        report_progress: Callable[[str], None] = _logger.info,
     ) -> None:
         """As GroupCommit."""
-        super().__init__(path, clock, cluster_id=cluster_id, randomness=randomness, tell=tell)
+        super().__init__(
+            path,
+            clock,
+            cluster_id=cluster_id,
+            randomness=randomness,
+            report_progress=report_progress,
+        )
         self._leases.watch(self._expire)
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
@@ -82,32 +88,37 @@ class SqliteOwner(GroupCommit):
         return future
 
     def submit_to(
-        self, txn: Txn, promise: Promise, cargo: Cargo | None = None, *, is_duty: bool = False
+        self,
+        txn: Txn,
+        promise: TxnPromise,
+        cargo: Cargo | None = None,
+        *,
+        is_background: bool = False,
     ) -> None:
         """The same without a future; refusals, too, go to the promise. `cargo` is stored with the transaction,
-        if the log takes that (`takes_cargo`); when it is not, the promise gets CargoLost. `is_duty`: no
+        if the log takes that (`takes_cargo`); when it is not, the promise gets CargoLost. `is_background`: no
         client waits for it, nor sends the next one then."""
         try:
             check_txn(txn)
         except (PlacementError, ValueError) as error:
             promise.set_exception(error)
             return
-        if not (self.is_starting or self._room.takes(txn)):
+        if not (self.is_starting or self._room.accepts(txn)):
             promise.set_exception(
                 MetastoreFull("the metadata's disk is full: only deletes are taken")
             )
             return
-        self._enqueue(txn, promise, cargo, is_duty=is_duty)
+        self._enqueue(txn, promise, cargo, is_duty=is_background)
 
     @property
     def keeps_log(self) -> bool:
         """Whether the store has a log on its drives."""
-        return self._use.is_kept
+        return self._use.has_log
 
-    def unsure_blobs(self) -> set[bytes]:
+    def unconfirmed_blobs(self) -> set[bytes]:
         """Those that came with the last batch before a crash: perhaps not all of their shards were stored.
         Before `use_log`."""
-        return {blob for record in self._use.kept() for blob in record.needs}
+        return {blob for record in self._use.read_backlog() for blob in record.needs}
 
     @property
     def takes_cargo(self) -> bool:
@@ -162,13 +173,13 @@ class SqliteOwner(GroupCommit):
         check_revision(self._history, revision, self._watches.revision)
         self._history.compact(revision)
 
-    async def verify(self, *, afresh: bool = False, share: float = SHARE) -> None:
+    async def verify(self, *, afresh: bool = False, share: float = CHECK_TIME_SHARE) -> None:
         """Look at all keys, in that share of the loop's time. See the port."""
         try:
-            await self._rows.look(share, afresh=afresh)
+            await self._rows.verify(share, afresh=afresh)
         except sqlite3.Error as error:
             note_damage(self._path, error)
-            self.look_for_damage()
+            self.stop_if_damaged()
             raise MetastoreUnavailable(f"cannot read metadata: {error}") from error
 
     async def close(self) -> None:
@@ -188,14 +199,16 @@ class SqliteOwner(GroupCommit):
         self._room.reserve.make(room_bytes=RESERVE_SIZE_BYTES + SCARCE_SIZE_BYTES)
         os.close(self._lock)
 
-    def look_for_damage(self) -> None:
+    def stop_if_damaged(self) -> None:
         """Give the file up if anybody who reads it found it damaged, or it is gone: the next start mends it."""
-        if self._broken is None and (is_noted(self._path) or not self._reads.is_there):
+        if self._broken is None and (
+            has_damage_marker(self._path) or not self._reads.is_current_file
+        ):
             self._break("its file is damaged")
 
-    def room(self) -> Room:
+    def space_usage(self) -> SpaceUsage:
         """Raises MetastoreUnavailable."""
-        return room_of(self._path, self._reads.used_bytes(), full=self._room.is_scarce)
+        return measure_space(self._path, self._reads.used_bytes(), full=self._room.is_scarce)
 
     async def _expire(self, lease: int) -> None:
         try:

@@ -18,12 +18,12 @@ from placement.metastore.sqlite.rows import (
     PUT_ROW,
     SEED,
     RowDamaged,
-    checked,
-    read_checked,
-    read_names,
-    refuse_text,
-    row_of,
-    seal,
+    checksum_fields,
+    decode_row,
+    decode_rows,
+    encode_row,
+    load_schema,
+    reject_text,
 )
 from placement.metastore.transactions import EVERYTHING_AFTER, without_value
 
@@ -101,22 +101,22 @@ SELECT_VALUES = (
     f"SELECT key, value, {SEED}, checksum FROM kv"  # noqa: S608
     " WHERE key >= ? AND key < ? ORDER BY key LIMIT ?"
 )
-SELECT_REST = f"SELECT key, value, {SEED}, checksum FROM kv WHERE key >= ? ORDER BY key LIMIT ?"  # noqa: S608
+SELECT_FROM_KEY = f"SELECT key, value, {SEED}, checksum FROM kv WHERE key >= ? ORDER BY key LIMIT ?"  # noqa: S608
 _BEFORE = f"SELECT {COLUMNS} FROM kv WHERE key < ? ORDER BY key DESC LIMIT 1"  # noqa: S608
 _AFTER = f"SELECT {COLUMNS} FROM kv WHERE key > ? ORDER BY key LIMIT 1"  # noqa: S608
-_NEIGHBOURS = f"SELECT * FROM ({_BEFORE}) UNION ALL SELECT * FROM ({_AFTER})"  # noqa: S608
+_NEIGHBORS = f"SELECT * FROM ({_BEFORE}) UNION ALL SELECT * FROM ({_AFTER})"  # noqa: S608
 
 _CACHED_KEYS_MAX = 16_384
 _CACHED_SIZE_BYTES_MAX = 8 << 20
 
 
-_SELECT_FACTS_1 = "SELECT format_version, min_reader_version, revision, cluster_id FROM meta"
-_SELECT_FACTS = (
+_SELECT_HEADER_V1 = "SELECT format_version, min_reader_version, revision, cluster_id FROM meta"
+_SELECT_HEADER = (
     "SELECT format_version, min_reader_version, revision, cluster_id, sums, checksum FROM meta"
 )
 
 
-class StoreFacts(NamedTuple):
+class StoreHeader(NamedTuple):
     """The row about the store. `sums`: of the checksums in `kv` (`RowSums`)."""
 
     format_version: int
@@ -131,8 +131,8 @@ def create_tables(connection: sqlite3.Connection, cluster_id: bytes) -> None:
     connection.executescript(f"BEGIN IMMEDIATE; {_SCHEMA}")
     if connection.execute("SELECT 1 FROM meta").fetchone() is None:
         connection.execute("INSERT INTO meta VALUES (0, 0, 0, 0, x'', x'', x'')")
-        new = StoreFacts(FORMAT_VERSION, MIN_READER_VERSION, 1, cluster_id, NO_SUMS)
-        write_facts(connection, new)
+        new = StoreHeader(FORMAT_VERSION, MIN_READER_VERSION, 1, cluster_id, NO_SUMS)
+        write_header(connection, new)
     connection.execute("COMMIT")
 
 
@@ -145,14 +145,14 @@ def connect_to_read(path: str, cache_size_kib: int = 4096) -> sqlite3.Connection
         cached_statements=256,
         timeout=1,
     )
-    connection.text_factory = refuse_text
-    read_names(connection)
+    connection.text_factory = reject_text
+    load_schema(connection)
     connection.execute("PRAGMA query_only=ON")
     connection.execute(f"PRAGMA cache_size=-{cache_size_kib}")
     return connection
 
 
-def read_facts(connection: sqlite3.Connection) -> StoreFacts | None:
+def read_header(connection: sqlite3.Connection) -> StoreHeader | None:
     """The row about the store, None in an empty file. Raises RowDamaged, and MetastoreUnavailable for a
     format that this code does not read."""
     try:
@@ -160,8 +160,8 @@ def read_facts(connection: sqlite3.Connection) -> StoreFacts | None:
             return None
         (version,) = connection.execute("SELECT format_version FROM meta").fetchone() or (None,)
         if version == 1:
-            return StoreFacts(*connection.execute(_SELECT_FACTS_1).fetchone())
-        facts = _present_facts(connection)
+            return StoreHeader(*connection.execute(_SELECT_HEADER_V1).fetchone())
+        facts = _read_current_header(connection)
     except UnicodeDecodeError as error:  # where SQLite names a table
         raise RowDamaged(f"the names of the tables are damaged: {error}") from error
     if facts.min_reader_version > FORMAT_VERSION:
@@ -171,33 +171,33 @@ def read_facts(connection: sqlite3.Connection) -> StoreFacts | None:
     return facts
 
 
-def _present_facts(connection: sqlite3.Connection) -> StoreFacts:
-    row: Any = connection.execute(_SELECT_FACTS).fetchone()
+def _read_current_header(connection: sqlite3.Connection) -> StoreHeader:
+    row: Any = connection.execute(_SELECT_HEADER).fetchone()
     if row is None:
         raise RowDamaged("the row about the store is missing")
     *fields, checksum = row
-    facts = StoreFacts(*fields)
-    if checksum != _seal_of(facts):
+    facts = StoreHeader(*fields)
+    if checksum != _header_checksum(facts):
         raise RowDamaged("the row about the store fails its checksum")
     return facts
 
 
-def write_facts(connection: sqlite3.Connection, facts: StoreFacts) -> None:
+def write_header(connection: sqlite3.Connection, facts: StoreHeader) -> None:
     """Within a transaction."""
     connection.execute(
         "UPDATE meta SET format_version = ?, min_reader_version = ?, revision = ?, cluster_id = ?,"
         " sums = ?, checksum = ?",
-        (*facts, _seal_of(facts)),
+        (*facts, _header_checksum(facts)),
     )
 
 
-def _seal_of(facts: StoreFacts) -> bytes:
-    return seal(facts.cluster_id, facts.sums, numbers=facts[:3])
+def _header_checksum(facts: StoreHeader) -> bytes:
+    return checksum_fields(facts.cluster_id, facts.sums, numbers=facts[:3])
 
 
 def read_revision(connection: sqlite3.Connection) -> int:
     """The revision of what the running read transaction sees. Raises RowDamaged."""
-    return _present_facts(connection).revision
+    return _read_current_header(connection).revision
 
 
 def read_leases(connection: sqlite3.Connection) -> list[tuple[int, int]]:
@@ -206,7 +206,7 @@ def read_leases(connection: sqlite3.Connection) -> list[tuple[int, int]]:
     for lease, seconds, checksum in connection.execute(
         "SELECT id, ttl_seconds, checksum FROM lease"
     ).fetchall():
-        if checksum != seal(numbers=(lease, seconds)):
+        if checksum != checksum_fields(numbers=(lease, seconds)):
             raise RowDamaged(f"the row of lease {lease} fails its checksum")
         leases.append((lease, seconds))
     return leases
@@ -214,7 +214,7 @@ def read_leases(connection: sqlite3.Connection) -> list[tuple[int, int]]:
 
 def put_lease(connection: sqlite3.Connection, lease: int, seconds: int) -> None:
     """A new one."""
-    row = (lease, seconds, seal(numbers=(lease, seconds)))
+    row = (lease, seconds, checksum_fields(numbers=(lease, seconds)))
     connection.execute("INSERT OR REPLACE INTO lease VALUES (?, ?, ?)", row)
 
 
@@ -236,7 +236,7 @@ class SqliteReader:
         if row is None:
             self.check_gap(key)
             return None
-        return checked(*row)
+        return decode_row(*row)
 
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
@@ -247,7 +247,7 @@ class SqliteReader:
             f"SELECT {COLUMNS} FROM kv WHERE {where} ORDER BY key LIMIT ?",  # noqa: S608
             (*bounds, limit or -1),
         ).fetchall()
-        found = read_checked(rows)
+        found = decode_rows(rows)
         if range_end is not None or not found:
             self.check_gap(key, found[-1].key if found else key)
         return [without_value(kv) for kv in found] if keys_only else found
@@ -255,7 +255,7 @@ class SqliteReader:
     def check_gap(self, start: bytes, end: bytes | None = None) -> None:
         """What a search does not find is not there if the rows before `start` and behind `end` (else `start`)
         are sound: a search that a damaged key misleads ends beside that key. Raises RowDamaged."""
-        read_checked(self._execute(_NEIGHBOURS, (start, end or start)).fetchall())
+        decode_rows(self._execute(_NEIGHBORS, (start, end or start)).fetchall())
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
         """How many keys a range has."""
@@ -309,7 +309,7 @@ class SqliteSpace:
             part = missing[start : start + OPERATIONS_MAX]
             rows = self._connection.execute(SELECT_KEYS[len(part)], part).fetchall()
             cache.update(dict.fromkeys(part))
-            for kv in read_checked(rows):
+            for kv in decode_rows(rows):
                 self._remember(kv)
 
     def get(self, key: bytes) -> KeyValue | None:
@@ -364,7 +364,7 @@ class SqliteSpace:
         dirty, self._dirty = self._dirty, {}
         # In key order, so that neighbours land on pages just touched.
         gone = [(key,) for key, kv in dirty.items() if kv is None]
-        kept = [row_of(kv) for kv in dirty.values() if kv is not None]
+        kept = [encode_row(kv) for kv in dirty.values() if kv is not None]
         if gone:
             self._connection.executemany(DELETE_ROW, sorted(gone))
         if kept:

@@ -6,22 +6,22 @@ from collections.abc import Callable
 from placement.errors import MetastoreUnavailable
 from placement.metastore.history import Change
 from placement.metastore.interface import KeyValue
-from placement.metastore.sqlite.file import sync_folder
-from placement.metastore.sqlite.rows import RowSums, checksum_of, refuse_text, seal
+from placement.metastore.sqlite.file import sync_directory
+from placement.metastore.sqlite.rows import RowSums, checksum_fields, checksum_of, reject_text
 from placement.metastore.sqlite.tables import (
     FORMAT_VERSION,
     MIN_READER_VERSION,
-    StoreFacts,
+    StoreHeader,
     create_tables,
     put_lease,
-    read_facts,
-    write_facts,
+    read_header,
+    write_header,
 )
 
-ROWS_AT_ONCE = 10_000
-TOLD_EVERY = 50 * ROWS_AT_ONCE
+UPGRADE_BATCH_ROWS = 10_000
+PROGRESS_INTERVAL_ROWS = 50 * UPGRADE_BATCH_ROWS
 
-_ADDED = {
+_ADDED_COLUMNS = {
     "kv": ["checksum"],
     "lease": ["checksum"],
     "meta": ["sums", "checksum"],
@@ -35,49 +35,56 @@ _ROWS = (
 
 
 def open_tables(
-    connection: sqlite3.Connection, path: str, cluster_id: bytes, tell: Callable[[str], None]
-) -> StoreFacts:
+    connection: sqlite3.Connection,
+    path: str,
+    cluster_id: bytes,
+    report_progress: Callable[[str], None],
+) -> StoreHeader:
     """Make the tables where there are none, and bring them to the present format. Raises sqlite3.Error, and
     MetastoreUnavailable for those of another cluster."""
-    if read_facts(connection) is None:
+    if read_header(connection) is None:
         create_tables(connection, cluster_id)
-        sync_folder(path)
-    facts = upgrade_tables(connection, tell)
+        sync_directory(path)
+    facts = upgrade_tables(connection, report_progress)
     if cluster_id and facts.cluster_id != cluster_id:
         raise MetastoreUnavailable(f"{path} belongs to another cluster")
-    connection.text_factory = refuse_text
+    connection.text_factory = reject_text
     return facts
 
 
-def upgrade_tables(connection: sqlite3.Connection, tell: Callable[[str], None]) -> StoreFacts:
+def upgrade_tables(
+    connection: sqlite3.Connection, report_progress: Callable[[str], None]
+) -> StoreHeader:
     """The row about the store, once all is of the present format; nobody else may have the file open. One that
     is interrupted begins again. Raises sqlite3.Error."""
-    facts = read_facts(connection)
+    facts = read_header(connection)
     assert facts is not None
     if facts.format_version >= FORMAT_VERSION:
         return facts
-    for table, names in _ADDED.items():
+    for table, names in _ADDED_COLUMNS.items():
         there = {column[1] for column in connection.execute(f"PRAGMA table_info({table})")}
         for name in names if there else ():
             if name not in there:
                 connection.execute(f"ALTER TABLE {table} ADD COLUMN {name} BLOB")
-    sums = _add_checksums(connection, tell)
+    sums = _add_checksums(connection, report_progress)
     connection.execute("BEGIN IMMEDIATE")
     for lease, seconds in connection.execute("SELECT id, ttl_seconds FROM lease").fetchall():
         put_lease(connection, lease, seconds)
-    _seal_log(connection)
-    facts = StoreFacts(
+    _add_log_checksums(connection)
+    facts = StoreHeader(
         FORMAT_VERSION, MIN_READER_VERSION, facts.revision, facts.cluster_id, sums.encode()
     )
-    write_facts(connection, facts)
+    write_header(connection, facts)
     connection.execute("COMMIT")
     return facts
 
 
-def _add_checksums(connection: sqlite3.Connection, tell: Callable[[str], None]) -> RowSums:
+def _add_checksums(
+    connection: sqlite3.Connection, report_progress: Callable[[str], None]
+) -> RowSums:
     sums = RowSums()
     last, done = b"", 0
-    while found := connection.execute(_ROWS, (last, ROWS_AT_ONCE)).fetchall():
+    while found := connection.execute(_ROWS, (last, UPGRADE_BATCH_ROWS)).fetchall():
         rows = [KeyValue(*row) for row in found]
         connection.execute("BEGIN IMMEDIATE")
         connection.executemany(
@@ -87,21 +94,21 @@ def _add_checksums(connection: sqlite3.Connection, tell: Callable[[str], None]) 
         connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
         sums.apply([Change(kv.key, None, kv) for kv in rows])
         last, done = rows[-1].key, done + len(rows)
-        if done % TOLD_EVERY == 0:
-            tell(f"the metadata is upgraded: {done} keys are done")
+        if done % PROGRESS_INTERVAL_ROWS == 0:
+            report_progress(f"the metadata is upgraded: {done} keys are done")
     return sums
 
 
-def _seal_log(connection: sqlite3.Connection) -> None:
+def _add_log_checksums(connection: sqlite3.Connection) -> None:
     """Only stores that have been served with a log have these tables."""
     if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'").fetchone():
         for incarnation, term in connection.execute(
             "SELECT incarnation, term FROM log_place"
         ).fetchall():
-            checksum = seal(numbers=(incarnation, term))
+            checksum = checksum_fields(numbers=(incarnation, term))
             connection.execute("UPDATE log_place SET checksum = ?", (checksum,))
         for before, record in connection.execute("SELECT before, record FROM unlogged").fetchall():
             connection.execute(
                 "UPDATE unlogged SET checksum = ? WHERE before = ?",
-                (seal(record, numbers=(before,)), before),
+                (checksum_fields(record, numbers=(before,)), before),
             )

@@ -41,7 +41,7 @@ from placement.map_changes import close_epochs
 from placement.membership.leadership import NO_TERM
 from storage_node.fencing import FencingTerms
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES
-from storage_node.index.shard_location import Span
+from storage_node.index.shard_location import ShardSpan
 from storage_node.interface import ShardId
 from tests.sim.broken.registry import Nothing, always, rule
 from tests.sim.world import World
@@ -98,10 +98,10 @@ def answers_unchecked(world: World) -> None:
 def places_are_believed(world: World) -> None:
     """Whatever lies where the index says is taken for the shard."""
 
-    def believed(self: Span, pread: Any) -> Any:
+    def believed(self: ShardSpan, pread: Any) -> Any:
         return pread(self.length, self.offset + self.skip)
 
-    Span.read = believed
+    ShardSpan.read = believed
 
 
 @rule("a blob is deleted only when all its shards name the same owner", "power")

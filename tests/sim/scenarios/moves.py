@@ -5,7 +5,7 @@ import asyncio
 from placement.cluster_map import DriveState
 from placement.ids import BlobId, DriveId
 from placement.map_changes import add_drives
-from storage_node.rpc.wire import Verb
+from storage_node.rpc.wire import NodeVerb
 from tests.sim.model import Wrong
 from tests.sim.scenarios.scene import Scene, scenario
 from tests.sim.scenarios.writes import MEDIUM
@@ -130,7 +130,7 @@ async def a_delete_comes_late(scene: Scene) -> None:
     """Its sender moved a shard, and leads no more. Another keeper, which has an old map, took the
     shard back meanwhile."""
     drive, first = await _beside_a_blind_keeper(scene)
-    late = scene.late(Verb.DELETE_SURPLUS, f"keeper{first}")
+    late = scene.late(NodeVerb.DELETE_SURPLUS, f"keeper{first}")
     await scene.drain(drive)
     await scene.until("a shard is moved", lambda: late.arrive is not None)
     scene.world.keepers[first].process.stand_still(STILL_SECONDS)

@@ -23,8 +23,8 @@ from placement.membership.leadership import NO_TERM
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from placement.schemes import Scheme
 from storage_node.drive.drive import Drive
-from storage_node.formats.segment_record import HEADER_SIZE_BYTES, shard_key, shard_of
-from storage_node.index.index import Entry, decode_entry, encode_entry
+from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_shard_key, shard_key
+from storage_node.index.index import IndexEntry, decode_entry, encode_entry
 from storage_node.interface import ShardId
 from tests.sim.client import Answer, etag_of
 from tests.sim.drive_faults import DriveFaults
@@ -271,14 +271,14 @@ class Scene:
         assert drive is beside
         drive.index.move(shard_key(ref.blob, index), encode_entry(*entry))
 
-    async def entry_of(self, ref: BlobRef, index: int) -> tuple[Drive, Entry]:
+    async def entry_of(self, ref: BlobRef, index: int) -> tuple[Drive, IndexEntry]:
         """Where a shard lies."""
         await self.written_back()
         for life in self.world.nodes.values():
             assert life.node is not None
             for drive in life.node._drives.values():
                 for key, data in all_entries(drive):
-                    if shard_of(key) == _shard(ref, index):
+                    if parse_shard_key(key) == _shard(ref, index):
                         return drive, decode_entry(data)
         raise Wrong(f"shard {index} is nowhere")
 

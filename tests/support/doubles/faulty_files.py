@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from storage_node.interface import Buffer
-from storage_node.io.files import RealFiles, Space
+from storage_node.io.files import DiskSpace, RealFiles
 
 
 @dataclass
@@ -72,11 +72,11 @@ class FaultyFiles(RealFiles):
         self._read(self._paths[fd], length, offset)
         return super().pread(fd, length, offset)
 
-    def pread_now(self, fd: int, length: int, offset: int) -> Buffer | None:
+    def pread_cached(self, fd: int, length: int, offset: int) -> Buffer | None:
         if self._at(self._paths[fd]).stuck is not None:
             return None
         self._read(self._paths[fd], length, offset)
-        return super().pread_now(fd, length, offset)
+        return super().pread_cached(fd, length, offset)
 
     def pwritev(self, fd: int, buffers: Sequence[Buffer], offset: int) -> None:
         if self._at(self._paths[fd]).stuck is None:  # writes go to the page cache of a stuck disk
@@ -105,7 +105,7 @@ class FaultyFiles(RealFiles):
         self._inject("stat", path)
         return super().stat(path)
 
-    def space(self, path: str) -> Space:
+    def space(self, path: str) -> DiskSpace:
         self._inject("space", path)
         found = super().space(path)
-        return Space(found.capacity_bytes, 0) if self._at(path).full else found
+        return DiskSpace(found.capacity_bytes, 0) if self._at(path).full else found

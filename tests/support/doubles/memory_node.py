@@ -14,9 +14,9 @@ from storage_node.interface import (
     DriveCondition,
     DriveReport,
     GetShard,
-    Holder,
     Outcome,
     PutShard,
+    ShardHolder,
     ShardId,
     ShardInfo,
     StagedShard,
@@ -171,7 +171,7 @@ class MemoryNode:
             for blob in blobs
         )
 
-    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+    async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
         found = await self.locate(blobs)
         return [[(info.drive, info.shard.index) for info in infos] for infos in found]
 

@@ -13,7 +13,7 @@ from placement.rpc.client import RpcClient
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.interface import Outcome, PutShard, ShardInfo
-from storage_node.io.flush import Flush, ThreadFlusher
+from storage_node.io.flush import FlushGroup, ThreadFlusher
 from storage_node.node import Node
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 from storage_node.rpc.put_and_commit_server import serve_put_and_commit
@@ -34,10 +34,10 @@ class HeldFlusher(ThreadFlusher):
         super().__init__(files)
         self.held: list[Callable[[], None]] | None = None
 
-    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> Flush:
+    def flush(self, data: Sequence[int], whole: Sequence[int] = ()) -> FlushGroup:
         if self.held is None:
             return super().flush(data, whole)
-        flush = Flush(len(data) + len(whole), asyncio.get_running_loop())
+        flush = FlushGroup(len(data) + len(whole), asyncio.get_running_loop())
 
         def end() -> None:
             for position in range(len(flush.errors)):
@@ -89,7 +89,7 @@ def play(folder: Path, scene: Callable[[Scene], Awaitable[None]]) -> None:
             SystemClock(),
             SystemRandomness(),
             flusher=flusher,
-            tended=False,
+            runs_maintenance=False,
         )
         verbs = {**serve_node(node), **serve_metastore(owner), **serve_put_and_commit(node, owner)}
         server = RpcServer(verbs, name="owner")

@@ -15,13 +15,13 @@ from storage_node.interface import (
     StagedShard,
 )
 from storage_node.io.flush import ThreadFlusher
-from storage_node.io.flush_deadlines import Patience
+from storage_node.io.flush_deadlines import DiskTimeouts
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
 from tests.support.storage.nodes import body_of, copies, envelope_of, node_config, write
 
-QUICK = Patience(minority_seconds=0.3, some_seconds=5.0, all_seconds=5.0, call_seconds=1.0)
+QUICK = DiskTimeouts(minority_seconds=0.3, some_seconds=5.0, all_seconds=5.0, call_seconds=1.0)
 FAILED, STORED, FULL = Outcome.DRIVE_FAILED, Outcome.STORED, Outcome.DRIVE_FULL
 Scene = Callable[[Node, list[DriveId], FaultyFiles], Awaitable[None]]
 
@@ -37,8 +37,8 @@ def play(folder: Path, scene: Scene) -> None:
             SystemClock(),
             SystemRandomness(),
             flusher=ThreadFlusher(files),
-            patience=QUICK,
-            tended=False,
+            timeouts=QUICK,
+            runs_maintenance=False,
         )
         try:
             await scene(node, [report.drive for report in node.reports()], files)

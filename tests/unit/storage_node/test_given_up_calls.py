@@ -23,7 +23,7 @@ def test_a_listing_that_is_given_up_takes_no_shard_from_the_index(
     """The shards that were being written to the index were forgotten, or the index was taken for damaged."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         write_back, begun, late = drive.index.write_back, threading.Event(), threading.Event()
 
         def write_late(*news: Any) -> None:
@@ -74,7 +74,7 @@ def test_a_drive_that_was_released_is_kept_busy_by_nobody(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await put(node, drives)
-        drive, late, pread = node._care.drives[drives[0]], threading.Event(), files.pread
+        drive, late, pread = node._supervisor.drives[drives[0]], threading.Event(), files.pread
 
         def pread_late(fd: int, length: int, offset: int) -> bytes:
             late.wait(10)
@@ -83,7 +83,7 @@ def test_a_drive_that_was_released_is_kept_busy_by_nobody(
         monkeypatch.setattr(files, "pread", pread_late)
         reading = asyncio.ensure_future(node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)]))
         await asyncio.sleep(0.05)
-        await node.release(Slot(0))
+        await node.remove_drive(Slot(0))
         late.set()
         assert await reading == (body_of(b"x"),)
         assert blob in await drive.lookup.find([blob])

@@ -24,7 +24,7 @@ from storage_node.interface import (
     StagedShard,
 )
 from storage_node.io.files import RealFiles
-from storage_node.io.flush import AioFlusher, Flush, ThreadFlusher, open_flusher
+from storage_node.io.flush import AioFlusher, FlushGroup, ThreadFlusher, open_flusher
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
@@ -99,7 +99,7 @@ async def _rounds(node: Node, seconds: float) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
     while loop.time() < end:
-        node._care._begin_round()
+        node._supervisor._begin_round()
         await asyncio.sleep(0.05)
 
 
@@ -146,11 +146,11 @@ def test_a_full_drive_takes_no_shards_reads_go_on_and_it_comes_back_with_space(
         assert outcomes == (STORED, FULL, STORED)
         assert report_of(node, 1).condition is DriveCondition.FULL
         assert await node.open_shards([(drives[1], ShardId(BlobId(bytes(16)), 0))]) == (FULL,)
-        await node.tend()
+        await node.run_maintenance()
         assert report_of(node, 1).condition is DriveCondition.FULL
         assert (await node.get([GetShard(drives[1], ShardId(blob, 1), 0, 9)]))[0] == body_of(b"x")
         disk.full = False
-        await node.tend()
+        await node.run_maintenance()
         assert report_of(node, 1).condition is DriveCondition.UP
         _, outcomes = await put(node, drives)
         assert outcomes == (STORED,) * 3
@@ -166,7 +166,7 @@ def test_a_large_commit_on_a_full_drive_fails_only_there(tmp_path: Path) -> None
         assert outcomes == (FULL, STORED, STORED)
         assert os.listdir(tmp_path / "drive1/tmp") == []
         disk.full = False
-        await node.tend()
+        await node.run_maintenance()
         _, outcomes = await commit_files(node, drives)
         assert outcomes == (STORED,) * 3
 
@@ -211,7 +211,7 @@ def test_an_index_without_room_is_not_written_back_all_the_time(
         raise IndexFull(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         monkeypatch.setattr("storage_node.drive.drive.WRITE_BACK_COUNT", 1)
         monkeypatch.setattr(drive.index, "write_back", without_room)
         await put(node, drives)
@@ -233,7 +233,7 @@ def test_a_damaged_shard_that_a_full_drive_cannot_store_anew_is_still_to_be_rebu
         shard = ShardId(blob, 0)
         write(file_path(str(tmp_path / "drive1"), shard), b"decayed")
         await node.report_damage(drives[0], shard)
-        await node._care.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].write_back()
         assert await node.damaged(9) == ((drives[0], shard),)
         files.folder(tmp_path / "drive1").errors["rename"] = errno.ENOSPC
         _, outcomes = await commit_files(node, drives[:1], blob=blob)
@@ -249,7 +249,7 @@ def test_a_full_drive_that_was_killed_tells_of_no_large_shard_that_it_refused(
     """Its index told of the shard before the file got no name, and has had no room to forget it since."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive, written = node._care.drives[drives[0]], threading.Event()
+        drive, written = node._supervisor.drives[drives[0]], threading.Event()
 
         def rename_in_vain(source: str, target: str) -> None:
             written.wait(10)
@@ -297,21 +297,21 @@ def test_a_write_error_drops_the_drive_with_all_its_part_of_the_group(
         assert outcomes == (FAILED, STORED, STORED)
         assert report_of(node, 0).condition is DriveCondition.FAILED
         assert report_of(node, 0).errors >= 1
-        segment = node._care._places[0].drive
+        segment = node._supervisor._drive_slots[0].drive
         assert segment is not None
         assert segment.log.active is not None
         before = segment.log.active.id
-        await node.tend()  # closes it
+        await node.run_maintenance()  # closes it
         files.folder(tmp_path / "drive1").errors.clear()
 
         async def returned() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return report_of(node, 0).condition is DriveCondition.UP
 
         await until(returned)
         _, outcomes = await put(node, drives)
         assert outcomes == (STORED,) * 3
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         assert drive.log.active is not None
         assert drive.log.active.id > before, "the segment of the failed write was sealed"
 
@@ -378,7 +378,7 @@ def test_a_folder_swapped_while_running_acknowledges_nothing(large: bool, tmp_pa
         assert outcomes == (FAILED, FAILED, STORED)
 
         async def noticed() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return all("swapped" in report_of(node, number).reason for number in (0, 1))
 
         await until(noticed)
@@ -449,7 +449,7 @@ def test_flushes_that_aio_does_not_take_are_done_by_threads(tmp_path: Path) -> N
         for accepts in (-1, 0, 1, 3):
             files.calls.clear()
             flusher._context = Reluctant(accepts)
-            flush: Flush = flusher.flush(fds, [folder])
+            flush: FlushGroup = flusher.flush(fds, [folder])
             flusher._context = real
             async with asyncio.timeout(5):
                 await flush.done
@@ -484,7 +484,7 @@ def test_aio_tells_the_error_of_a_descriptor(tmp_path: Path) -> None:
 
 def test_a_shard_written_again_counts_once(tmp_path: Path) -> None:
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         blob, body = os.urandom(16), body_of(b"x")
         for _ in range(2):
             for _ in range(2):
@@ -513,7 +513,7 @@ def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         first, _ = await put(node, drives)
         pages = drive.index._writer.execute("PRAGMA page_count").fetchone()[0]
         drive.index._writer.execute(f"PRAGMA max_page_count = {pages}")
@@ -529,7 +529,7 @@ def test_an_index_that_cannot_be_written_for_want_of_space_is_not_damaged(
             (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
             assert got == body_of(b"x")
         drive.index._writer.execute("PRAGMA max_page_count = 1000000")
-        await node.tend()
+        await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.UP
         await drive.write_back()
         assert drive.index.find_stored(kept[-1] + b"\0") is not None
@@ -543,7 +543,11 @@ def test_a_drive_that_another_node_uses_is_left_alone(tmp_path: Path) -> None:
 
     async def open_node() -> Node:
         return await Node.open(
-            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+            node_config(tmp_path),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            runs_maintenance=False,
         )
 
     async def scene() -> None:

@@ -16,7 +16,7 @@ SIZE = 200_000
 
 async def opened(folder: Path) -> Node:
     return await Node.open(
-        node_config(folder), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+        node_config(folder), RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
     )
 
 

@@ -24,7 +24,7 @@ from placement.metastore.memory import MemoryMetastore
 from placement.rpc.client import Reply, RpcClient
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
-from storage_node.interface import DriveCondition, DriveReport, NodePort
+from storage_node.interface import DriveCondition, DriveReport, NodeInterface
 from storage_node.rpc.client import NodeClient
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.object_store import Fixture, run, three_nodes
@@ -140,7 +140,7 @@ class Babbling:
 def test_a_node_that_nobody_understands_is_done_without() -> None:
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))
-        nodes = cast("dict[str, NodePort]", f.nodes)
+        nodes = cast("dict[str, NodeInterface]", f.nodes)
         nodes["n1"] = NodeClient(cast("RpcClient", Babbling()))
         assert await f.read(stored) == bytes(50_000)
         await f.topology.poll()

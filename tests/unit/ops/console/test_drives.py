@@ -20,7 +20,7 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import MapRefused, drain
 from placement.schemes import Scheme
-from storage_node.drive.slot import IDENTITY_MENDED, INDEX_IN_WORK, INDEX_MENDED
+from storage_node.drive.slot import IDENTITY_REPAIRED, INDEX_REBUILDING, INDEX_REBUILT
 
 TAG = "<img src=x onerror=…>"
 
@@ -139,7 +139,7 @@ def test_what_the_store_says_of_drives_is_translated(tmp_path: Path) -> None:
         with pytest.raises(MapRefused) as not_done:
             refusing()
         said.append(str(not_done.value))
-    said += [IDENTITY_MENDED, INDEX_MENDED, INDEX_IN_WORK]
+    said += [IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING]
     speak("de", "")
     try:
         assert [text for text in said if translated(text) == text] == []

@@ -13,7 +13,7 @@ from gateway.metadata.snapshots import PAGES, SnapshotPart
 from ops.rebuild.drive_contents import find_parts
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, encode_envelope
-from storage_node.interface import DriveCondition, DriveReport, NodePort, ShardId, ShardInfo
+from storage_node.interface import DriveCondition, DriveReport, NodeInterface, ShardId, ShardInfo
 
 CLUSTER = b"c" * 16
 BLOB = b"b" * 16
@@ -67,7 +67,7 @@ class Drives:
 def test_a_header_that_decayed_does_not_spoil_what_the_others_tell(place: int) -> None:
     decayed = msgspec.structs.replace(PART, digest=b"x" * 16, last_revision=77)
     told = [decayed if index == place else PART for index in range(3)]
-    nodes = {"n": cast("NodePort", Drives(told))}
+    nodes = {"n": cast("NodeInterface", Drives(told))}
     found = asyncio.run(find_parts(nodes, CLUSTER, lambda _: None))
     assert found.parts == {BLOB: PART}
     assert len(found.holders[BLOB]) == 3

@@ -22,10 +22,10 @@ from storage_node.formats.identity import create_identity
 from storage_node.formats.metadata_mark import (
     MARK_NAME,
     MetadataMark,
-    MetadataMemory,
+    MetadataMarkWriter,
     decode_marks,
     encode_mark,
-    newest_mark,
+    read_newest_mark,
 )
 from storage_node.io.files import RealFiles
 
@@ -62,20 +62,20 @@ def test_the_form_of_a_mark() -> None:
 def test_the_newest_whole_mark_of_any_drive_counts(tmp_path: Path) -> None:
     folders = [tmp_path / name for name in "abc"]
     drives = {str(folder): drive_in(folder) for folder in folders}
-    assert newest_mark(RealFiles(), drives, CLUSTER_ID) is None  # as before there were marks
-    memory = MetadataMemory(RealFiles())
+    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) is None  # as before there were marks
+    memory = MetadataMarkWriter(RealFiles())
     for revision in (40, 41, 42):
         memory.finish(MARK._replace(revision=revision), drives)
     newest = MARK._replace(revision=42)
-    assert newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
-    assert newest_mark(RealFiles(), drives, b"x" * 16) is None
+    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
+    assert read_newest_mark(RealFiles(), drives, b"x" * 16) is None
     (folders[0] / MARK_NAME).write_bytes(b"\x00" * 5000)
     (folders[1] / MARK_NAME).unlink()
-    assert newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
+    assert read_newest_mark(RealFiles(), drives, CLUSTER_ID) == newest
     data = bytearray((folders[2] / MARK_NAME).read_bytes())
     data[0] ^= 1  # of two marks in turn the one before remains
     (folders[2] / MARK_NAME).write_bytes(data)
-    kept = newest_mark(RealFiles(), drives, CLUSTER_ID)
+    kept = read_newest_mark(RealFiles(), drives, CLUSTER_ID)
     assert kept is not None
     assert kept.revision in (41, 42)
 
@@ -85,7 +85,7 @@ def test_nothing_is_written_where_the_drive_is_not(tmp_path: Path) -> None:
     drive = drive_in(tmp_path / "a")
     (tmp_path / "empty").mkdir()
     other = {str(tmp_path / "empty"): drive, str(tmp_path / "a"): DriveId(bytes(16))}
-    MetadataMemory(RealFiles()).finish(MARK, other)
+    MetadataMarkWriter(RealFiles()).finish(MARK, other)
     assert list((tmp_path / "empty").iterdir()) == []
     assert not (tmp_path / "a" / MARK_NAME).exists()
 

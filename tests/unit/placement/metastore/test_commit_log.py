@@ -246,10 +246,10 @@ def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None
         real = owner._use._connection
         owner._use._connection = Full(real)  # type: ignore[assignment]
         await owner.txn(Txn((), (DeleteRange(b"k"),)))
-        assert list(owner._use.kept())
+        assert list(owner._use.read_backlog())
         owner._use._connection, owner._log_rests_until = real, 0.0
         await owner.txn(Txn((), (DeleteRange(b"l"), Put(b"m", b""))))
-        assert not list(owner._use.kept())
+        assert not list(owner._use.read_backlog())
         await owner.close()
 
     asyncio.run(scene())

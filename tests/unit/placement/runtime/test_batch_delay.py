@@ -14,7 +14,7 @@ from placement.metastore.coalesce import Coalescer, WaitingWrite, take_writes
 from placement.metastore.commit_log import Place
 from placement.metastore.interface import Put, Txn
 from placement.metastore.remote import EmbeddedMetastore
-from placement.metastore.sqlite.batches import DUTIES_MIN
+from placement.metastore.sqlite.batches import BACKGROUND_TXNS_MIN
 from placement.runtime import batch_delay, cpu_pressure
 from placement.runtime.batch_delay import BatchDelay, batch_delay_seconds, expected_next
 from placement.runtime.cpu_pressure import RunQueueDelay
@@ -184,7 +184,7 @@ def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
             return asyncio.create_task(store.txn(Txn(success=(Put(b"%d" % number, b""),))))
 
         batches = one.owner.batches
-        duties = [write(keeper, number) for number in range(5 * DUTIES_MIN)]
+        duties = [write(keeper, number) for number in range(5 * BACKGROUND_TXNS_MIN)]
         await asyncio.wait(duties, return_when=asyncio.FIRST_COMPLETED)
         async with asyncio.timeout(30):
             await write(client, -1)

@@ -14,7 +14,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.yielding import CALLS_A_SECOND, REST_FACTOR, REST_SECONDS_MAX, Yielding
 from storage_node.interface import Outcome, ShardId
 from storage_node.io.files import RealFiles
-from storage_node.node import DELETES_AT_ONCE, Node
+from storage_node.node import DELETE_BATCH_SIZE, Node
 from tests.support.doubles.metadata_doubles import SeededRandomness
 from tests.support.doubles.snapshot_store import Store, run
 from tests.support.storage.faulty_nodes import put
@@ -68,15 +68,19 @@ def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Pat
 
     async def scene() -> None:
         node = await Node.open(
-            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+            node_config(tmp_path),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            runs_maintenance=False,
         )
         drives = [report.drive for report in node.reports()]
         known = [(await put(node, drives))[0] for _ in range(5)]
-        for drive in node._care.drives.values():
+        for drive in node._supervisor.drives.values():
             await drive.write_back()
         known.append((await put(node, drives))[0])  # not written back yet
         statements: list[str] = []
-        for drive in node._care.drives.values():
+        for drive in node._supervisor.drives.values():
             drive.index._reader.set_trace_callback(statements.append)
         absent = [BlobId(os.urandom(16)) for _ in range(300)]
         found = await node.locate([*absent, *known])
@@ -93,10 +97,14 @@ def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Pat
 def test_writes_go_between_the_deletes_of_many_shards(tmp_path: Path) -> None:
     async def scene() -> None:
         node = await Node.open(
-            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+            node_config(tmp_path),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            runs_maintenance=False,
         )
         drives = [report.drive for report in node.reports()]
-        blobs = [(await put(node, drives))[0] for _ in range(6 * DELETES_AT_ONCE)]
+        blobs = [(await put(node, drives))[0] for _ in range(6 * DELETE_BATCH_SIZE)]
         shards = [(drive, ShardId(blob, n)) for blob in blobs for n, drive in enumerate(drives)]
         deleting = asyncio.create_task(node.delete(shards))
         await asyncio.sleep(0)

@@ -39,12 +39,12 @@ def test_an_index_that_compaction_cannot_read_is_made_anew(tmp_path: Path) -> No
         def damaged(key: bytes) -> bytes | None:
             raise IndexDamaged("as told")
 
-        node._care.drives[drives[0]].index.find = damaged  # type: ignore[method-assign]
-        await node.tend()
+        node._supervisor.drives[drives[0]].index.find = damaged  # type: ignore[method-assign]
+        await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.FAILED
 
         async def is_back() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return report_of(node, 0).condition is DriveCondition.UP
 
         await until(is_back)
@@ -56,7 +56,7 @@ def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_p
     """Where the index has no room for it: a process that was killed then lost the shard."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         change = drive.index._writer.execute
         await commit_files(node, drives[:1])
         await drive.write_back()
@@ -65,7 +65,7 @@ def test_a_segment_that_tells_alone_of_a_large_shard_takes_nothing_with_it(tmp_p
         blob, _ = await commit_files(node, drives[:1])
         await fill_and_empty(node, drives[0])
         for _ in range(2):
-            await node.tend()
+            await node.run_maintenance()
         shutil.copytree(tmp_path, tmp_path / "killed")
         node = await Node.open(
             node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
@@ -87,7 +87,7 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
     """An index without room still has the older entry, and an earlier segment tells that this one ended."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         change = drive.index._writer.execute
         blob, _ = await commit_files(node, drives[:1])
         await drive.write_back()
@@ -104,7 +104,7 @@ def test_a_large_shard_that_was_stored_again_outlives_the_note_of_its_deletion(
         await commit_files(node, drives[:1], blob=blob)
         await fill_and_empty(node, drives[0])
         for _ in range(2):
-            await node.tend()
+            await node.run_maintenance()
         shutil.copytree(tmp_path, tmp_path / "killed")
         node = await Node.open(
             node_config(tmp_path / "killed"), RealFiles(), SystemClock(), SystemRandomness()
@@ -127,7 +127,7 @@ def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
     """It tried for ever to copy what lives of an earlier one."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive, body = node._care.drives[drives[0]], body_of(b"x" * 1000)
+        drive, body = node._supervisor.drives[drives[0]], body_of(b"x" * 1000)
         blobs: dict[int, list[bytes]] = {}
         while len(blobs) < 3:
             some = [os.urandom(16) for _ in range(50)]
@@ -144,7 +144,7 @@ def test_a_drive_without_any_room_removes_segments_that_hold_nothing(
             monkeypatch.setattr(files, "space", RealFiles().space)
             drive.filled("as told")
         for _ in range(2):
-            await node.tend()
+            await node.run_maintenance()
         left = sorted(os.listdir(tmp_path / "drive1/segments"))
         assert left == [segment_name(one), segment_name(last)]
 
@@ -158,7 +158,7 @@ def test_others_have_their_turn_while_a_segment_of_many_small_shards_is_compacte
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await fill_and_empty(node, drives[0])
-        index = node._care.drives[drives[0]].index
+        index = node._supervisor.drives[drives[0]].index
         find, looked, most = index.find, 0, 0
 
         def counted(key: bytes) -> bytes | None:
@@ -175,7 +175,7 @@ def test_others_have_their_turn_while_a_segment_of_many_small_shards_is_compacte
 
         index.find = counted  # type: ignore[method-assign]
         turns = asyncio.create_task(others())
-        await node.tend()
+        await node.run_maintenance()
         turns.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await turns

@@ -11,7 +11,7 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.segment_record import shard_key
-from storage_node.index.index import Index
+from storage_node.index.index import ShardIndex
 from storage_node.interface import DriveCondition
 from storage_node.io.files import RealFiles
 from storage_node.io.offload import InlineOffload
@@ -34,7 +34,7 @@ def read_of_thread(fact: str) -> int:
 
 
 def index_of(path: Path, shards: int) -> None:
-    index = Index(str(path))
+    index = ShardIndex(str(path))
     keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
     index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
     index.write_back(dict.fromkeys(keys[:7], b""), {}, {})
@@ -47,7 +47,7 @@ def test_an_index_is_opened_without_reading_its_rows(tmp_path: Path) -> None:
     for shards in (100, 50_000):
         index_of(tmp_path / str(shards), shards)
         before = read_bytes()
-        index = Index(str(tmp_path / str(shards)))
+        index = ShardIndex(str(tmp_path / str(shards)))
         cost[shards] = read_bytes() - before
         assert index.count == shards - 7
         index.abandon()
@@ -64,14 +64,14 @@ def test_a_drive_is_opened_without_reading_what_it_holds(tmp_path: Path) -> None
             SystemClock(),
             SystemRandomness(),
             offload=InlineOffload(),  # in this thread, whose reads are counted
-            tended=False,
+            runs_maintenance=False,
         )
 
     async def scene(shards: int) -> None:
         folder = tmp_path / str(shards)
         folder.mkdir()
         node = await opened(folder)
-        (drive,) = node._care.drives.values()
+        (drive,) = node._supervisor.drives.values()
         keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
         drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
         drive.index.reload()
@@ -134,14 +134,18 @@ def test_after_a_stop_in_good_order_only_the_last_segment_is_opened(tmp_path: Pa
 
     async def scene() -> None:
         files = CountedFiles()
-        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        node = await Node.open(
+            config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
         (drive,) = [report.drive for report in node.reports()]
         while len(list((tmp_path / "drive1" / "segments").iterdir())) < 4:
             await put(node, [drive], os.urandom(60_000))
         held = node.reports()[0].shards
         await node.close()
         files.opened.clear()
-        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        node = await Node.open(
+            config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
         assert len({path for path in files.opened if "/segments/" in path}) == 1
         assert node.reports()[0].shards == held
         await node.close()
@@ -173,7 +177,7 @@ async def seconds_to_open(folder: Path) -> float:
         SystemRandomness(),
         offload=ApartOffload(),
         boot_id="the next one",
-        tended=False,
+        runs_maintenance=False,
     )
     calls, size = read_of_thread("syscr:") - calls, read_of_thread("rchar:") - size
     (report,) = node.reports()
@@ -190,9 +194,9 @@ def test_after_a_power_cut_a_drive_serves_soon_whatever_it_holds(tmp_path: Path)
             RealFiles(),
             SystemClock(),
             SystemRandomness(),
-            tended=False,
+            runs_maintenance=False,
         )
-        (drive,) = node._care.drives.values()
+        (drive,) = node._supervisor.drives.values()
         keys = [shard_key(os.urandom(16), 0) for _ in range(shards)]
         drive.index.write_back(dict.fromkeys(keys, bytes(28)), {}, {})
         while len(os.listdir(f"{drive.root}/segments")) < segments:
@@ -224,7 +228,7 @@ def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
     async def scene() -> None:
         async def opened() -> Node:
             return await Node.open(
-                config, RealFiles(), SystemClock(), SystemRandomness(), tended=False
+                config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
             )
 
         node = await opened()
@@ -232,7 +236,7 @@ def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
         for _ in range(9):
             await put(node, [drive])
         await node.close()
-        index = Index(str(tmp_path / "drive1" / "index.sqlite"))
+        index = ShardIndex(str(tmp_path / "drive1" / "index.sqlite"))
         index._run("DELETE FROM meta WHERE name = 'shards'")
         index.abandon()
         node = await opened()
@@ -241,7 +245,7 @@ def test_an_index_that_does_not_tell_its_number_is_counted_beside_the_work(
         await eventually_async(lambda: node.reports()[0].shards == 10, 10)
         await node.close()
         node = await opened()
-        assert node._care.drives[drive].index.is_counted
+        assert node._supervisor.drives[drive].index.is_counted
         assert node.reports()[0].shards == 10
         await node.close()
 

@@ -9,12 +9,12 @@ import pytest
 from placement.errors import MetastoreFull
 from placement.metastore.interface import DeleteRange, Put, Txn, absent
 from placement.metastore.sqlite import reserve as sqlite_reserve
-from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SpaceReserve, frees
+from placement.metastore.sqlite.reserve import RESERVE_SIZE_BYTES, SpaceReserve, may_free_space
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.disk_reserve import RESERVE_NAME
 from storage_node.interface import DriveCondition, Outcome, ShardId
-from storage_node.io.files import RealFiles, Space
+from storage_node.io.files import DiskSpace, RealFiles
 from storage_node.node import Node
 from tests.support.storage.faulty_nodes import put
 from tests.support.storage.nodes import node_config
@@ -39,10 +39,10 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
 
 
 def test_a_transaction_frees_when_it_deletes() -> None:
-    assert frees(DELETE)
-    assert frees(Txn((absent(b"x"),), (DELETE,)))
-    assert not frees(PUT)
-    assert not frees(Txn((absent(b"x"),), (PUT,), failure=(DeleteRange(b"a"),)))
+    assert may_free_space(DELETE)
+    assert may_free_space(Txn((absent(b"x"),), (DELETE,)))
+    assert not may_free_space(PUT)
+    assert not may_free_space(Txn((absent(b"x"),), (PUT,), failure=(DeleteRange(b"a"),)))
 
 
 def test_metadata_on_a_full_disk_takes_deletes_only_until_there_is_plenty(
@@ -59,7 +59,7 @@ def test_metadata_on_a_full_disk_takes_deletes_only_until_there_is_plenty(
         disk.free_bytes = 0
         owner = SqliteOwner(path, SystemClock())
         assert not reserve.exists()
-        assert owner.room().full
+        assert owner.space_usage().full
         with pytest.raises(MetastoreFull):
             await owner.txn(PUT)
         disk.free_bytes = 8 << 20  # some, but others want it, too
@@ -69,7 +69,7 @@ def test_metadata_on_a_full_disk_takes_deletes_only_until_there_is_plenty(
         assert not reserve.exists()
         disk.free_bytes = 1 << 30
         await owner.txn(PUT)
-        assert not owner.room().full
+        assert not owner.space_usage().full
         await eventually_async(lambda: reserve.exists(), 10)
         await owner.close()
 
@@ -101,8 +101,8 @@ class Drive1Space(RealFiles):
     def __init__(self) -> None:
         self.reserve_was_there: list[bool] = []
 
-    def space(self, path: str) -> Space:
-        return Space(1 << 41, self.free_bytes)
+    def space(self, path: str) -> DiskSpace:
+        return DiskSpace(1 << 41, self.free_bytes)
 
     def listdir(self, path: str) -> list[str]:
         if path.endswith("drive1"):
@@ -119,7 +119,7 @@ def test_a_drive_gives_its_reserve_up_when_nothing_is_free_and_still_deletes(
         def opened() -> "asyncio.Task[Node]":
             config = node_config(tmp_path, drives=1)
             return asyncio.create_task(
-                Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+                Node.open(config, files, SystemClock(), SystemRandomness(), runs_maintenance=False)
             )
 
         node = await opened()
@@ -128,7 +128,7 @@ def test_a_drive_gives_its_reserve_up_when_nothing_is_free_and_still_deletes(
         blob, outcomes = await put(node, [drive])
         assert outcomes == (Outcome.STORED,)
         files.free_bytes = 100
-        await node.tend()
+        await node.run_maintenance()
         assert not reserve.exists()
         await node.close()
         assert not reserve.exists()
@@ -137,10 +137,10 @@ def test_a_drive_gives_its_reserve_up_when_nothing_is_free_and_still_deletes(
         assert (await put(node, [drive]))[1] == (Outcome.DRIVE_FULL,)
         assert await node.delete([(drive, ShardId(blob, 0))]) == (Outcome.DONE,)
         files.free_bytes = (1 << 20) + 1000  # a little: it is not taken back for a reserve yet
-        await node.tend()
+        await node.run_maintenance()
         assert not reserve.exists()
         files.free_bytes = 1 << 30
-        await node.tend()
+        await node.run_maintenance()
         assert reserve.exists()
         assert node.reports()[0].condition is DriveCondition.UP
         await node.close()
@@ -153,13 +153,17 @@ def test_a_drive_opened_on_a_full_disk_gives_its_reserve_up_first(tmp_path: Path
 
     async def scene() -> None:
         config = node_config(tmp_path, drives=1)
-        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        node = await Node.open(
+            config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
         await node.close()
         assert reserve.exists()
         files.free_bytes = 0
         files.reserve_was_there.clear()
         seen = files.reserve_was_there
-        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        node = await Node.open(
+            config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
         assert seen
         assert not any(seen)
         await node.close()

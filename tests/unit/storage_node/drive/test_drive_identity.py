@@ -14,12 +14,12 @@ from ops.processes.storage.metadata_opening import never_used
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
-from storage_node.drive.identification import DriveFolder, identify
+from storage_node.drive.identification import DriveDirectory, identify
 from storage_node.drive.segments import segment_name
 from storage_node.formats.identity import (
     IDENTITY_NAME,
     DriveIdentity,
-    DriveRefused,
+    DriveRejected,
     IdentityDamaged,
     decode_identity,
     read_identity,
@@ -78,7 +78,7 @@ def test_no_flipped_bit_in_a_file_of_format_1_refuses_the_store_or_makes_another
     files = UnflushedFiles()
     (tmp_path / SEGMENTS).mkdir()
     (tmp_path / SEGMENTS / segment_name(3)).write_bytes(encode_segment_header(DRIVE, 3))
-    folder = DriveFolder(str(tmp_path), Slot(1), CLUSTER, 1, DRIVE, may_adopt)
+    folder = DriveDirectory(str(tmp_path), Slot(1), CLUSTER, 1, DRIVE, may_adopt)
     path = tmp_path / IDENTITY_NAME
     out = 0
     for damaged in [OF_FORMAT_1, *flips(OF_FORMAT_1)]:
@@ -102,7 +102,7 @@ def serve(folder: Path, expected: list[DriveId] | None = None) -> list[DriveRepo
             RealFiles(),
             SystemClock(),
             SystemRandomness(),
-            tended=False,
+            runs_maintenance=False,
         )
         try:
             await eventually_async(
@@ -141,8 +141,8 @@ def test_a_damaged_identity_is_written_anew_from_what_the_segments_say(
         (drive, DriveCondition.UP) for drive in drives
     ]
     assert reports[1].shards == 2
-    assert [bool(report.mended) for report in reports] == [False, True, False]
-    assert "its identity file" in reports[1].mended
+    assert [bool(report.repairs) for report in reports] == [False, True, False]
+    assert "its identity file" in reports[1].repairs
     assert read_identity(RealFiles(), str(tmp_path / "drive2")) == before
 
 
@@ -152,7 +152,7 @@ def test_the_segments_can_tell_whose_a_drive_is_also_after_one_of_them_was_struc
     drives = [report.drive for report in serve(tmp_path)]
     (segment,) = (tmp_path / "drive2" / SEGMENTS).iterdir()
     segment.write_bytes(b"\xff" + segment.read_bytes()[1:])
-    assert "the header of a segment" in serve(tmp_path, drives)[1].mended
+    assert "the header of a segment" in serve(tmp_path, drives)[1].repairs
     (tmp_path / "drive2" / IDENTITY_NAME).write_bytes(b"")
     assert serve(tmp_path, drives)[1].condition is DriveCondition.UP
 
@@ -162,18 +162,22 @@ def test_an_index_that_is_made_anew_is_told_of(tmp_path: Path, damage: str) -> N
     drives = [report.drive for report in serve(tmp_path)]
     DAMAGES[damage](tmp_path / "drive2" / INDEX_NAME)
     reports = serve(tmp_path, drives)
-    assert ["its index" in report.mended for report in reports] == [False, True, False]
-    assert not any(report.mended for report in serve(tmp_path, drives))
+    assert ["its index" in report.repairs for report in reports] == [False, True, False]
+    assert not any(report.repairs for report in serve(tmp_path, drives))
 
 
 def test_a_drive_in_use_mends_what_says_whose_it_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(drive_supervisor, "NAMES_SECONDS", 0.0)
+    monkeypatch.setattr(drive_supervisor, "IDENTITY_CHECK_SECONDS", 0.0)
 
     async def main() -> None:
         node = await Node.open(
-            node_config(tmp_path), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+            node_config(tmp_path),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            runs_maintenance=False,
         )
         try:
             await store(node, [report.drive for report in node.reports()], b"x")
@@ -184,15 +188,15 @@ def test_a_drive_in_use_mends_what_says_whose_it_is(
                 with path.open("r+b") as file:
                     file.write(b"\xff")
             inode = identity.stat().st_ino
-            await node.tend()
+            await node.run_maintenance()
             assert names == [
                 path.read_bytes()[:SEGMENT_HEADER_SIZE_BYTES] for path in (identity, segment)
             ]
             assert identity.stat().st_ino == inode  # its lock is on that
             report = node.reports()[0]
             assert report.condition is DriveCondition.UP
-            assert "its identity file" in report.mended
-            assert "the header of a segment" in report.mended
+            assert "its identity file" in report.repairs
+            assert "the header of a segment" in report.repairs
         finally:
             await node.close()
 
@@ -230,7 +234,7 @@ def test_a_drive_that_cannot_tell_who_it_is_stays_out_alone(tmp_path: Path) -> N
         (tmp_path / f"drive{number}" / IDENTITY_NAME).write_bytes(b"{}")
         for segment in (tmp_path / f"drive{number}" / SEGMENTS).iterdir():
             segment.unlink()
-    with pytest.raises(DriveRefused, match="is damaged"):
+    with pytest.raises(DriveRejected, match="is damaged"):
         serve(tmp_path, drives)
 
 
@@ -269,7 +273,7 @@ def test_a_drive_in_whose_folder_something_else_lies_stays_out_alone(
 def test_a_new_drive_in_whose_folder_something_else_lies_is_refused(tmp_path: Path) -> None:
     (tmp_path / "drive2").mkdir()
     (tmp_path / "drive2" / "notes.txt").touch()
-    with pytest.raises(DriveRefused, match="drive2 is not empty"):
+    with pytest.raises(DriveRejected, match="drive2 is not empty"):
         serve(tmp_path)
 
 

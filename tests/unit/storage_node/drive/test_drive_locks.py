@@ -15,7 +15,9 @@ from tests.support.storage.nodes import node_config
 
 async def open_node(folder, incarnation):
     config = dataclasses.replace(node_config(folder), incarnation=incarnation)
-    return await Node.open(config, RealFiles(), SystemClock(), SystemRandomness(), tended=False)
+    return await Node.open(
+        config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+    )
 
 
 def conditions(node):
@@ -32,7 +34,7 @@ def test_a_later_incarnation_does_not_take_drives_from_a_running_node(tmp_path):
         before = [file.read_bytes() for file in identity_files(tmp_path)]
         second = await open_node(tmp_path, 2)
         try:
-            await first.tend()
+            await first.run_maintenance()
             assert conditions(first) == {DriveCondition.UP}
             assert conditions(second) == {DriveCondition.FAILED}
             assert [file.read_bytes() for file in identity_files(tmp_path)] == before

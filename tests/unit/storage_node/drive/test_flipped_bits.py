@@ -31,7 +31,7 @@ from storage_node.formats.shard import decode_envelope, encode_envelope
 from storage_node.interface import (
     CommitShard,
     GetShard,
-    NodePort,
+    NodeInterface,
     Outcome,
     ShardId,
     ShardInfo,
@@ -106,7 +106,7 @@ class Store:
 class Served:
     """The store while its node runs."""
 
-    def __init__(self, store: Store, client: NodePort) -> None:
+    def __init__(self, store: Store, client: NodeInterface) -> None:
         self.store = store
         self.nodes = {"local": client}
         self.client = client
@@ -188,7 +188,7 @@ class Served:
         return sweep
 
 
-async def settled(client: NodePort) -> Sequence[str]:
+async def settled(client: NodeInterface) -> Sequence[str]:
     """Wait until no drive makes its index anew; what is wrong then."""
     for _ in range(500):
         reports = await client.reports()

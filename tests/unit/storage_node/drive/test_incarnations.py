@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from placement.runtime.clock import SystemClock, SystemRandomness
-from storage_node.formats.identity import DriveRefused, read_identity
+from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
 from tests.support.storage.nodes import node_config
@@ -16,7 +16,9 @@ from tests.support.storage.nodes import node_config
 def _open(folder: Path, incarnation: int) -> None:
     async def main() -> None:
         config = dataclasses.replace(node_config(folder), incarnation=incarnation)
-        node = await Node.open(config, RealFiles(), SystemClock(), SystemRandomness(), tended=False)
+        node = await Node.open(
+            config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
         await node.close()
 
     asyncio.run(main())
@@ -31,5 +33,5 @@ def test_a_drive_takes_over_a_later_life_and_refuses_an_earlier_one(tmp_path: Pa
         assert earlier is not None
         assert read_identity(RealFiles(), path) == dataclasses.replace(earlier, incarnation=3)
     _open(tmp_path, 3)
-    with pytest.raises(DriveRefused, match="later incarnation"):
+    with pytest.raises(DriveRejected, match="later incarnation"):
         _open(tmp_path, 2)

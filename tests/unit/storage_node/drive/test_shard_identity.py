@@ -12,13 +12,13 @@ from placement.ids import BlobId, DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.layout import file_path
 from storage_node.formats.segment_record import shard_key
-from storage_node.index.index import Entry, encode_entry
+from storage_node.index.index import IndexEntry, encode_entry
 from storage_node.interface import GetShard, Outcome, ShardId, ShardInfo
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.files import RealFiles
 from storage_node.io.offload import ThreadOffload
 from storage_node.node import Node
-from storage_node.rpc.local_node import DirectReads, _LocalDrive
+from storage_node.rpc.local_node import DirectReadStats, _LocalDrive
 from tests.support.node_calls import put_shards
 from tests.support.storage.faulty_nodes import commit_files
 from tests.support.storage.nodes import body_of, copies, node_config
@@ -29,7 +29,11 @@ Scene = Callable[[Node, list[DriveId]], Awaitable[None]]
 def play(folder: Path, scene: Scene) -> None:
     async def run() -> None:
         node = await Node.open(
-            node_config(folder), RealFiles(), SystemClock(), SystemRandomness(), tended=False
+            node_config(folder),
+            RealFiles(),
+            SystemClock(),
+            SystemRandomness(),
+            runs_maintenance=False,
         )
         try:
             await scene(node, [report.drive for report in node.reports()])
@@ -66,9 +70,9 @@ def flip(path: str, text: bytes, start: int) -> None:
 def local_read(node: Node, drive: DriveId, shard: ShardId, length: int) -> bytes | None:
     """As a gateway on the node's host reads."""
     apart = BlockingCalls(ThreadOffload(1, waits=False), lambda _: None, 5.0)
-    local = _LocalDrive(node._drives[drive].root, RealFiles(), DirectReads(), apart)
+    local = _LocalDrive(node._drives[drive].root, RealFiles(), DirectReadStats(), apart)
     try:
-        span = local.find_possible(GetShard(drive, shard, 0, length))
+        span = local.find_plausible(GetShard(drive, shard, 0, length))
         data = None if span is None else local.read_span(span, bytearray(span.skip + span.length))
         return None if data is None else bytes(data)
     finally:
@@ -142,8 +146,8 @@ def test_the_file_of_another_shard_is_not_served_under_its_name(tmp_path: Path) 
 
 
 def test_what_no_shard_can_be_is_no_place() -> None:
-    possible = Entry(1, 64, 100, 1000, 0, 0)
-    assert possible.is_possible
-    assert not possible._replace(length=1 << 20).is_possible
-    assert possible._replace(length=1 << 40, segment=0).is_possible
-    assert not possible._replace(envelope_length=1 << 20).is_possible
+    possible = IndexEntry(1, 64, 100, 1000, 0, 0)
+    assert possible.is_plausible
+    assert not possible._replace(length=1 << 20).is_plausible
+    assert possible._replace(length=1 << 40, segment=0).is_plausible
+    assert not possible._replace(envelope_length=1 << 20).is_plausible

@@ -82,7 +82,7 @@ async def stat_shard(node: Node, drives: list[DriveId], blob: BlobId) -> object:
 
 async def care(node: Node, drives: list[DriveId], blob: BlobId) -> object:
     with suppress(TimeoutError):  # to close the drive takes as long as it is stuck
-        await asyncio.wait_for(node.tend(), 3)
+        await asyncio.wait_for(node.run_maintenance(), 3)
     return FAILED
 
 
@@ -262,13 +262,15 @@ def test_a_stuck_drive_keeps_no_other_from_getting_scarce_space_back(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         monkeypatch.setattr(drive_supervisor, "compact_one", compact)
-        first, second, _ = node._care.drives.values()
-        for place in node._care._places:
+        first, second, _ = node._supervisor.drives.values()
+        for place in node._supervisor._drive_slots:
             place.capacity_bytes, place.free_bytes = 1 << 40, 1 << 30
-        stuck = asyncio.create_task(node._care._compact(node._care._places[0], first))
+        stuck = asyncio.create_task(
+            node._supervisor._compact(node._supervisor._drive_slots[0], first)
+        )
         await asyncio.sleep(0)
         first.fail("as told")
-        await node._care._compact(node._care._places[1], second)
+        await node._supervisor._compact(node._supervisor._drive_slots[1], second)
         assert shares == {first: SCARCE_DEAD_SHARE, second: SCARCE_DEAD_SHARE}
         stuck.cancel()
 

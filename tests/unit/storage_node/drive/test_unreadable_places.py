@@ -20,7 +20,7 @@ DAMAGED = Outcome.DAMAGED
 
 def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> None:
     """From now on the disk cannot read where that shard begins."""
-    drive = node._care.drives[drive_id]
+    drive = node._supervisor.drives[drive_id]
     entry = drive.find(shard_key(shard.blob, shard.index))
     assert entry is not None
     block = entry.offset // 4096 * 4096
@@ -29,10 +29,10 @@ def spoil(node: Node, files: FaultyFiles, drive_id: DriveId, shard: ShardId) -> 
 
 async def rebuilt(node: Node, drive_id: DriveId) -> None:
     """The drive went and came back: its index is made anew."""
-    node._care.drives[drive_id].vanished("as told")
+    node._supervisor.drives[drive_id].vanished("as told")
 
     async def is_back() -> bool:
-        await node.tend()
+        await node.run_maintenance()
         return report_of(node, 0).condition is DriveCondition.UP
 
     await until(is_back)
@@ -93,15 +93,15 @@ def test_a_file_that_cannot_be_read_at_a_start_is_to_be_rebuilt(tmp_path: Path) 
         shard = ShardId(blob, 0)
         path = file_path(str(tmp_path / "drive1"), shard)
         files.unreadable[path] = range(200_008, 1 << 20)
-        node._care.drives[drives[0]].fail("as told")
+        node._supervisor.drives[drives[0]].fail("as told")
 
         async def is_back() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return report_of(node, 0).condition is DriveCondition.UP
 
         await until(is_back)
         assert await node.damaged(9) == ((drives[0], shard),)
-        await node._care.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].write_back()
         assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
 
     play(tmp_path, scene)
@@ -111,7 +111,7 @@ def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
     """It gave the drive up each time that it came to the place."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        large, drive = os.urandom(60_000), node._care.drives[drives[0]]
+        large, drive = os.urandom(60_000), node._supervisor.drives[drives[0]]
         blob, _ = await put(node, drives, large)
         whole, _ = await put(node, drives, large)
         gone = [(await put(node, drives, large))[0] for _ in range(20)]
@@ -121,7 +121,7 @@ def test_compaction_goes_around_what_cannot_be_read(tmp_path: Path) -> None:
         path = drive.path_of(ShardId(blob, 0), entry)
         files.unreadable[path] = range(block, block + 4096)
         await node.delete([(drives[0], ShardId(one, 0)) for one in gone])
-        await node.tend()
+        await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.UP
         assert entry.segment not in drive.facts
         wanted = [(drives[0], ShardId(one, 0)) for one in (blob, whole)]
@@ -137,7 +137,7 @@ def test_a_damaged_shard_is_known_also_after_a_power_cut(tmp_path: Path) -> None
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         blob, _ = await commit_files(node, drives)
-        drive, shard = node._care.drives[drives[0]], ShardId(blob, 0)
+        drive, shard = node._supervisor.drives[drives[0]], ShardId(blob, 0)
         write(file_path(drive.root, shard), b"decayed")
         assert drive.log.active is not None
         path = f"{drive.root}/{SEGMENTS}/{segment_name(drive.log.active.id)}"

@@ -23,7 +23,7 @@ from placement.runtime import sqlite_errors
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.runtime.sqlite_errors import is_out_of_space
 from storage_node.drive.disk_reserve import RESERVE_NAME
-from storage_node.index.index import Index, IndexDamaged, IndexFull
+from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
 from storage_node.interface import Buffer, DriveCondition, GetShard, Outcome, ShardId
 from storage_node.io.files import RealFiles
 from storage_node.node import Node
@@ -54,16 +54,16 @@ def test_an_index_that_a_quota_stops_is_full_and_any_other_failed_write_is_damag
     expected: type[Exception],
 ) -> None:
     monkeypatch.setattr(sqlite_errors, "_has_space", lambda folder: not quota)
-    index = Index(str(tmp_path / "index"))
+    index = ShardIndex(str(tmp_path / "index"))
     index.write_back(entries(10), {}, {})
     with no_longer_than(tmp_path / "index-wal"), pytest.raises(expected) as raised:
         index.write_back(entries(5000), {}, {})
     cause = raised.value.__cause__
     assert isinstance(cause, sqlite3.Error)
     assert cause.sqlite_errorcode == sqlite3.SQLITE_IOERR_WRITE
-    assert len(index.after(b"", 99)) == 10
+    assert len(index.list_after(b"", 99)) == 10
     index.write_back(entries(5000), {}, {})
-    assert index.written == 5010
+    assert index.written_count == 5010
     index.abandon()
 
 
@@ -160,24 +160,24 @@ def test_a_drive_whose_quota_is_used_up_is_full_and_gives_its_reserve_to_deletes
             files,
             SystemClock(),
             SystemRandomness(),
-            tended=False,
+            runs_maintenance=False,
         )
         (drive,) = [report.drive for report in node.reports()]
         blob, _ = await put(node, [drive])
-        await node.tend()
+        await node.run_maintenance()
         assert reserve.exists()
         files.used_up = True
-        node._care.drives[drive].filled("as a write would")
+        node._supervisor.drives[drive].filled("as a write would")
         for _ in range(3):
-            await node.tend()
+            await node.run_maintenance()
             assert node.reports()[0].condition is DriveCondition.FULL
             assert not reserve.exists()
         assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
         assert await node.delete([(drive, ShardId(blob, 0))]) == (Outcome.DONE,)
         files.used_up = False
-        node._care._places[0].try_room_at = 0.0
-        await node.tend()
-        await node.tend()
+        node._supervisor._drive_slots[0].space_probe_at = 0.0
+        await node.run_maintenance()
+        await node.run_maintenance()
         assert node.reports()[0].condition is DriveCondition.UP
         assert reserve.exists()
         await node.close()
@@ -190,14 +190,16 @@ def test_a_drive_that_had_failed_is_read_again_though_its_quota_is_used_up(tmp_p
 
     async def scene() -> None:
         config = node_config(tmp_path, drives=1)
-        node = await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+        node = await Node.open(
+            config, files, SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
         (drive,) = [report.drive for report in node.reports()]
         blob, _ = await put(node, [drive])
         files.used_up = True
-        node._care.drives[drive].fail("as told")
-        await node.tend()
-        node._care._places[0].reopen_at = 0.0
-        await node.tend()
+        node._supervisor.drives[drive].fail("as told")
+        await node.run_maintenance()
+        node._supervisor._drive_slots[0].reopen_at = 0.0
+        await node.run_maintenance()
         assert await node.get([GetShard(drive, ShardId(blob, 0), 0, 9)]) == (body_of(b"x"),)
         await node.close()
 

@@ -14,8 +14,8 @@ from storage_node.formats.shard import (
     decode_footer,
     encode_envelope,
     encode_footer,
-    envelopes_like,
     is_intact,
+    make_envelope_encoder,
     shard_size_bytes,
     tail_length,
 )
@@ -45,7 +45,7 @@ def test_envelopes_of_one_blob_are_encoded_as_each_alone(
 ) -> None:
     first = msgspec.structs.replace(ENVELOPE, group=group, blob=blob, index=0, record=record)
     alone = encode_envelope(msgspec.structs.replace(first, index=index))
-    assert envelopes_like(first)(index) == alone
+    assert make_envelope_encoder(first)(index) == alone
 
 
 @pytest.mark.parametrize(

@@ -17,9 +17,9 @@ from storage_node.drive import supervisor as drive_supervisor
 from storage_node.drive.drive import Drive
 from storage_node.drive.recovery import rebuild_index
 from storage_node.formats.layout import INDEX_NAME
-from storage_node.index.trust import _is_same
+from storage_node.index.trust import _is_same_boot
 from storage_node.interface import DriveCondition, GetShard, Outcome, ShardId
-from storage_node.io.files import RealFiles, Space
+from storage_node.io.files import DiskSpace, RealFiles
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.storage.faulty_nodes import play, put, report_of
@@ -29,7 +29,7 @@ from tests.support.waiting import eventually
 
 async def opened(folder: Path) -> Node:
     config, files = node_config(folder), RealFiles()
-    return await Node.open(config, files, SystemClock(), SystemRandomness(), tended=False)
+    return await Node.open(config, files, SystemClock(), SystemRandomness(), runs_maintenance=False)
 
 
 def lose_indexes(folder: Path) -> None:
@@ -58,7 +58,7 @@ def test_a_delete_meanwhile_takes_no_segment_with_it(
         node = await opened(tmp_path)
 
         async def found() -> bool:
-            return bool(node._care.drives[drives[0]].index.after(b"", 9))
+            return bool(node._supervisor.drives[drives[0]].index.list_after(b"", 9))
 
         async def served() -> bool:
             return {report.condition for report in node.reports()} == {DriveCondition.UP}
@@ -68,7 +68,7 @@ def test_a_delete_meanwhile_takes_no_segment_with_it(
         assert await node.delete([(drives[0], deleted)]) == (Outcome.DONE,)
         goes_on.set()
         await until(served)
-        await node.tend()
+        await node.run_maintenance()
         for blob in blobs:
             read = GetShard(drives[0], ShardId(blob, 0), 0, 9)
             assert await node.get([read]) == (body_of(b"x"),)
@@ -118,20 +118,20 @@ def test_new_shards_leave_the_room_that_an_index_needs_to_be_made_anew(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
-        await node._care.drives[drives[0]].write_back()
-        node._care.drives[drives[0]].vanished("as told")
-        await node._care._close_place(node._care._places[0])
+        await node._supervisor.drives[drives[0]].write_back()
+        node._supervisor.drives[drives[0]].vanished("as told")
+        await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         with (tmp_path / "drive1" / INDEX_NAME).open("ab") as index:
             index.truncate(4 << 20)
         monkeypatch.setattr(drive_supervisor, "rebuild_index", held)
-        monkeypatch.setattr(files, "space", lambda _: Space(1 << 30, 3 << 20))
+        monkeypatch.setattr(files, "space", lambda _: DiskSpace(1 << 30, 3 << 20))
 
         async def is_back() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return report_of(node, 0).condition is not DriveCondition.FAILED
 
         async def takes_shards() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return (await put(node, drives))[1] == (Outcome.STORED,) * 3
 
         await until(is_back)
@@ -185,7 +185,7 @@ def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> N
         await node.list(drives[0], None, 1)  # which writes the index back
         folder = tmp_path / "drive1"
         folder.rename(tmp_path / "away")
-        await node.tend()
+        await node.run_maintenance()
         assert report_of(node, 0).condition is DriveCondition.FAILED
         with sqlite3.connect(tmp_path / "away" / "index.sqlite") as index:
             index.execute("DELETE FROM shards WHERE key > ?", (min(blobs) + b"\xff",))
@@ -193,7 +193,7 @@ def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> N
         (tmp_path / "away").rename(folder)
 
         async def is_back() -> bool:
-            await node.tend()
+            await node.run_maintenance()
             return report_of(node, 0).condition is DriveCondition.UP
 
         await until(is_back)
@@ -203,8 +203,8 @@ def test_the_index_of_a_drive_that_was_away_is_not_believed(tmp_path: Path) -> N
 
 
 def test_an_index_is_believed_after_a_kill_only_on_the_device_it_was_written_to() -> None:
-    assert _is_same("boot-a 7", "boot-a 7")
-    assert _is_same("boot-a", "boot-a 7")  # as version 0.1.0 wrote it
-    assert not _is_same("boot-a 7", "boot-a 8")
-    assert not _is_same("boot-a 7", "boot-b 7")
-    assert not _is_same("", "")
+    assert _is_same_boot("boot-a 7", "boot-a 7")
+    assert _is_same_boot("boot-a", "boot-a 7")  # as version 0.1.0 wrote it
+    assert not _is_same_boot("boot-a 7", "boot-a 8")
+    assert not _is_same_boot("boot-a 7", "boot-b 7")
+    assert not _is_same_boot("", "")

@@ -14,7 +14,7 @@ from placement.ids import BlobId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.formats.layout import INDEX_NAME
 from storage_node.index import index as index_module
-from storage_node.index.index import Index, IndexDamaged, IndexFull
+from storage_node.index.index import IndexDamaged, IndexFull, ShardIndex
 from storage_node.interface import DriveCondition, Outcome
 from storage_node.io.files import RealFiles
 from storage_node.io.flush import ThreadFlusher
@@ -37,7 +37,7 @@ def killed_drive(folder: Path) -> Path:
             SystemClock(),
             SystemRandomness(),
             flusher=ThreadFlusher(files),
-            tended=False,
+            runs_maintenance=False,
         )
         try:
             report = node.reports()[0]
@@ -75,15 +75,17 @@ def test_an_index_that_cannot_be_brought_up_to_date_for_lack_of_space_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     root = killed_drive(tmp_path)
-    before = Index(str(root / INDEX_NAME))
+    before = ShardIndex(str(root / INDEX_NAME))
     assert before.count == 0
     before.abandon()
     inode = (root / INDEX_NAME).stat().st_ino
 
     async def scene(expected: DriveCondition) -> None:
         config = node_config(tmp_path, drives=1)
-        node = await Node.open(config, RealFiles(), SystemClock(), SystemRandomness(), tended=False)
-        (drive,) = node._care.drives.values()
+        node = await Node.open(
+            config, RealFiles(), SystemClock(), SystemRandomness(), runs_maintenance=False
+        )
+        (drive,) = node._supervisor.drives.values()
         await drive.write_back()
         (report,) = node.reports()
         assert (report.condition, report.shards) == (expected, SHARDS)
@@ -100,10 +102,10 @@ def test_making_an_index_without_space_says_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with no_space(monkeypatch, pages=1), pytest.raises(IndexFull):
-        Index(str(tmp_path / "new"))
+        ShardIndex(str(tmp_path / "new"))
 
 
 def test_a_file_that_is_no_index_is_damaged_not_full(tmp_path: Path) -> None:
     (tmp_path / "bad").write_bytes(b"not a database, but long enough to be read as one" * 100)
     with pytest.raises(IndexDamaged):
-        Index(str(tmp_path / "bad"))
+        ShardIndex(str(tmp_path / "bad"))

@@ -14,8 +14,8 @@ from placement.ids import BlobId, DriveId
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive import supervisor as drive_supervisor
 from storage_node.formats.layout import FILES, file_path
-from storage_node.index.index import Index, IndexDamaged
-from storage_node.index.shard_count import ShardCount
+from storage_node.index.index import IndexDamaged, ShardIndex
+from storage_node.index.shard_count import ShardCounter
 from storage_node.interface import (
     DriveCondition,
     GetShard,
@@ -38,7 +38,7 @@ from tests.support.storage.nodes import body_of, node_config, until
 
 
 async def is_back(node: Node) -> bool:
-    await node.tend()
+    await node.run_maintenance()
     return report_of(node, 0).condition is DriveCondition.UP
 
 
@@ -56,12 +56,12 @@ def test_a_drive_that_was_only_late_keeps_its_index(tmp_path: Path, by_write: bo
         else:
             faults.stuck = late
             with suppress(TimeoutError):
-                await asyncio.wait_for(node.tend(), 3)
+                await asyncio.wait_for(node.run_maintenance(), 3)
         assert "stalled" in report_of(node, 0).reason
         faults.stalled = faults.stuck = None
         late.set()
         await until(lambda: is_back(node))
-        assert not report_of(node, 0).mended
+        assert not report_of(node, 0).repairs
         (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
         assert got == body_of(b"x")
 
@@ -74,7 +74,7 @@ def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
     """It would count as stored, and nobody would rebuild it. Four renames hang; the fifth is not tried."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive, late, rename = node._care.drives[drives[0]], threading.Event(), files.rename
+        drive, late, rename = node._supervisor.drives[drives[0]], threading.Event(), files.rename
 
         def rename_late(source: str, target: str) -> None:
             late.wait(10)
@@ -92,7 +92,7 @@ def test_a_late_drive_tells_of_no_large_shard_whose_file_got_no_name(
         assert {outcomes for _, outcomes in stored} == {(FAILED,)}
         late.set()
         await until(lambda: is_back(node))
-        assert not report_of(node, 0).mended
+        assert not report_of(node, 0).repairs
         held = [info.shard for found in await node.locate([b for b, _ in stored]) for info in found]
         assert len(held) == 4
         infos = await node.stat([(drives[0], shard) for shard in held])
@@ -107,7 +107,7 @@ def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_
     """The index had forgotten the shard by then, and nobody would ever have removed its file."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive, late, rename = node._care.drives[drives[0]], threading.Event(), files.rename
+        drive, late, rename = node._supervisor.drives[drives[0]], threading.Event(), files.rename
 
         def rename_late(source: str, target: str) -> None:
             late.wait(10)
@@ -127,7 +127,7 @@ def test_a_late_drive_keeps_no_file_of_a_large_shard_that_was_deleted_before_it_
         assert outcomes == (FAILED,)
         late.set()
         await until(lambda: is_back(node))
-        await node._care.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].write_back()
         assert await node.locate([blob]) == ((),)
         assert not any((tmp_path / "drive1" / FILES).rglob("*.0"))
 
@@ -141,7 +141,11 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await commit_files(node, drives[:1])
-        drive, blob, late = node._care.drives[drives[0]], BlobId(os.urandom(16)), threading.Event()
+        drive, blob, late = (
+            node._supervisor.drives[drives[0]],
+            BlobId(os.urandom(16)),
+            threading.Event(),
+        )
         path = file_path(drive.root, ShardId(blob, 0))
         files.folder(Path(path).parent).stalled = late
         drive.file_folders._durable.add(os.path.dirname(path))
@@ -171,17 +175,17 @@ def test_a_power_cut_that_takes_the_name_of_a_new_file_leaves_no_shard_in_the_in
 def test_a_late_drive_that_has_not_stored_its_index_has_it_made_anew(tmp_path: Path) -> None:
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
-        await node._care.drives[drives[0]].write_back()
+        await node._supervisor.drives[drives[0]].write_back()
         late, faults = threading.Event(), files.folder(tmp_path / "drive1")
         faults.stalled = late
         await put(node, drives)
         faults.errors["fdatasync"] = errno.EIO
         late.set()
-        await node.tend()
+        await node.run_maintenance()
         faults.errors.clear()
         faults.stalled = None
         await until(lambda: is_back(node))
-        assert "index" in report_of(node, 0).mended
+        assert "index" in report_of(node, 0).repairs
 
     play(tmp_path, scene)
 
@@ -193,15 +197,15 @@ def test_a_drive_that_dropped_out_keeps_its_index_if_it_is_another_device_since(
     """Then nothing shows what the disk does not have."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         first, _ = await put(node, drives)
         await drive.write_back()
         second, _ = await put(node, drives)
         drive.vanished("as told")
         if is_another:
-            monkeypatch.setattr(drive_supervisor, "name_boot", lambda *_: "boot 7")
+            monkeypatch.setattr(drive_supervisor, "make_boot_name", lambda *_: "boot 7")
         await until(lambda: is_back(node))
-        assert bool(report_of(node, 0).mended) is not is_another
+        assert bool(report_of(node, 0).repairs) is not is_another
         for blob in (first, second):
             (got,) = await node.get([GetShard(drives[0], ShardId(blob, 0), 0, 9)])
             assert got == body_of(b"x")
@@ -217,16 +221,16 @@ def test_the_next_process_knows_that_a_disk_may_not_have_taken_its_index(
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
         await put(node, drives)
-        await node._care.drives[drives[0]].write_back()
-        node._care.drives[drives[0]].vanished("as told")
-        await node._care._close_place(node._care._places[0])
+        await node._supervisor.drives[drives[0]].write_back()
+        node._supervisor.drives[drives[0]].vanished("as told")
+        await node._supervisor._close_slot(node._supervisor._drive_slots[0])
         shutil.copytree(tmp_path, tmp_path / "next")
         if is_another:
-            monkeypatch.setattr(drive_supervisor, "name_boot", lambda *_: "boot 7")
+            monkeypatch.setattr(drive_supervisor, "make_boot_name", lambda *_: "boot 7")
         node = await Node.open(
             node_config(tmp_path / "next"), RealFiles(), SystemClock(), SystemRandomness()
         )
-        is_made_anew = "index" in report_of(node, 0).mended
+        is_made_anew = "index" in report_of(node, 0).repairs
         await node.close()
         assert is_made_anew is not is_another
 
@@ -237,13 +241,13 @@ def test_a_disk_that_fails_soon_after_a_power_cut_has_its_index_made_anew(tmp_pa
     """While its entries are counted the index names the boot before."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         await put(node, drives)
         await drive.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
         drive.vanished("as told")
         await until(lambda: is_back(node))
-        assert "index" in report_of(node, 0).mended
+        assert "index" in report_of(node, 0).repairs
 
     play(tmp_path, scene)
 
@@ -254,7 +258,7 @@ def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
     """A disk that dies fails in several places at once."""
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive, answered = node._care.drives[drives[0]], threading.Event()
+        drive, answered = node._supervisor.drives[drives[0]], threading.Event()
 
         def fail_late(*_: object) -> None:
             answered.wait(10)
@@ -265,12 +269,12 @@ def test_an_index_that_is_found_damaged_while_its_drive_is_closed_is_made_anew(
         writing = asyncio.ensure_future(drive.write_back())
         await asyncio.sleep(0.05)
         drive.fail("as told")
-        closing = asyncio.ensure_future(node.tend())
+        closing = asyncio.ensure_future(node.run_maintenance())
         await asyncio.sleep(0.05)
         answered.set()
         await asyncio.gather(writing, closing)
         await until(lambda: is_back(node))
-        assert "index" in report_of(node, 0).mended
+        assert "index" in report_of(node, 0).repairs
 
     play(tmp_path, scene)
 
@@ -281,21 +285,21 @@ def test_an_index_whose_damage_shows_when_it_is_counted_is_made_anew(
     """The drive was opened again and again, and never came back."""
     damaged = [True]
 
-    def read(index: Index) -> ShardCount:
+    def read(index: ShardIndex) -> ShardCounter:
         if damaged:
             damaged.clear()
             raise IndexDamaged("as told")
-        return ShardCount(index)
+        return ShardCounter(index)
 
     async def scene(node: Node, drives: list[DriveId], files: FaultyFiles) -> None:
-        drive = node._care.drives[drives[0]]
+        drive = node._supervisor.drives[drives[0]]
         await put(node, drives)
         await drive.write_back()
         drive.index.set_meta("boot", f"boot 7/{drives[0].hex()}".encode())
-        monkeypatch.setattr("storage_node.drive.supervisor.ShardCount", read)
+        monkeypatch.setattr("storage_node.drive.supervisor.ShardCounter", read)
         drive.fail("as told")
         await until(lambda: is_back(node))
         assert not damaged
-        assert "index" in report_of(node, 0).mended
+        assert "index" in report_of(node, 0).repairs
 
     play(tmp_path, scene)

@@ -20,7 +20,7 @@ from storage_node.formats.segment_record import (
     record_size_bytes,
     shard_key,
 )
-from storage_node.index.index import Entry, Index, encode_entry
+from storage_node.index.index import IndexEntry, ShardIndex, encode_entry
 from storage_node.interface import (
     Buffer,
     DriveCondition,
@@ -32,10 +32,10 @@ from storage_node.interface import (
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.files import RealFiles
 from storage_node.io.offload import ThreadOffload
-from storage_node.io.open_cached import open_now
+from storage_node.io.open_cached import open_if_cached
 from storage_node.rpc import local_node
 from storage_node.rpc.client import NodeClient
-from storage_node.rpc.local_node import DirectReads, LocalNodeClient, _LocalDrive
+from storage_node.rpc.local_node import DirectReadStats, LocalNodeClient, _LocalDrive
 from tests.support.open_files import open_files
 from tests.support.waiting import eventually_async
 
@@ -49,9 +49,9 @@ class Folder:
     def __init__(self, root: Path) -> None:
         self.root = root
         (root / SEGMENTS).mkdir()
-        self.index = Index(str(root / INDEX_NAME))
+        self.index = ShardIndex(str(root / INDEX_NAME))
         self.apart = BlockingCalls(ThreadOffload(8, waits=False), lambda _: None, 0.5)
-        self.drive = _LocalDrive(str(root), RealFiles(), DirectReads(), self.apart)
+        self.drive = _LocalDrive(str(root), RealFiles(), DirectReadStats(), self.apart)
 
     def path(self, segment: int) -> Path:
         return self.root / SEGMENTS / segment_name(segment)
@@ -65,7 +65,7 @@ class Folder:
         path = self.path(segment)
         before = path.read_bytes() if path.exists() else b""
         path.write_bytes(before[:offset].ljust(offset, b"\0") + padded)
-        entry = Entry(segment, offset, len(ENVELOPE), len(payload), 0, 0)
+        entry = IndexEntry(segment, offset, len(ENVELOPE), len(payload), 0, 0)
         self.index.write_back({key: encode_entry(*entry)}, {}, {})
 
     def close(self) -> None:
@@ -85,7 +85,7 @@ def folder(tmp_path: Path) -> Iterator[Folder]:
 
 
 def again(folder: Folder, wanted: ShardId, length: int) -> bytes | None:
-    data = folder.drive.read_again(wanted, length)
+    data = folder.drive.read_at_cached_location(wanted, length)
     return None if data is None else bytes(data)
 
 
@@ -122,7 +122,7 @@ def test_another_shard_in_its_place_is_not_taken_for_it(folder: Folder) -> None:
 
 
 def test_remembered_places_are_bounded(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_node, "PLACES_MAX", 2)
+    monkeypatch.setattr(local_node, "CACHED_LOCATIONS_MAX", 2)
     for number in (1, 2, 3):
         folder.put(shard(number), b"payload of one", segment=number)
         folder.drive.read(shard(number), 0, 14)
@@ -147,7 +147,7 @@ def client(folder: Folder, monkeypatch: pytest.MonkeyPatch) -> LocalNodeClient:
     monkeypatch.setattr(NodeClient, "get", ask_owner)
     made = LocalNodeClient(cast("RpcClient", None))
     made._drives[DRIVE] = folder.drive
-    made._refresh_wanted = False
+    made._needs_refresh = False
     return made
 
 
@@ -219,7 +219,7 @@ def test_a_file_whose_name_is_on_the_disk_is_opened_in_a_thread(
         return real_open(path, flags, mode)
 
     folder.put(shard(1), b"payload of one")
-    monkeypatch.setattr(local_node, "open_now", lambda _: -1, raising=False)
+    monkeypatch.setattr(local_node, "open_if_cached", lambda _: -1, raising=False)
     monkeypatch.setattr(os, "open", note)
     assert client.get_now([whole(1)]) == (None,)
     assert client.get_now([whole(1)]) == (None,), "nor where its place is known"
@@ -231,12 +231,12 @@ def test_a_file_whose_name_is_on_the_disk_is_opened_in_a_thread(
 def test_only_names_in_memory_are_opened_at_once(tmp_path: Path) -> None:
     known = tmp_path / "known"
     known.write_bytes(b"here")
-    fd = open_now(str(known))
+    fd = open_if_cached(str(known))
     assert os.pread(fd, 9, 0) == b"here"
     assert not os.get_inheritable(fd)
     os.close(fd)
     with suppress(FileNotFoundError):  # a kernel that does not tell has asked the disk
-        assert open_now(str(tmp_path / "never looked up")) == -1
+        assert open_if_cached(str(tmp_path / "never looked up")) == -1
 
 
 def test_a_stuck_disk_holds_up_nobody_else_and_is_left_to_its_owner(

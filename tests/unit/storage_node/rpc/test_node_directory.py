@@ -17,7 +17,7 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
-from storage_node.interface import NodePort
+from storage_node.interface import NodeInterface
 from storage_node.rpc.node_directory import NodeDirectory
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.waiting import eventually_async
@@ -63,7 +63,7 @@ class Rig:
         await self.view.start()
         self.connected: list[str] = []
 
-        def connect(record: NodeRecord) -> NodePort:
+        def connect(record: NodeRecord) -> NodeInterface:
             self.connected.append(record.name)
             return self.ports[record.name]
 

@@ -28,7 +28,7 @@ from placement.metastore.interface import DeleteRange, Put, Range, RangeResult, 
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
 from placement.schemes import Scheme
-from storage_node.interface import DriveCondition, DriveReport, NodePort
+from storage_node.interface import DriveCondition, DriveReport, NodeInterface
 
 T = TypeVar("T")
 
@@ -373,7 +373,7 @@ def test_on_one_machine_a_drive_that_cannot_be_used_holds_an_epoch_open() -> Non
         async def reports() -> tuple[DriveReport, ...]:
             return tuple(DriveReport(d, "", c, 0, 0, 0, 0, 0, "") for d, c in conditions.items())
 
-        node = cast("NodePort", SimpleNamespace(reports=reports))
+        node = cast("NodeInterface", SimpleNamespace(reports=reports))
         progress = RepairProgress(due=False, epoch=2, covered=drives(*range(8)) - {away})
         moves = EpochClosing(reported_conditions(node), rig.maps, lambda: progress, tuple)
         await moves.work()

@@ -12,7 +12,7 @@ from ops.keeper.repair import shard_scan as inventory
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from placement.metastore.interface import DeleteRange, Txn
-from storage_node.interface import Buffer, Holder, Outcome, PutShard, ShardId
+from storage_node.interface import Buffer, Outcome, PutShard, ShardHolder, ShardId
 from tests.support.doubles.memory_node import MemoryNode
 from tests.support.doubles.repair_cluster import DRIVES, Cluster, run
 
@@ -27,7 +27,7 @@ def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.Mo
         cluster.live = frozenset(DRIVES)
         holders, asked = cluster.node.holders, 0
 
-        async def sometimes(blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+        async def sometimes(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
             nonlocal asked
             asked += 1
             if asked % 3 == 0:
@@ -41,7 +41,7 @@ def test_an_inventory_goes_on_where_a_node_did_not_answer(monkeypatch: pytest.Mo
         assert cluster.repair.progress.tolerance == 2
         assert cluster.node.calls.count("begin_term") == 1 + asked // 3
 
-        async def never(blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+        async def never(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
             cluster.clock.seconds += 20.0
             raise PeerUnavailable("it hangs")
 
@@ -87,7 +87,7 @@ def test_what_is_found_damaged_behind_an_inventory_does_not_wait_for_its_end(
     async def scenario(cluster: Cluster) -> None:
         holders, damaged = cluster.node.holders, list[tuple[DriveId, ShardId]]()
 
-        async def slowly(blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+        async def slowly(blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
             cluster.clock.seconds += 20.0
             found = await holders(blobs)
             if not damaged:
@@ -143,7 +143,7 @@ def test_all_nodes_are_asked_at_once_where_shards_are() -> None:
         everybody = asyncio.Barrier(3)
 
         class Asked(MemoryNode):
-            async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[Holder]]:
+            async def holders(self, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardHolder]]:
                 async with asyncio.timeout(5):
                     await everybody.wait()
                 return await super().holders(blobs)

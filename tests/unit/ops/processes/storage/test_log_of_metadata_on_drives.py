@@ -26,15 +26,15 @@ from placement.metastore.commit_log import LogRecord, Place
 from placement.metastore.interface import KeyValue, Put, Txn
 from placement.metastore.sqlite import commits as sqlite_commits
 from placement.metastore.sqlite.checkpoints import checkpoint
-from placement.metastore.sqlite.log_use import Position, position_of
+from placement.metastore.sqlite.log_state import LogPosition, read_position
 from placement.metastore.sqlite.reserve import SpaceReserve
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.io.files import RealFiles
 from storage_node.metadata_log import recovery as log_recovery
-from storage_node.metadata_log.log import MetadataLog, secret_of
-from storage_node.metadata_log.recovery import DrivesLog
+from storage_node.metadata_log.log import MetadataLog, derive_log_secret
+from storage_node.metadata_log.recovery import LogTail
 from storage_node.node import Node
 from tests.support.doubles.faulty_files import FaultyFiles
 from tests.support.node_calls import put_shards
@@ -78,10 +78,10 @@ class Store:
             RealFiles(),
             SystemClock(),
             SystemRandomness(),
-            tended=False,
+            runs_maintenance=False,
             keeps_log=True,
         )
-        yield MetadataLog(node, secret_of(KEY), len(self.roots), len(self.roots))
+        yield MetadataLog(node, derive_log_secret(KEY), len(self.roots), len(self.roots))
         await node.close()
 
     def saved(self) -> list[bytes]:
@@ -95,7 +95,7 @@ class Store:
 
     def revisions(self) -> list[int]:
         """What the log tells from the beginning."""
-        found = read_drives_log(self.settings, Position(0, Place(1, 0))).follow(0, Place(1, 0))
+        found = read_drives_log(self.settings, LogPosition(0, Place(1, 0))).follow(0, Place(1, 0))
         assert not found.is_broken
         return [record.after for record in found.records]
 
@@ -116,7 +116,7 @@ def test_drives_that_are_read_to_write_the_metadata_anew_keep_its_log(store: Sto
         assert store.revisions() == list(range(1, 9))
         async with node_of(store.settings, identities(store.settings), RealFiles()) as (served, _):
             for _ in range(3):
-                await served.tend()
+                await served.run_maintenance()
         assert store.revisions() == list(range(1, 9))
 
     asyncio.run(scene())
@@ -144,9 +144,9 @@ def test_a_place_that_cannot_be_read_keeps_no_store_from_its_last_batch(store: S
     files, (root,) = FaultyFiles(), store.roots
     *_, before, _ = sorted(Path(root, "segments").iterdir())
     files.unreadable[str(before)] = range(4096, 8192)
-    since = Position(9, Place(1, 5))
-    found = log_recovery.read_log(files, store.roots, store.roots, secret_of(KEY), since)
-    assert not found.away
+    since = LogPosition(9, Place(1, 5))
+    found = log_recovery.read_log(files, store.roots, store.roots, derive_log_secret(KEY), since)
+    assert not found.offline
     assert [record.after for record in found.follow(9, Place(1, 5)).records] == [10]
 
 
@@ -165,19 +165,19 @@ def test_a_place_that_cannot_be_read_hides_no_other_records(store: Store) -> Non
     files, (root,) = FaultyFiles(), store.roots
     *_, last = sorted(Path(root, "segments").iterdir())
     files.unreadable[str(last)] = range(4096, 8192)
-    since = Position(10, Place(1, 5))
-    found = log_recovery.read_log(files, store.roots, store.roots, secret_of(KEY), since)
+    since = LogPosition(10, Place(1, 5))
+    found = log_recovery.read_log(files, store.roots, store.roots, derive_log_secret(KEY), since)
     assert [record.after for record in found.follow(10, Place(1, 5)).records] == [11]
-    assert found.partly == {root}
-    assert not found.lacks_too_many
+    assert found.partly_readable == {root}
+    assert not found.drives_needed
 
 
 def test_what_a_place_hides_that_cannot_be_read_may_be_on_drives_that_are_away() -> None:
-    since = Position(0, Place(1, 0))
+    since = LogPosition(0, Place(1, 0))
     last = LogRecord(1, 5, 0, 1, copies=2, drives=3)
 
     def lacks(here: str, partly: str) -> int:
-        return DrivesLog(RealFiles(), list(here), b"", since, [last], (), partly).lacks_too_many
+        return LogTail(RealFiles(), list(here), b"", since, [last], (), partly).drives_needed
 
     assert [lacks("ab", ""), lacks("a", "")] == [0, 1]
     assert [lacks("ab", "a"), lacks("abc", "abc")] == [1, 0]
@@ -190,7 +190,7 @@ def test_metadata_that_a_full_disk_keeps_from_its_log_is_not_served(
     apply = log_recovery.apply_records  # type: ignore[attr-defined]
 
     def apply_with_room(*args: Any) -> None:
-        if reserve.held:
+        if reserve.is_held:
             error = sqlite3.OperationalError("database or disk is full")
             error.sqlite_errorcode = sqlite3.SQLITE_FULL
             raise error
@@ -250,7 +250,7 @@ def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
             revision = owner.revision
             await owner.close()
         store.put_back(main[:before], own_log)
-        assert position_of(store.path) == Position(revision, Place(1, 5))
+        assert read_position(store.path) == LogPosition(revision, Place(1, 5))
 
     asyncio.run(scene())
 
@@ -330,19 +330,19 @@ def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) ->
             await owner.use_log(log, Place(1, 5))
             for number in range(300):
                 await owner.txn(Txn((), (Put(b"k%d" % number, b""),)))
-            await owner.cover(250)
-            kept = list(owner._use.kept())
+            await owner.trim_backlog(250)
+            kept = list(owner._use.read_backlog())
             assert (kept[0].before, kept[-1].after) == (250, 301)
             await owner.close()
         os.rename(store.roots[1] + ".away", store.roots[1])
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
             await owner.use_log(log, Place(1, 5))
-            assert not list(owner._use.kept())
+            assert not list(owner._use.read_backlog())
             await owner.close()
         os.rename(store.roots[0], store.roots[0] + ".away")
         place = Place(1, 0)
-        end = read_drives_log(store.settings, Position(250, place)).follow(250, place)
+        end = read_drives_log(store.settings, LogPosition(250, place)).follow(250, place)
         assert end.is_begun
         assert end.records[-1].after == 301
 
@@ -372,7 +372,7 @@ def test_nobody_waits_for_a_commit_while_it_is_looked_what_a_copy_has(
                 written = owner.submit(Txn((), (Put(b"k", b""),)))
                 await asyncio.sleep(0.1)
                 began = time.monotonic()
-                looked = asyncio.ensure_future(owner.cover(250))
+                looked = asyncio.ensure_future(owner.trim_backlog(250))
                 await asyncio.sleep(0)
                 assert time.monotonic() - began < 0.2
                 await written
@@ -387,8 +387,8 @@ def test_only_members_of_the_log_count_as_missing_or_as_present():
     last = LogRecord(1, 5, 4, 5, copies=3, drives=7, members=range(6))
 
     def lacks(here, revision=4):
-        since = Position(revision, Place(1, 5))
-        return DrivesLog(RealFiles(), list(here), b"", since, [last], slots=slots).lacks_too_many
+        since = LogPosition(revision, Place(1, 5))
+        return LogTail(RealFiles(), list(here), b"", since, [last], slots=slots).drives_needed
 
     assert lacks("cdef") == 0
     assert lacks("defg") == 1, "g is present, but has none of the records"

@@ -11,10 +11,10 @@ import pytest
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Put, Range, Txn
 from placement.metastore.sqlite.check import check_rows
-from placement.metastore.sqlite.damage import is_damage, is_noted
+from placement.metastore.sqlite.damage import has_damage_marker, is_corruption_error
 from placement.metastore.sqlite.rows import RowDamaged
 from placement.metastore.sqlite.store import SqliteOwner
-from placement.metastore.sqlite.tables import read_facts, write_facts
+from placement.metastore.sqlite.tables import read_header, write_header
 from placement.runtime.clock import SystemClock
 
 EVERYTHING = Range(b"\x00", b"\x00")
@@ -47,8 +47,8 @@ def test_all_keys_are_looked_at_while_others_are_written(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene() -> None:
-        monkeypatch.setattr("placement.metastore.sqlite.check.HOLDS_SECONDS", 0.0)
-        monkeypatch.setattr("placement.metastore.sqlite.check.HOLDS_FACTOR", 0.0)
+        monkeypatch.setattr("placement.metastore.sqlite.check.VALID_SECONDS", 0.0)
+        monkeypatch.setattr("placement.metastore.sqlite.check.VALID_FACTOR", 0.0)
         store = await written(tmp_path / "m", 3000)
         chance = random.Random(1)
 
@@ -78,9 +78,9 @@ def test_a_row_that_is_missing_stops_the_store(tmp_path: Path) -> None:
         store = SqliteOwner(str(tmp_path / "m"), SystemClock())
         with pytest.raises(MetastoreUnavailable, match="missing") as raised:
             await store.verify()
-        assert is_damage(raised.value.__cause__)
+        assert is_corruption_error(raised.value.__cause__)
         assert store.broken.is_set()
-        assert is_noted(str(tmp_path / "m"))
+        assert has_damage_marker(str(tmp_path / "m"))
         await store.close()
 
     asyncio.run(scene())
@@ -88,7 +88,7 @@ def test_a_row_that_is_missing_stops_the_store(tmp_path: Path) -> None:
 
 def test_a_file_of_format_1_gets_checksums(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def scene() -> None:
-        monkeypatch.setattr("placement.metastore.sqlite.upgrade.ROWS_AT_ONCE", 2)
+        monkeypatch.setattr("placement.metastore.sqlite.upgrade.UPGRADE_BATCH_ROWS", 2)
         path = tmp_path / "m"
         with closing(sqlite3.connect(path)) as connection:
             connection.executescript(OF_FORMAT_1)
@@ -117,9 +117,9 @@ def test_a_file_that_is_older_than_its_last_commit_is_noticed(tmp_path: Path) ->
         store = await written(tmp_path / "m", 300)
         await store.verify()
         with closing(sqlite3.connect(tmp_path / "m")) as connection, connection:
-            facts = read_facts(connection)
+            facts = read_header(connection)
             assert facts is not None
-            write_facts(connection, facts._replace(revision=facts.revision - 1))
+            write_header(connection, facts._replace(revision=facts.revision - 1))
         await store.verify()  # it was looked at just now
         with pytest.raises(MetastoreUnavailable, match="older than what was committed"):
             await store.verify(afresh=True)

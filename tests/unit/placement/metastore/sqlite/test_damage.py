@@ -10,9 +10,9 @@ import pytest
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import KeyValue, Range
-from placement.metastore.sqlite.damage import MARKER, is_damaged
+from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX, confirm_damage
 from placement.metastore.sqlite.draft import MetadataDraft
-from placement.metastore.sqlite.reading import CommittedReads
+from placement.metastore.sqlite.reading import CommittedReader
 
 ROWS = 300
 
@@ -27,33 +27,33 @@ def path(tmp_path: Path) -> Path:
 
 
 def read(path: Path) -> None:
-    with closing(CommittedReads(str(path))) as reads:
+    with closing(CommittedReader(str(path))) as reads:
         reads.read([Range(b"0", b"9")])
 
 
 def test_who_meets_damage_leaves_word_for_the_next_start(path: Path) -> None:
     read(path)
-    assert not is_damaged(str(path))
+    assert not confirm_damage(str(path))
     whole = path.read_bytes()
     path.write_bytes(whole[: 8 * 4096] + bytes(4096) + whole[9 * 4096 :])
     with pytest.raises(MetastoreUnavailable, match="malformed"):
         read(path)
-    assert is_damaged(str(path))
+    assert confirm_damage(str(path))
     path.write_bytes(whole)  # somebody has brought back a good one
-    assert not is_damaged(str(path))
-    assert not Path(f"{path}{MARKER}").exists()
+    assert not confirm_damage(str(path))
+    assert not Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
 
 
 def test_tables_whose_names_are_no_text_any_more_are_damage_like_any(path: Path) -> None:
     path.write_bytes(path.read_bytes().replace(b"kv_lease", b"kv\xcclease", 1))
     with pytest.raises(MetastoreUnavailable, match="damaged"):
         read(path)
-    assert is_damaged(str(path))
+    assert confirm_damage(str(path))
 
 
 def test_what_is_written_anew_takes_its_place_and_the_former_is_kept(path: Path) -> None:
     before = path.read_bytes()
-    Path(f"{path}{MARKER}").touch()
+    Path(f"{path}{DAMAGE_MARKER_SUFFIX}").touch()
     Path(f"{path}-wal").write_bytes(b"of the former file")
     draft = MetadataDraft(str(path), bytes(16))
     draft.apply([(b"a", b"1"), (b"b", b"2"), (b"a", None), (b"c", b"3"), (b"c", b"4")], 7)
@@ -62,22 +62,22 @@ def test_what_is_written_anew_takes_its_place_and_the_former_is_kept(path: Path)
     draft.finish(f"{path}.older")
     assert Path(f"{path}.older").read_bytes() == before
     assert Path(f"{path}.older-wal").read_bytes() == b"of the former file"
-    assert not Path(f"{path}{MARKER}").exists()
-    with closing(CommittedReads(str(path))) as reads:
+    assert not Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
+    with closing(CommittedReader(str(path))) as reads:
         (found,) = reads.read([Range(b"\x00", b"\x00")])
     assert found.revision == 8
     assert found.kvs == (KeyValue(b"c", b"4", 7, 7, 1),)
 
 
 def test_a_reader_of_the_former_file_does_not_blame_the_new_one(path: Path) -> None:
-    with closing(CommittedReads(str(path))) as reads:
+    with closing(CommittedReader(str(path))) as reads:
         draft = MetadataDraft(str(path), bytes(16))
         draft.apply([(b"a", b"new")], 9)
         draft.finish(f"{path}.older")
         Path(f"{path}.older").write_bytes(bytes(os.path.getsize(f"{path}.older")))
         with pytest.raises(MetastoreUnavailable):
             reads.get_many([b"a"])
-        assert not Path(f"{path}{MARKER}").exists()
+        assert not Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
         (found,) = reads.get_many([b"a"])
         assert found is not None
         assert found.value == b"new"
@@ -85,7 +85,7 @@ def test_a_reader_of_the_former_file_does_not_blame_the_new_one(path: Path) -> N
 
 def is_told_truly(path: Path) -> bool:
     """Whether each way to read the rows gives what was written. Raises MetastoreUnavailable."""
-    with closing(CommittedReads(str(path))) as reads:
+    with closing(CommittedReader(str(path))) as reads:
         for number in range(0, ROWS, 7):
             key, value = b"%03d" % number, b"%d" % number * 66
             (found,) = reads.get_many([key])
@@ -105,14 +105,14 @@ def test_the_look_at_a_damaged_row_finds_what_its_readers_did(
 ) -> None:
     """Else the row stays as it is, and nobody can ever read it. Each bit before it says how it is stored."""
     caplog.set_level(logging.CRITICAL + 1)
-    whole, marker = path.read_bytes(), Path(f"{path}{MARKER}")
+    whole, marker = path.read_bytes(), Path(f"{path}{DAMAGE_MARKER_SUFFIX}")
     begin = whole.index(b"022" + b"22" * 66)
     for at in range(begin - 10, begin):
         for bit in range(8):
             path.write_bytes(whole[:at] + bytes([whole[at] ^ 1 << bit]) + whole[at + 1 :])
-            with closing(CommittedReads(str(path))) as reads, suppress(MetastoreUnavailable):
+            with closing(CommittedReader(str(path))) as reads, suppress(MetastoreUnavailable):
                 reads.get_many([b"022"])
-            assert marker.exists() == is_damaged(str(path)), (at - begin, bit)
+            assert marker.exists() == confirm_damage(str(path)), (at - begin, bit)
             marker.unlink(missing_ok=True)
 
 
@@ -122,7 +122,12 @@ def test_no_flipped_bit_changes_what_is_read(
     path: Path, flips: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Neither what a search misses: it may be there under a name that the bit has changed."""
-    whole, chance, missed, marker = path.read_bytes(), random.Random(1), [], Path(f"{path}{MARKER}")
+    whole, chance, missed, marker = (
+        path.read_bytes(),
+        random.Random(1),
+        [],
+        Path(f"{path}{DAMAGE_MARKER_SUFFIX}"),
+    )
     noticed = 0
     caplog.set_level(logging.CRITICAL + 1)
     for _ in range(flips):
@@ -133,7 +138,7 @@ def test_no_flipped_bit_changes_what_is_read(
                 missed.append((at, bit))
         except MetastoreUnavailable:
             noticed += 1
-            assert is_damaged(str(path)), (at, bit)
+            assert confirm_damage(str(path)), (at, bit)
             marker.unlink()
     print(f"{flips} flips, {noticed} noticed, {missed} believed")
     assert noticed > flips / 2

@@ -35,10 +35,10 @@ from placement.metastore.interface import (
     exists,
 )
 from placement.metastore.memory import MemoryMetastore
-from placement.metastore.sqlite.checkpoints import Checkpoints
-from placement.metastore.sqlite.reading import CommittedReads
+from placement.metastore.sqlite.checkpoints import Checkpointer
+from placement.metastore.sqlite.reading import CommittedReader
 from placement.metastore.sqlite.store import SqliteOwner
-from placement.metastore.sqlite.tables import StoreFacts, write_facts
+from placement.metastore.sqlite.tables import StoreHeader, write_header
 from placement.runtime.clock import SystemClock
 
 keys = st.sampled_from([b"a", b"b", b"c", b"ca", b"d"])
@@ -148,12 +148,12 @@ def test_a_second_owner_another_cluster_and_a_newer_format_are_refused(path: str
         with pytest.raises(MetastoreUnavailable, match="another cluster"):
             SqliteOwner(path, SystemClock(), cluster_id=b"two")
         with sqlite3.connect(path) as connection:
-            write_facts(connection, StoreFacts(9, 9, 1, b"one"))
+            write_header(connection, StoreHeader(9, 9, 1, b"one"))
         connection.close()
         with pytest.raises(MetastoreUnavailable, match="format 9"):
             SqliteOwner(path, SystemClock())
         with pytest.raises(MetastoreUnavailable, match="format 9"):
-            CommittedReads(path)
+            CommittedReader(path)
 
     asyncio.run(scene())
 
@@ -218,16 +218,16 @@ def test_a_batch_that_cannot_be_applied_is_taken_back_and_the_store_goes_on(path
 
 
 def test_nobody_waits_for_a_checkpoint(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("placement.metastore.sqlite.checkpoints.ROWS", 5)
+    monkeypatch.setattr("placement.metastore.sqlite.checkpoints.CHECKPOINT_ROWS", 5)
     began, may_end = threading.Event(), threading.Event()
-    work = Checkpoints._work_beside
+    work = Checkpointer._checkpoint_in_background
 
-    def slow(checkpoints: Checkpoints) -> None:
+    def slow(checkpoints: Checkpointer) -> None:
         began.set()
         assert may_end.wait(10)
         work(checkpoints)
 
-    monkeypatch.setattr(Checkpoints, "_work_beside", slow)
+    monkeypatch.setattr(Checkpointer, "_checkpoint_in_background", slow)
 
     async def scene() -> None:
         store = SqliteOwner(path, SystemClock())
@@ -241,7 +241,7 @@ def test_nobody_waits_for_a_checkpoint(path: str, monkeypatch: pytest.MonkeyPatc
 
 
 def test_checkpoints_bound_the_wal(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("placement.metastore.sqlite.checkpoints.ROWS", 50)
+    monkeypatch.setattr("placement.metastore.sqlite.checkpoints.CHECKPOINT_ROWS", 50)
     monkeypatch.setattr("placement.metastore.sqlite.checkpoints.WAL_PAGES_MAX", 100)
 
     async def scene() -> None:

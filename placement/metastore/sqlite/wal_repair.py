@@ -29,30 +29,30 @@ _FRAME_HEAD = struct.Struct(">6I")
 _MAGIC, _VERSION = 0x377F0682, 3_007_000
 """The last bit of the magic number: the words of the sums are big-endian."""
 _PAGE_SIZES = frozenset(1 << power for power in range(9, 17))
-_FRAMES_AT_ONCE = 512
-MENDS_MAX = 100
+_FRAMES_PER_READ = 512
+REPAIRS_MAX = 100
 
-Sums = tuple[int, int]
+WalSums = tuple[int, int]
 Words = NDArray[np.uint32]
 
 log = logging.getLogger("ostraka.metadata")
 
 
-class LogHealth(NamedTuple):
-    """How many bits were `mended`; `is_cut`: a frame is damaged beyond that, and commits that were on
+class WalRepairResult(NamedTuple):
+    """How many bits were `repaired_bits`; `has_lost_commits`: a frame is damaged beyond that, and commits that were on
     stable storage stand behind it."""
 
-    mended: int = 0
-    is_cut: bool = False
+    repaired_bits: int = 0
+    has_lost_commits: bool = False
 
 
 class _Weights(NamedTuple):
     """What each word of a message adds to the two sums, and what the sums before it do."""
 
     words: Words
-    start: tuple[Sums, Sums]
+    start: tuple[WalSums, WalSums]
 
-    def after(self, sums: Sums, added: Sums) -> Sums:
+    def after(self, sums: WalSums, added: WalSums) -> WalSums:
         (a, b), (c, d) = self.start
         first = a * sums[0] + b * sums[1] + added[0]
         second = c * sums[0] + d * sums[1] + added[1]
@@ -73,12 +73,12 @@ def _weights(words: int) -> _Weights:
 
 
 @dataclass(frozen=True, slots=True)
-class _Form:
+class _WalHeader:
     """What the header says of the frames."""
 
     page_size_bytes: int
-    salts: Sums
-    sums: Sums
+    salts: WalSums
+    sums: WalSums
     big_endian: bool
 
     @property
@@ -89,125 +89,127 @@ class _Form:
         return np.frombuffer(data, ">u4" if self.big_endian else "<u4").astype(np.uint32)
 
 
-def mend_log(database: str) -> LogHealth:
+def repair_wal(database: str) -> WalRepairResult:
     """Look at the log of a database that nobody writes, and mend it in place. Raises OSError."""
     path = database + "-wal"
     try:
         fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     except FileNotFoundError:
-        return LogHealth()
+        return WalRepairResult()
     try:
-        health = _mend(fd, database)
-        if health.mended:
+        health = _repair(fd, database)
+        if health.repaired_bits:
             os.fsync(fd)
-            log.error("%d flipped bits in %s are mended", health.mended, path)
-        if health.is_cut:
+            log.error("%d flipped bits in %s are mended", health.repaired_bits, path)
+        if health.has_lost_commits:
             log.error("%s is damaged: commits behind that are lost", path)
         return health
     finally:
         os.close(fd)
 
 
-def _mend(fd: int, database: str) -> LogHealth:
+def _repair(fd: int, database: str) -> WalRepairResult:
     header = os.pread(fd, HEADER_SIZE_BYTES, 0)
     if len(header) < HEADER_SIZE_BYTES:
-        return LogHealth()
-    changes: list[_Change] = []
-    form = _form_of(header)
+        return WalRepairResult()
+    changes: list[_Patch] = []
+    form = _parse_header(header)
     if form is None:
-        for changed in _with_a_bit_flipped(header):
-            form = _form_of(changed)
-            if form is not None and _goes_on(fd, form, HEADER_SIZE_BYTES, form.sums):
-                changes.append(_Change(0, changed))
+        for changed in _single_bit_variants(header):
+            form = _parse_header(changed)
+            if form is not None and _is_valid_frame_at(fd, form, HEADER_SIZE_BYTES, form.sums):
+                changes.append(_Patch(0, changed))
                 break
         else:
-            return LogHealth()
+            return WalRepairResult()
     sums, place, committed = form.sums, HEADER_SIZE_BYTES, 0
     is_cut = False
-    while not is_cut and (frames := _frames(fd, form, place)):
+    while not is_cut and (frames := _read_frames(fd, form, place)):
         for frame, added in frames:
             after = _weights(2 + form.page_size_bytes // 4).after(sums, added)
             if _FRAME_HEAD.unpack_from(frame)[2:] != (*form.salts, *after):
-                change = _change_of(fd, database, form, _Frame(place, frame, after))
-                if change is None or len(changes) >= MENDS_MAX:
+                change = _find_patch(fd, database, form, _DamagedFrame(place, frame, after))
+                if change is None or len(changes) >= REPAIRS_MAX:
                     is_cut = True
                     break
                 changes.append(change)
                 frame = change.data
-            sums = _sums_of(frame)
-            committed = place if _pages_of(frame) else committed
+            sums = _stored_sums(frame)
+            committed = place if _database_pages(frame) else committed
             place += form.frame_size_bytes
-    sure = list(takewhile(lambda change: change.relies_on <= committed, changes))
+    sure = list(takewhile(lambda change: change.required_commit_offset <= committed, changes))
     if len(sure) < len(changes):
-        place = changes[len(sure)].place
+        place = changes[len(sure)].offset
         is_cut = True
     for change in sure:
-        os.pwrite(fd, change.data, change.place)
-    return LogHealth(len(sure), is_cut and _has_more(fd, form, place))
+        os.pwrite(fd, change.data, change.offset)
+    return WalRepairResult(len(sure), is_cut and _has_later_commits(fd, form, place))
 
 
-class _Frame(NamedTuple):
+class _DamagedFrame(NamedTuple):
     """A damaged one: `after` are the sums as they follow from what is there."""
 
-    place: int
+    offset: int
     data: bytes
-    after: Sums
+    after: WalSums
 
 
-class _Change(NamedTuple):
-    """What to write where. `relies_on`: it is right only where a commit at that place or behind it stands."""
+class _Patch(NamedTuple):
+    """What to write where. `required_commit_offset`: it is right only where a commit at that place or behind it stands."""
 
-    place: int
+    offset: int
     data: bytes
-    relies_on: int = 0
+    required_commit_offset: int = 0
 
 
-def _change_of(fd: int, database: str, form: _Form, frame: _Frame) -> _Change | None:
+def _find_patch(fd: int, database: str, form: _WalHeader, frame: _DamagedFrame) -> _Patch | None:
     """How to make a frame sound; None: nobody can tell."""
-    fixes = _fixes_of(frame.data, form, frame.after)
+    fixes = _find_single_bit_fixes(frame.data, form, frame.after)
     if len(fixes) > 1:
         # The last word of a page weighs what the second sum does: the next frame decides.
-        behind = frame.place + form.frame_size_bytes
-        fixes = [fix for fix in fixes if _goes_on(fd, form, behind, _sums_of(fix))]
+        behind = frame.offset + form.frame_size_bytes
+        fixes = [fix for fix in fixes if _is_valid_frame_at(fd, form, behind, _stored_sums(fix))]
     if len(fixes) == 1:
-        return _Change(frame.place, fixes[0])
+        return _Patch(frame.offset, fixes[0])
     # Of the frame's head, or of the page?
-    sizes = [_commit_near(fd, form, frame.place, step) for step in (-1, 1)]
+    sizes = [_nearest_commit_size(fd, form, frame.offset, step) for step in (-1, 1)]
     heads = [fix for fix in fixes if fix[:8] != frame.data[:8]]
     likely = [fix for fix in heads if _is_likely_head(fix, sizes)]
     if likely:
         is_told = len(likely) == 1 and not _is_likely_head(frame.data, sizes)
-        return _Change(frame.place, likely[0]) if is_told else None
+        return _Patch(frame.offset, likely[0]) if is_told else None
     fixes = [fix for fix in fixes if fix not in heads]
-    copies = list(_copies(fd, database, form, frame.place))
-    likely = [fix for fix in fixes if _is_likely(frame.data, fix, [copy.page for copy in copies])]
+    copies = list(_find_page_copies(fd, database, form, frame.offset))
+    likely = [
+        fix for fix in fixes if _is_likely_fix(frame.data, fix, [copy.page for copy in copies])
+    ]
     if len(likely) == 1:
-        return _Change(frame.place, likely[0])
+        return _Patch(frame.offset, likely[0])
     # Nobody reads a page of which the log has a later one: any change will do that leaves its number.
-    later = next((copy.place for copy in copies if copy.place > frame.place), None)
+    later = next((copy.offset for copy in copies if copy.offset > frame.offset), None)
     head = frame.data[:FRAME_HEAD_SIZE_BYTES]
     within = [fix for fix in fixes if fix[:FRAME_HEAD_SIZE_BYTES] == head]
-    return _Change(frame.place, within[0], later) if within and later is not None else None
+    return _Patch(frame.offset, within[0], later) if within and later is not None else None
 
 
-def _form_of(header: bytes) -> _Form | None:
+def _parse_header(header: bytes) -> _WalHeader | None:
     """None for a header that is damaged, or none."""
     magic, version, page_size, _, *salts, first, second = _HEADER.unpack(header)
     if magic & ~1 != _MAGIC or version != _VERSION or page_size not in _PAGE_SIZES:
         return None
-    form = _Form(page_size, (salts[0], salts[1]), (first, second), bool(magic & 1))
+    form = _WalHeader(page_size, (salts[0], salts[1]), (first, second), bool(magic & 1))
     words = form.words_of(header[:24])
     weights = _weights(len(words))
-    return form if weights.after((0, 0), _added(words, weights)) == form.sums else None
+    return form if weights.after((0, 0), _weighted_sums(words, weights)) == form.sums else None
 
 
-def _commit_near(fd: int, form: _Form, place: int, step: int) -> int:
+def _nearest_commit_size(fd: int, form: _WalHeader, place: int, step: int) -> int:
     """The size of the database, in pages, by the nearest commit before (-1) or behind that place; 0: none."""
     at = place + step * form.frame_size_bytes
     while at >= HEADER_SIZE_BYTES and len(head := os.pread(fd, 16, at)) == 16:
         if head[8:] != struct.pack(">2I", *form.salts):
             break
-        if pages := _pages_of(head):
+        if pages := _database_pages(head):
             return pages
         at += step * form.frame_size_bytes
     return 0
@@ -215,21 +217,21 @@ def _commit_near(fd: int, form: _Form, place: int, step: int) -> int:
 
 def _is_likely_head(frame: bytes, sizes: Sequence[int]) -> bool:
     """Whether page number and size fit in between the commits around them."""
-    number, pages = int.from_bytes(frame[:4]), _pages_of(frame)
+    number, pages = int.from_bytes(frame[:4]), _database_pages(frame)
     known = [size for size in sizes if size]
     if not known:
         return True
     return 0 < number <= max(known) and (not pages or min(known) <= pages <= max(known))
 
 
-class _Copy(NamedTuple):
+class _PageCopy(NamedTuple):
     """A page, and where in the log; 0: in the database."""
 
-    place: int
+    offset: int
     page: bytes
 
 
-def _copies(fd: int, database: str, form: _Form, place: int) -> Iterator[_Copy]:
+def _find_page_copies(fd: int, database: str, form: _WalHeader, place: int) -> Iterator[_PageCopy]:
     """The same page in the nearest frames before and behind that place, and in the database."""
     size = form.frame_size_bytes
     number = os.pread(fd, 4, place)
@@ -239,15 +241,15 @@ def _copies(fd: int, database: str, form: _Form, place: int) -> Iterator[_Copy]:
             if head[8:] != struct.pack(">2I", *form.salts):
                 break
             if head[:4] == number:
-                yield _Copy(at, os.pread(fd, form.page_size_bytes, at + FRAME_HEAD_SIZE_BYTES))
+                yield _PageCopy(at, os.pread(fd, form.page_size_bytes, at + FRAME_HEAD_SIZE_BYTES))
                 break
             at += step
     with contextlib.suppress(OSError), open(database, "rb") as file:
         start = (int.from_bytes(number) - 1) * form.page_size_bytes
-        yield _Copy(0, os.pread(file.fileno(), form.page_size_bytes, start))
+        yield _PageCopy(0, os.pread(file.fileno(), form.page_size_bytes, start))
 
 
-def _is_likely(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
+def _is_likely_fix(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
     """Whether no copy of the page has what is there at the place that the fix changes."""
     at = next(at for at, (is_, was) in enumerate(zip(frame, fix, strict=True)) if is_ != was)
     inside = at - FRAME_HEAD_SIZE_BYTES
@@ -256,56 +258,56 @@ def _is_likely(frame: bytes, fix: bytes, copies: Sequence[bytes]) -> bool:
     )
 
 
-def _with_a_bit_flipped(data: bytes) -> Iterator[bytes]:
+def _single_bit_variants(data: bytes) -> Iterator[bytes]:
     for at in range(len(data)):
         for bit in range(8):
-            yield _flipped(data, at, bit)
+            yield _flip_bit(data, at, bit)
 
 
-def _flipped(data: bytes, at: int, bit: int) -> bytes:
+def _flip_bit(data: bytes, at: int, bit: int) -> bytes:
     return data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
 
 
-def _goes_on(fd: int, form: _Form, place: int, sums: Sums) -> bool:
+def _is_valid_frame_at(fd: int, form: _WalHeader, place: int, sums: WalSums) -> bool:
     """Whether a sound frame follows there on these sums."""
     frame = os.pread(fd, form.frame_size_bytes, place)
     if len(frame) < form.frame_size_bytes:
         return False
     weights = _weights(2 + form.page_size_bytes // 4)
-    after = weights.after(sums, _added(_covered(frame, form), weights))
+    after = weights.after(sums, _weighted_sums(_checksummed_words(frame, form), weights))
     return _FRAME_HEAD.unpack_from(frame)[2:] == (*form.salts, *after)
 
 
-def _added(words: Words, weights: _Weights) -> Sums:
+def _weighted_sums(words: Words, weights: _Weights) -> WalSums:
     first, second = (words[:, None] * weights.words).sum(axis=0, dtype=np.uint32)
     return int(first), int(second)
 
 
-def _frames(fd: int, form: _Form, place: int) -> list[tuple[bytes, Sums]]:
+def _read_frames(fd: int, form: _WalHeader, place: int) -> list[tuple[bytes, WalSums]]:
     """The next whole frames, each with what it adds to the sums."""
     size = form.frame_size_bytes
-    data = os.pread(fd, size * _FRAMES_AT_ONCE, place)
+    data = os.pread(fd, size * _FRAMES_PER_READ, place)
     frames = [data[at : at + size] for at in range(0, len(data) - size + 1, size)]
     weights = _weights(2 + form.page_size_bytes // 4)
-    return [(frame, _added(_covered(frame, form), weights)) for frame in frames]
+    return [(frame, _weighted_sums(_checksummed_words(frame, form), weights)) for frame in frames]
 
 
-def _covered(frame: bytes, form: _Form) -> Words:
+def _checksummed_words(frame: bytes, form: _WalHeader) -> Words:
     """What the sums of a frame are over."""
     return form.words_of(frame[:8] + frame[FRAME_HEAD_SIZE_BYTES:])
 
 
-def _sums_of(frame: bytes) -> Sums:
+def _stored_sums(frame: bytes) -> WalSums:
     first, second = _FRAME_HEAD.unpack_from(frame)[4:]
     return first, second
 
 
-def _pages_of(frame: bytes) -> int:
+def _database_pages(frame: bytes) -> int:
     """The size of the database after a commit; 0 for a frame that ends none."""
     return int.from_bytes(frame[4:8])
 
 
-def _fixes_of(frame: bytes, form: _Form, after: Sums) -> list[bytes]:
+def _find_single_bit_fixes(frame: bytes, form: _WalHeader, after: WalSums) -> list[bytes]:
     """The frame with one bit changed, each way that makes it sound. `after` are the sums as they follow
     from what is there."""
     should = struct.pack(">4I", *form.salts, *after)
@@ -314,9 +316,9 @@ def _fixes_of(frame: bytes, form: _Form, after: Sums) -> list[bytes]:
         fixes.append(frame[:8] + should + frame[FRAME_HEAD_SIZE_BYTES:])
     if frame[8:16] != should[:8]:
         return fixes  # else it is of another round of the log, which has ended here
-    stored = _sums_of(frame)
+    stored = _stored_sums(frame)
     missing = [np.uint32((stored[side] - after[side]) & 0xFFFF_FFFF) for side in (0, 1)]
-    words = _covered(frame, form)
+    words = _checksummed_words(frame, form)
     weights = _weights(len(words)).words
     for bit in range(32):
         value = np.uint32(1 << bit)
@@ -325,18 +327,18 @@ def _fixes_of(frame: bytes, form: _Form, after: Sums) -> list[bytes]:
         for word in found.nonzero()[0]:
             at = 4 * int(word) + (3 - bit // 8 if form.big_endian else bit // 8)
             at += 0 if at < 8 else FRAME_HEAD_SIZE_BYTES - 8
-            fixes.append(_flipped(frame, at, bit % 8))
+            fixes.append(_flip_bit(frame, at, bit % 8))
     return fixes
 
 
-def _has_more(fd: int, form: _Form, place: int) -> bool:
+def _has_later_commits(fd: int, form: _WalHeader, place: int) -> bool:
     """Whether commits that were on stable storage stand behind a damaged frame: a transaction is begun
     once the one before is flushed, so a sound frame behind the end of one says so."""
     committed = False
-    before: Sums | None = None
+    before: WalSums | None = None
     weights = _weights(2 + form.page_size_bytes // 4)
     with contextlib.suppress(struct.error):
-        while frames := _frames(fd, form, place):
+        while frames := _read_frames(fd, form, place):
             for frame, added in frames:
                 _, pages, *salts, first, second = _FRAME_HEAD.unpack_from(frame)
                 if before is not None:

@@ -25,15 +25,15 @@ from placement.metastore.commit_log import (
 from placement.metastore.history import Change
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import check_rows
-from placement.metastore.sqlite.file import is_cut
+from placement.metastore.sqlite.file import repair_wal_after_crash
 from placement.metastore.sqlite.rows import (
     PUT_ROW,
     RowDamaged,
     RowSums,
-    read_names,
-    refuse_text,
-    row_of,
-    seal,
+    checksum_fields,
+    encode_row,
+    load_schema,
+    reject_text,
 )
 from placement.metastore.sqlite.tables import (
     DELETE_ROW,
@@ -41,15 +41,15 @@ from placement.metastore.sqlite.tables import (
     SqliteReader,
     delete_lease,
     put_lease,
-    read_facts,
-    write_facts,
+    read_header,
+    write_header,
 )
 from placement.metastore.sqlite.upgrade import upgrade_tables
 from placement.metastore.transactions import EVERYTHING_AFTER
 
-WHOLE_KEYS_MAX = 500
-_NO_PLACE = Place(0, 0)
-_SELECT_KEPT = (
+INITIAL_RECORD_KEYS_MAX = 500
+_NO_TERM = Place(0, 0)
+_SELECT_BACKLOG = (
     "SELECT before, record, checksum FROM unlogged WHERE before > ? ORDER BY before LIMIT ?"
 )
 # Each leads to where the next one begins.
@@ -57,30 +57,30 @@ _COVERED = "FROM unlogged WHERE before < (SELECT max(before) FROM unlogged WHERE
 _COUNT_COVERED, _DROP_COVERED = f"SELECT count(*) {_COVERED}", f"DELETE {_COVERED}"
 
 
-class Position(NamedTuple):
+class LogPosition(NamedTuple):
     """Where a file stands that nobody has open; `place` None: its store has no log."""
 
     revision: int
     place: Place | None
 
 
-def position_of(path: str) -> Position | None:
+def read_position(path: str) -> LogPosition | None:
     """None for a file without metadata. One whose store has no log is not touched: its own log may have to be
     mended first. Raises sqlite3.Error."""
     try:
         with closing(sqlite3.connect(f"{Path(path).as_uri()}?immutable=1", uri=True)) as connection:
-            facts = read_facts(connection)
-            if facts is None or LogUse(connection).place == _NO_PLACE:
-                return None if facts is None else Position(facts.revision, None)
+            facts = read_header(connection)
+            if facts is None or LogState(connection).place == _NO_TERM:
+                return None if facts is None else LogPosition(facts.revision, None)
     except sqlite3.DatabaseError:
         # A checkpoint that was interrupted leaves a file that is whole only with its log.
-        is_cut(path)
+        repair_wal_after_crash(path)
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        facts = read_facts(connection)
+        facts = read_header(connection)
         if facts is None:
             return None
-        place = LogUse(connection).place
-        return Position(facts.revision, None if place == _NO_PLACE else place)
+        place = LogState(connection).place
+        return LogPosition(facts.revision, None if place == _NO_TERM else place)
 
 
 class FileState(NamedTuple):
@@ -92,7 +92,9 @@ class FileState(NamedTuple):
     value: bytes
 
 
-def peek(path: str, key: bytes, cluster_id: bytes, *, verifies: bool) -> FileState | None:
+def read_file_state(
+    path: str, key: bytes, cluster_id: bytes, *, verifies: bool
+) -> FileState | None:
     """Read a file that nobody has open, without changing it or its write-ahead log.
 
     Returns None if the file has no log on the drives or belongs to another store. `verifies` checks all rows first,
@@ -104,39 +106,39 @@ def peek(path: str, key: bytes, cluster_id: bytes, *, verifies: bool) -> FileSta
     elif Path(f"{path}-shm").exists():
         mode += "&readonly_shm=1"
     with closing(sqlite3.connect(f"{Path(path).as_uri()}?{mode}", uri=True)) as connection:
-        connection.text_factory = refuse_text
-        read_names(connection)
-        facts, use = read_facts(connection), LogUse(connection)
-        if facts is None or facts.cluster_id != cluster_id or use.place == _NO_PLACE:
+        connection.text_factory = reject_text
+        load_schema(connection)
+        facts, use = read_header(connection), LogState(connection)
+        if facts is None or facts.cluster_id != cluster_id or use.place == _NO_TERM:
             return None
         if verifies:
             check_rows(connection)
-        logged = next((record.before for record in use.kept()), facts.revision)
+        logged = next((record.before for record in use.read_backlog()), facts.revision)
         # Only the present format can hold the key.
         found = None if facts.format_version == 1 else SqliteReader(connection).get(key)
         return FileState(facts.revision, use.place, logged, b"" if found is None else found.value)
 
 
 def apply_records(
-    path: str, records: Sequence[LogRecord], newest: Place, tell: Callable[[str], None]
+    path: str, records: Sequence[LogRecord], newest: Place, report_progress: Callable[[str], None]
 ) -> None:
     """Bring a file that nobody has open up to date, durably; `newest` is the term that was seen last. Records
     that perhaps too few drives have are kept for them. Raises sqlite3.Error."""
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        read_names(connection)
+        load_schema(connection)
         connection.execute("PRAGMA synchronous=FULL")
-        facts = upgrade_tables(connection, tell)
+        facts = upgrade_tables(connection, report_progress)
         sums = RowSums(facts.sums)
-        use = LogUse(connection)
+        use = LogState(connection)
         connection.execute("BEGIN IMMEDIATE")
         for record in records:
             apply_record(connection, sums, record)
         for record in to_send_again(records):
-            use.keep(record)
+            use.add_to_backlog(record)
         if records:
-            write_facts(connection, facts._replace(revision=records[-1].after, sums=sums.encode()))
-        use.enter(newest)
-        use.write_place()
+            write_header(connection, facts._replace(revision=records[-1].after, sums=sums.encode()))
+        use.set_term(newest)
+        use.write_term()
         connection.execute("COMMIT")
 
 
@@ -147,7 +149,7 @@ def apply_record(connection: sqlite3.Connection, sums: RowSums, record: LogRecor
     changes += [Change(kv.key, reader.get(kv.key), kv) for kv in record.puts]
     sums.apply(changes)
     connection.executemany(DELETE_ROW, [(key,) for key in record.deletes])
-    connection.executemany(PUT_ROW, map(row_of, record.puts))
+    connection.executemany(PUT_ROW, map(encode_row, record.puts))
     for lease, seconds in record.leases:
         if seconds:
             put_lease(connection, lease, seconds)
@@ -155,59 +157,59 @@ def apply_record(connection: sqlite3.Connection, sums: RowSums, record: LogRecor
             delete_lease(connection, lease)
 
 
-class LogUse:
-    """Of one file; `is_kept`: its store has a log on its drives."""
+class LogState:
+    """Of one file; `has_log`: its store has a log on its drives."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         """Raises sqlite3.Error."""
         self._connection = connection
-        self.place = _NO_PLACE
+        self.place = _NO_TERM
         self.leases: list[tuple[int, int]] = []
         """Begun (id, seconds) and ended (id, 0) by the running transaction."""
         self._leases_before: list[tuple[int, int]] = []
-        self._is_new_place = self._is_first = False
+        self._is_term_unwritten = self._is_first = False
         self._follows = self._last = 0
         """The term that the present one goes on from, and that of the last record that counts."""
-        self._is_early = False
+        self._is_startup_term = False
         found = connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'log_place'")
-        self.is_kept = found.fetchone() is not None
-        if self.is_kept:
-            self.place = _read_place(connection)
+        self.has_log = found.fetchone() is not None
+        if self.has_log:
+            self.place = _read_term(connection)
 
     def begin(self) -> None:
         """From now on the store has a log. Raises sqlite3.Error."""
-        self._is_first = self.place == _NO_PLACE
-        if not self.is_kept:
+        self._is_first = self.place == _NO_TERM
+        if not self.has_log:
             self._connection.executescript(f"BEGIN IMMEDIATE; {LOG_SCHEMA} COMMIT;")
-            self.is_kept = True
+            self.has_log = True
 
-    def begin_early(self, number: int, revision: int) -> None:
+    def begin_startup_term(self, number: int, revision: int) -> None:
         """What a new process changes before it can tell the drives is a term of its own: the last one may have a
         batch there that begins at the same revision, and was never finished. Raises sqlite3.Error."""
-        if self.place == _NO_PLACE:
+        if self.place == _NO_TERM:
             return
         self._last = self.place.term
-        for record in self.kept():
+        for record in self.read_backlog():
             if record.after == revision:
                 self._last = record.term
         self.begin_term(self.place._replace(term=number))
-        self._is_early = True
+        self._is_startup_term = True
 
     def begin_term(self, place: Place) -> None:
         """That of a new process, or a later one."""
-        self._follows, self._is_early = self._last, False
-        self.enter(max(place, self.place._replace(term=self.place.term + 1)))
+        self._follows, self._is_startup_term = self._last, False
+        self.set_term(max(place, self.place._replace(term=self.place.term + 1)))
 
-    def enter(self, place: Place) -> None:
+    def set_term(self, place: Place) -> None:
         """A new term, written down with the next transaction."""
-        self.place, self._is_new_place = place, True
+        self.place, self._is_term_unwritten = place, True
 
     def next_term(self) -> None:
         """What the present one says of the revision that it is at never happened."""
         self._follows = self._last
-        self.enter(self.place._replace(term=self.place.term + 1))
+        self.set_term(self.place._replace(term=self.place.term + 1))
 
-    def record(
+    def make_record(
         self,
         changed: dict[bytes, KeyValue | None],
         before: int,
@@ -227,59 +229,59 @@ class LogUse:
             [key for key, kv in changed.items() if kv is None],
             [*self._leases_before, *self.leases],
             needs,
-            follows=self._follows if self._is_early else 0,
+            follows=self._follows if self._is_startup_term else 0,
             is_short=is_short,
         )
 
-    def write_place(self) -> None:
+    def write_term(self) -> None:
         """Within a transaction. Raises sqlite3.Error."""
-        if self._is_new_place:
+        if self._is_term_unwritten:
             self._connection.execute(
                 "INSERT OR REPLACE INTO log_place VALUES (0, ?, ?, ?)",
-                (*self.place, seal(numbers=self.place)),
+                (*self.place, checksum_fields(numbers=self.place)),
             )
 
-    def committed(self, *, has_record: bool) -> None:
+    def on_commit(self, *, has_record: bool) -> None:
         """The running transaction was."""
         if has_record:
-            self.caught_up()
+            self.confirm_term()
             self._leases_before = []
         else:
             self._leases_before += self.leases
         self.leases = []
 
-    def caught_up(self) -> None:
+    def confirm_term(self) -> None:
         """File and drives know of the present term."""
         self._last = self.place.term
-        self._is_new_place = False
+        self._is_term_unwritten = False
 
-    def keep(self, record: LogRecord) -> None:
+    def add_to_backlog(self, record: LogRecord) -> None:
         """Within a transaction: the drives have yet to get this. Raises sqlite3.Error."""
         data = encode_record(record)
         self._connection.execute(
             "INSERT OR REPLACE INTO unlogged VALUES (?, ?, ?)",
-            (record.before, data, seal(data, numbers=(record.before,))),
+            (record.before, data, checksum_fields(data, numbers=(record.before,))),
         )
 
-    def kept(self) -> Iterator[LogRecord]:
+    def read_backlog(self) -> Iterator[LogRecord]:
         """What the drives have yet to get, oldest first, read as it is asked for: it may be more than fits into
         memory. Each stays of its own term: a later one may have begun behind it. Raises sqlite3.Error."""
         last = -1
-        while self.is_kept and (
-            rows := self._connection.execute(_SELECT_KEPT, (last, AT_ONCE)).fetchall()
+        while self.has_log and (
+            rows := self._connection.execute(_SELECT_BACKLOG, (last, AT_ONCE)).fetchall()
         ):
             for last, data, checksum in rows:
-                if checksum != seal(data, numbers=(last,)):
+                if checksum != checksum_fields(data, numbers=(last,)):
                     raise RowDamaged("a record for the log on the drives fails its checksum")
                 yield decode_record(data)
 
-    def to_send(self, revision: int, copies: int = 0) -> Iterator[LogRecord]:
+    def records_to_send(self, revision: int, copies: int = 0) -> Iterator[LogRecord]:
         """The same for so many drives, and the beginning of the term; 0: for all that are there, which are too
         few. Raises sqlite3.Error."""
-        for record in chain(self.kept(), [self.beginning(revision, copies)]):
+        for record in chain(self.read_backlog(), [self.make_term_record(revision, copies)]):
             yield msgspec.structs.replace(record, copies=max(copies, 1), is_short=not copies)
 
-    def counts_covered(self, revision: int) -> int:
+    def count_covered(self, revision: int) -> int:
         """How many kept records lead up to that revision at most. Raises sqlite3.Error."""
         (count,) = self._connection.execute(_COUNT_COVERED, (revision,)).fetchone()
         return int(count)
@@ -288,33 +290,35 @@ class LogUse:
         """Forget these, within a transaction. Raises sqlite3.Error."""
         self._connection.execute(_DROP_COVERED, (revision,))
 
-    def keep_whole(self, revision: int) -> None:
+    def add_initial_record(self, revision: int) -> None:
         """Within the transaction that begins a store's first term: keep a record of everything, if that is
         little. So the log of a young store tells the whole story. Raises sqlite3.Error."""
         if not self._is_first:
             return
-        found = SqliteReader(self._connection).scan(b"", EVERYTHING_AFTER, WHOLE_KEYS_MAX + 1)
-        if len(found) <= WHOLE_KEYS_MAX:
-            self.keep(LogRecord(*self.place, 0, revision, 1, found))
+        found = SqliteReader(self._connection).scan(
+            b"", EVERYTHING_AFTER, INITIAL_RECORD_KEYS_MAX + 1
+        )
+        if len(found) <= INITIAL_RECORD_KEYS_MAX:
+            self.add_to_backlog(LogRecord(*self.place, 0, revision, 1, found))
 
-    def beginning(self, revision: int, copies: int) -> LogRecord:
+    def make_term_record(self, revision: int, copies: int) -> LogRecord:
         """The first record of a term."""
         return LogRecord(*self.place, revision, revision, copies, follows=self._follows)
 
-    def drop_kept(self) -> None:
+    def clear_backlog(self) -> None:
         """The drives have it. Within a transaction. Raises sqlite3.Error."""
         self._connection.execute("DELETE FROM unlogged")
 
 
-def _read_place(connection: sqlite3.Connection) -> Place:
-    facts = read_facts(connection)
+def _read_term(connection: sqlite3.Connection) -> Place:
+    facts = read_header(connection)
     if facts is None or facts.format_version == 1:
         row = connection.execute("SELECT incarnation, term FROM log_place").fetchone()
-        return Place(*(row or _NO_PLACE))
+        return Place(*(row or _NO_TERM))
     row = connection.execute("SELECT incarnation, term, checksum FROM log_place").fetchone()
     if row is None:
-        return _NO_PLACE
+        return _NO_TERM
     place = Place(*row[:2])
-    if row[2] != seal(numbers=place):
+    if row[2] != checksum_fields(numbers=place):
         raise RowDamaged("the row about the log on the drives fails its checksum")
     return place

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from placement.metastore.sqlite.log import HEADER_SIZE_BYTES, LogHealth, mend_log
+from placement.metastore.sqlite.wal_repair import HEADER_SIZE_BYTES, WalRepairResult, repair_wal
 
 FRAME = 24 + 4096
 
@@ -46,11 +46,11 @@ def rows_in(folder: Path, written: Written) -> list[tuple[bytes, bytes]]:
         return connection.execute("SELECT a, b FROM t ORDER BY a").fetchall()
 
 
-def mended(folder: Path, written: Written) -> tuple[LogHealth, bytes]:
+def mended(folder: Path, written: Written) -> tuple[WalRepairResult, bytes]:
     (folder / "db").write_bytes(written.database)
     path = folder / "db-wal"
     path.write_bytes(written.log)
-    health = mend_log(str(folder / "db"))
+    health = repair_wal(str(folder / "db"))
     return health, path.read_bytes()
 
 
@@ -61,9 +61,9 @@ def flipped(written: Written, at: int, bit: int = 0) -> Written:
 
 
 def test_a_sound_log_stays_as_it_is(tmp_path: Path, written: Written) -> None:
-    assert mended(tmp_path, written) == (LogHealth(), written.log)
-    assert mended(tmp_path, written._replace(log=b"")) == (LogHealth(), b"")
-    assert mend_log(str(tmp_path / "none")) == LogHealth()
+    assert mended(tmp_path, written) == (WalRepairResult(), written.log)
+    assert mended(tmp_path, written._replace(log=b"")) == (WalRepairResult(), b"")
+    assert repair_wal(str(tmp_path / "none")) == WalRepairResult()
 
 
 def test_one_flipped_bit_costs_no_row(tmp_path: Path, written: Written) -> None:
@@ -74,9 +74,9 @@ def test_one_flipped_bit_costs_no_row(tmp_path: Path, written: Written) -> None:
     heads = [*range(HEADER_SIZE_BYTES), *range(second, second + 24), second + 24 + 4095]
     for at in [*heads, *(chance.randrange(HEADER_SIZE_BYTES, end) for _ in range(30))]:
         health, log = mended(tmp_path, flipped(written, at, chance.randrange(8)))
-        if health.mended:
+        if health.repaired_bits:
             assert rows_in(tmp_path, written._replace(log=log)) == rows, at
-        cut += not health.mended
+        cut += not health.repaired_bits
     assert cut <= 5
 
 
@@ -84,7 +84,7 @@ def test_several_frames_may_have_one_each(tmp_path: Path, written: Written) -> N
     damaged = written
     for number in (1, 2, 3, 9, 20):
         damaged = flipped(damaged, HEADER_SIZE_BYTES + number * FRAME + 500 + 4 * number)
-    assert mended(tmp_path, damaged) == (LogHealth(mended=5), written.log)
+    assert mended(tmp_path, damaged) == (WalRepairResult(repaired_bits=5), written.log)
 
 
 def test_more_damage_is_told_where_commits_stand_behind_it(
@@ -92,7 +92,10 @@ def test_more_damage_is_told_where_commits_stand_behind_it(
 ) -> None:
     at = HEADER_SIZE_BYTES + 5 * FRAME + 1000
     damaged = written.log[:at] + b"damaged!" * 64 + written.log[at + 512 :]
-    assert mended(tmp_path, written._replace(log=damaged)) == (LogHealth(is_cut=True), damaged)
+    assert mended(tmp_path, written._replace(log=damaged)) == (
+        WalRepairResult(has_lost_commits=True),
+        damaged,
+    )
 
 
 def test_a_torn_end_is_no_damage(tmp_path: Path, written: Written) -> None:
@@ -102,4 +105,4 @@ def test_a_torn_end_is_no_damage(tmp_path: Path, written: Written) -> None:
     # What an earlier round of the log left behind has other salts.
     ends.append(whole + whole[HEADER_SIZE_BYTES:].replace(whole[16:24], b"earlier."))
     for log in ends:
-        assert mended(tmp_path, written._replace(log=log)) == (LogHealth(), log)
+        assert mended(tmp_path, written._replace(log=log)) == (WalRepairResult(), log)
