@@ -1,9 +1,8 @@
-"""Balance of a cluster map: how near drives are to their share, and the corrections that keep them
-there.
+"""Balances a cluster map so that every drive holds close to its fair share of shards.
 
-Loads fall on drives by chance, so the rarest drive of 300 is 15 % off its weight's share with 2^14
-partitions. A balanced map answers chance: pulls are chosen when the drives change. Only those are
-tuned that are off by more than is tolerated, so a change moves what it must and little else.
+Plain hashing is uneven: with 300 drives and 2^14 partitions, the worst drive is 15 % off its share.
+A balanced map corrects this with effective weights, which are tuned whenever the set of drives
+changes. Only drives outside the tolerance are tuned, so a change moves few extra shards.
 """
 
 import dataclasses
@@ -16,20 +15,25 @@ from placement.hashing import Placement, takes_writes
 from placement.ids import Partition
 
 TOLERANCE_NEW = 0.025
-"""How far off its share a drive may be when all are balanced at once."""
+"""Allowed relative deviation from a drive's fair share when the whole map is balanced."""
 TOLERANCE_CHANGED = 0.04
-"""The same after a change: more, so that a change tunes few drives. Under 5 %, which is promised."""
+"""Allowed deviation after drives change. It is looser, so that few drives need tuning, but stays
+below the documented 5 %.
+"""
 
 
 def balanced(cluster: ClusterMap) -> ClusterMap:
-    """The map with all its pulls tuned, as near as is aimed at, and in the newest form."""
+    """Return a copy of the map, in the newest format, with all effective weights tuned."""
     tuned = _tuned(cluster, cluster.drives, TOLERANCE_NEW)
     return dataclasses.replace(tuned, fragments_placed=True)
 
 
 def balanced_again(before: ClusterMap, drives: Iterable[MapDrive]) -> ClusterMap:
-    """A map with other drives: those that it keeps keep their pulls, unless they would be off by more
-    than is tolerated. The map as it would be anyway, where the one before is not balanced."""
+    """Return a copy of the map with a new set of drives.
+
+    If the map is balanced, existing drives keep their effective weights unless they would deviate
+    from their fair share by more than the tolerance. An unbalanced map is not tuned.
+    """
     if not before.balanced:
         return dataclasses.replace(before, drives=tuple(drives))
     former = {drive.slot: drive for drive in before.drives if takes_writes(drive)}
@@ -43,7 +47,9 @@ def balanced_again(before: ClusterMap, drives: Iterable[MapDrive]) -> ClusterMap
 
 
 def spread_of(cluster: ClusterMap) -> tuple[float, float]:
-    """How far the fullest and the emptiest drive are off their shares, relatively: (above, below)."""
+    """Return how far the fullest drive is above its fair share and the emptiest drive below, as
+    fractions of those shares.
+    """
     drives = [drive for drive in cluster.drives if takes_writes(drive)]
     width, count = cluster.scheme.width, cluster.partition_count
     placement, held = Placement(cluster), Counter[int]()
@@ -59,8 +65,8 @@ def _tuned(cluster: ClusterMap, drives: Iterable[MapDrive], tolerance: float) ->
     takers = [drive for drive in drives if takes_writes(drive)]
     width = cluster.scheme.width
     pulls: dict[int, float] = {}
-    if len(takers) > width:  # else each holds a shard of everything
-        from placement.balance_tuning import tune  # numpy is for those who change maps
+    if len(takers) > width:  # otherwise every drive holds a shard of every blob
+        from placement.balance_tuning import tune  # Only processes that change maps load numpy.
 
         pulls = tune(takers, width, cluster.partition_count, tolerance)
     placed = tuple(_pulling(drive, pulls.get(drive.slot, drive.pull)) for drive in drives)

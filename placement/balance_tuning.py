@@ -1,9 +1,9 @@
-"""Finds the corrections that bring every drive near its share, by trial over all partitions.
+"""Iteratively tunes effective weights until every drive is close to its fair share.
 
-Drives draw with their *pull* in place of their weight (`placement.hashing`). How many partitions come
-to a drive is then counted, and the pull of one that has too many is lowered, of one that has too few
-raised, in smaller and smaller steps. What comes out is stored in the map, so it need not come out alike
-on every machine, and looking up a partition costs what it did.
+Each round places all partitions as `placement.hashing` would and counts them per drive. It then
+lowers the effective weight of drives with too many and raises that of drives with too few, in
+shrinking steps. The result is stored in the map, so it need not be reproducible across machines and
+does not slow down lookups.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,16 +18,24 @@ from placement.hashing import HASH_DOMAIN, SPREAD_MAX, Field
 
 ROUNDS_MAX, ROUNDS_MIN = 24, 4
 DRAWS_MAX = 1 << 31
-"""Of all rounds together: some minutes. Only maps of thousands of drives come near."""
+"""Limit on the draws of all rounds together, a few minutes of work. Only maps with thousands of
+drives come close.
+"""
 FIRST_STEP, STEP_FALL, STEP_MIN = 0.9, 0.7, 0.2
-"""How far a round goes towards the pull that would be right if no other changed: they all do."""
+"""Fraction of the ideal correction that a round applies. It is damped because all weights change at
+once.
+"""
 PULL_FACTOR_MAX = 16.0
-"""A pull stays within this factor of the weight: where domains cannot hold their weight, no pull helps."""
+"""An effective weight stays within this factor of the drive's weight. Tuning cannot help if the
+failure domains prevent a drive from getting its share.
+"""
 LEFT_ALONE = 0.8
-"""A drive within this part of what is tolerated keeps its pull."""
+"""A drive whose deviation is below this fraction of the tolerance is not adjusted."""
 _ROWS = 256
 _KEPT_DRAWS_MAX = 1 << 25
-"""As many draws are kept between rounds, 256 MiB; those of larger maps are worked out each time."""
+"""Maximum number of draws cached between rounds (256 MiB). Larger maps recompute them in each
+round.
+"""
 
 _Pulls = NDArray[np.float64]
 
@@ -35,9 +43,12 @@ _Pulls = NDArray[np.float64]
 def tune(
     drives: Sequence[MapDrive], width: int, partitions: int, tolerance: float
 ) -> dict[int, float]:
-    """Pulls by slot, from those that the drives have: for shares of the first `width` within
-    `tolerance` (relative) of what weights say, or within one partition. The nearest that was found,
-    where that is not possible."""
+    """Return tuned effective weights by slot, starting from the drives' current ones.
+
+    The goal is that each drive is among the first `width` drives in its fair share of partitions,
+    within the relative `tolerance` or one partition. If that is impossible, return the best weights
+    found.
+    """
     trial = _Trial(Field(drives), width, partitions)
     drives = trial.field.drives
     wanted = np.array(fair_shares(drives, width)) * partitions
@@ -54,7 +65,7 @@ def tune(
             nearest, found = off.max(), pulls
         if nearest <= 1.0:
             break
-        # Of exponential draws with rate r, the chance to come before t is 1 - exp(-rt).
+        # An exponential draw with rate r is below t with probability 1 - exp(-rt).
         ratio = np.log1p(-_chance(wanted, partitions)) / np.log1p(-_chance(held, partitions))
         moved = np.where(off > LEFT_ALONE, pulls * ratio**step, pulls)
         pulls = np.clip(moved, weights / PULL_FACTOR_MAX, weights * PULL_FACTOR_MAX)
@@ -67,7 +78,7 @@ def _chance(count: NDArray[np.float64], of: int) -> NDArray[np.float64]:
 
 
 class _Trial:
-    """All partitions, and who would hold them."""
+    """Simulates the placement of all partitions under candidate effective weights."""
 
     def __init__(self, field: Field, width: int, partitions: int) -> None:
         self.field = field
@@ -79,7 +90,9 @@ class _Trial:
         self._draws = list(self._drawn()) if kept else None
 
     def held(self, pulls: _Pulls) -> NDArray[np.float64]:
-        """Partitions of each drive."""
+        """Return the number of partitions that each drive would hold with these effective
+        weights.
+        """
         counts = np.zeros(len(self._slots), dtype=np.int64)
         for draws in self._draws if self._draws is not None else self._drawn():
             counts += np.bincount(self._first(draws / pulls).ravel(), minlength=len(counts))
@@ -101,10 +114,12 @@ class _Trial:
 
 
 def _one_a_host(field: Field, width: int) -> bool:
-    """Whether no host holds two of the first `width`: then each is as good as its best drive."""
+    """Return whether the first `width` drives are always on different hosts, so that ranking hosts
+    by their best drive is enough.
+    """
     zones, count = field.zones, len(field.drives)
     if len(set(field.hosts)) == count:
-        return False  # nothing to gain
+        return False  # With one drive per host, ranking hosts saves nothing.
     drives_of = np.bincount(zones)
     hosts_of = np.bincount([zone for zone, _ in set(zip(zones, field.hosts, strict=True))])
     each = 0
@@ -114,7 +129,7 @@ def _one_a_host(field: Field, width: int) -> bool:
 
 
 class _Hosts:
-    """Each host stands for its drives: far fewer to rank."""
+    """Ranks hosts instead of drives, which is faster because there are far fewer of them."""
 
     def __init__(self, field: Field) -> None:
         hosts = np.array(field.hosts)
@@ -124,12 +139,12 @@ class _Hosts:
         sizes = np.diff(np.r_[self._starts, len(hosts)])
         self._zones = [field.zones[place] for place in self._by_host[self._starts]]
         self._is_flat = len(set(self._zones)) in (1, len(self._zones))
-        # Columns of each host's drives; a smaller host names its last one again.
+        # Columns of each host's drives. Hosts with fewer drives repeat their last column.
         reach = np.minimum(np.arange(sizes.max())[None, :], sizes[:, None] - 1)
         self._columns = self._starts[:, None] + reach
 
     def first(self, draws: partition_tables.Floats, width: int) -> NDArray[np.int64]:
-        """Drives of the first `width` shards of each row."""
+        """Return the indexes of the drives that hold the first `width` shards of each row."""
         draws = draws[:, self._by_host]
         order, _ = partition_tables.ranked(np.minimum.reduceat(draws, self._starts, axis=1))
         if not self._is_flat:

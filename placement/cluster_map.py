@@ -1,4 +1,6 @@
-"""The cluster map: one immutable value per epoch, from which everyone places and finds shards."""
+"""The cluster map: an immutable value per epoch that every process uses to place and find
+shards.
+"""
 
 import itertools
 import math
@@ -14,20 +16,27 @@ from placement.schemes import Scheme, Schemes
 PARTITIONS_DEFAULT = 1 << 12
 PARTITIONS_MAX = 1 << 16
 PARTITION_COUNTS = tuple(1 << bits for bits in range(12, 17))
-"""What an operator may choose."""
+"""The partition counts that an operator can choose from."""
 SLOTS_MAX = 1 << 32
 CLASSES_MAX = 32
-"""Storage classes that a map gives schemes: everybody reads the map whole."""
+"""Maximum number of storage classes with their own scheme. It keeps the map small, because every
+process reads all of it.
+"""
 FORMAT_VERSION = 1
 BALANCED_VERSION = 2
-"""Of a balanced map, which a program that knows none must not read: it would place otherwise."""
+"""Format version of a balanced map. Releases without effective weights must reject it, because they
+would place shards differently.
+"""
 PLACED_VERSION = 3
-"""Of a balanced map under which fragments tell their places: version 0.1.0 takes those for damaged, and must
-not read it."""
+"""Format version of a balanced map whose fragment checksums are bound to their position. Release
+0.1.0 must reject it, because it would treat those fragments as corrupt.
+"""
 
 
 class _Stored(msgspec.Struct, frozen=True, array_like=True):
-    """The map as stored. Fields are only appended, with defaults; later ones are passed over."""
+    """The stored form of the map. New fields are appended with defaults; unknown fields are
+    ignored.
+    """
 
     epoch: int
     partition_count: int
@@ -39,7 +48,7 @@ class _Stored(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _StoredDrive(msgspec.Struct, frozen=True, array_like=True):
-    """The same holds for a drive."""
+    """The stored form of a drive. New fields are appended with defaults."""
 
     slot: int
     drive_id: bytes
@@ -52,7 +61,9 @@ class _StoredDrive(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Balanced(msgspec.Struct, frozen=True, array_like=True):
-    """A balanced map: the drives' pulls, in their order; the same holds for it."""
+    """The stored form of a balanced map: effective weights in drive order, then the map. New fields
+    are appended with defaults.
+    """
 
     pulls: list[float]
     map: _Stored
@@ -63,7 +74,9 @@ _balanced_decoder = msgspec.msgpack.Decoder(_Balanced)
 
 
 class DriveState(Enum):
-    """`UP` takes reads and writes, `DRAINING` reads only, `OUT` neither: its shards are rebuilt."""
+    """A drive's state in the map. `UP` serves reads and writes, `DRAINING` only reads, and `OUT`
+    neither: its shards are rebuilt elsewhere.
+    """
 
     UP = "up"
     DRAINING = "draining"
@@ -72,10 +85,11 @@ class DriveState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class MapDrive:
-    """One drive's place. `node` names the process that serves it; zone > host > drive.
+    """A drive's entry in the cluster map.
 
-    `weight` is the drive's share relative to the others'. 0 means that it holds nothing: a drive
-    that is to be emptied is `DRAINING` and keeps its weight.
+    `node` names the process that serves the drive. Zones contain hosts, and hosts contain drives.
+    `weight` is the drive's share relative to the other drives. A drive of weight 0 holds nothing,
+    so a drive that is being emptied is `DRAINING` and keeps its weight.
     """
 
     slot: Slot
@@ -86,19 +100,21 @@ class MapDrive:
     weight: float = 1.0
     state: DriveState = DriveState.UP
     tuned_pull: float | None = None
-    """What it draws with, where that is not its weight: only in a balanced map."""
+    """The effective weight, if it differs from `weight`. Only balanced maps set it."""
     awaited: bool = False
-    """Nobody's word put it out, but a long absence: it is taken in again once it is back."""
+    """Whether the drive was marked out automatically after a long absence. Such a drive is put back
+    into service when it returns.
+    """
 
     @property
     def pull(self) -> float:
-        """What it draws partitions with."""
+        """The weight that placement uses: the tuned weight if there is one, otherwise `weight`."""
         return self.weight if self.tuned_pull is None else self.tuned_pull
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterMap:
-    """Nodes' drives, the default scheme and those of storage classes under one epoch."""
+    """The drives, the default scheme and the storage classes' schemes of one epoch."""
 
     epoch: Epoch
     drives: tuple[MapDrive, ...]
@@ -107,46 +123,55 @@ class ClusterMap:
     open_epochs: tuple[Epoch, ...] = field(default=())
     """Earlier epochs whose shards may not all have been moved yet, newest first."""
     lineage: tuple[Epoch, ...] = ()
-    """Earlier epochs that placed differently, oldest first: drives keep the indexes that they had
-    there, so that a change moves no shard between drives that stay (`hashing.Placement`)."""
+    """Earlier epochs with a different placement, oldest first. Drives keep the shard indexes that
+    they had in these epochs, so a change moves no shard between drives that stay (see
+    `hashing.Placement`).
+    """
     classes: tuple[tuple[str, Scheme], ...] = ()
-    """Storage classes that have a scheme of their own, in order of name."""
+    """The storage classes that have their own scheme, sorted by name."""
     balanced: bool = False
-    """Whether changes tune the drives' pulls, so that each holds its weight's share: the rule of maps
-    that are made today. Earlier ones draw with weights until an operator has them balanced."""
+    """Whether changes to the map tune effective weights. New maps are balanced. Older maps use
+    plain weights until an operator balances them.
+    """
     fragments_placed: bool = False
-    """Whether the checksums of new fragments say where these belong (`fragment_places`): only in a balanced
-    map, and not in those that version 0.1.0 made."""
+    """Whether the checksums of new fragments are bound to their position (see `fragment_binding`).
+    It is set only in balanced maps, and never in maps written by release 0.1.0.
+    """
 
     def __post_init__(self) -> None:
-        """Refuse a map that could not be served."""
+        """Raise ValueError if the map is inconsistent."""
         slots = [drive.slot for drive in self.drives]
         ids = [drive.drive_id for drive in self.drives]
         if len(set(slots)) != len(slots) or len(set(ids)) != len(ids):
-            raise ValueError("a cluster map names a slot or a drive twice")
+            raise ValueError("the cluster map contains a slot or a drive twice")
         count = self.partition_count
         if not 1 <= count <= PARTITIONS_MAX or count & (count - 1):
-            raise ValueError("the number of partitions is a power of two, at most 65536")
+            raise ValueError("the number of partitions must be a power of two, at most 65536")
         for drive in self.drives:
             if not 0 <= drive.slot < SLOTS_MAX:
                 raise ValueError(f"slot {drive.slot} is out of range")
             if not (drive.weight >= 0 and math.isfinite(drive.weight)):
-                raise ValueError(f"slot {drive.slot} has weight {drive.weight}")
+                raise ValueError(f"slot {drive.slot} has the invalid weight {drive.weight}")
             if drive.tuned_pull is not None and not (
                 self.balanced and drive.tuned_pull > 0 and math.isfinite(drive.tuned_pull)
             ):
-                raise ValueError(f"slot {drive.slot} has pull {drive.tuned_pull}")
+                raise ValueError(
+                    f"slot {drive.slot} has the invalid effective weight {drive.tuned_pull}"
+                )
         names = [name for name, _ in self.classes]
         if len(names) > CLASSES_MAX or names != sorted(set(names)):
-            raise ValueError("storage classes are at most 32, each once, in order of name")
+            raise ValueError(
+                "a cluster map can have at most 32 storage classes, which must be unique and "
+                "sorted by name"
+            )
 
     @property
     def schemes(self) -> Schemes:
-        """What new blobs are stored under."""
+        """The schemes that new blobs are written with."""
         return Schemes(self.scheme, self.classes)
 
     def encode(self) -> bytes:
-        """Version byte, then MessagePack."""
+        """Serialize the map as a version byte followed by MessagePack."""
         fields: list[object] = [
             self.epoch,
             self.partition_count,
@@ -158,9 +183,9 @@ class ClusterMap:
             ],
             list(self.open_epochs),
         ]
-        if self.lineage or self.classes:  # appended after the first stores were made
+        if self.lineage or self.classes:  # optional trailing field
             fields.append(list(self.lineage))
-        if self.classes:  # appended later still
+        if self.classes:  # optional trailing field
             fields.append([(n, s.k, s.m, s.stripe_size_bytes) for n, s in self.classes])
         if self.balanced:
             pulls = [drive.pull for drive in self.drives]
@@ -170,10 +195,11 @@ class ClusterMap:
 
     @classmethod
     def decode(cls, data: bytes) -> "ClusterMap":
-        """Raises ValueError for bytes that are no map, and its child NewerFormat for a version that
-        this code does not read yet."""
+        """Parse a stored map. Raise ValueError if it is malformed, or its subclass NewerFormat if a
+        newer release wrote it.
+        """
         if not data or data[0] < FORMAT_VERSION:
-            raise ValueError("malformed cluster map: it has no version")
+            raise ValueError("malformed cluster map: the format version is missing")
         if data[0] > PLACED_VERSION:
             raise NewerFormat(
                 "the cluster map was written by a newer version of Ostraka: update this program"
@@ -189,7 +215,10 @@ class ClusterMap:
         except msgspec.DecodeError as error:
             raise ValueError("malformed cluster map") from error
         if balanced and len(pulls) != len(stored.drives):
-            raise ValueError("malformed cluster map: it has not one pull for each drive")
+            raise ValueError(
+                "malformed cluster map: the number of effective weights differs from the number "
+                "of drives"
+            )
         return cls(
             epoch=Epoch(stored.epoch),
             drives=tuple(

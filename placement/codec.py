@@ -1,9 +1,9 @@
-"""Erasure coding of a stripe and checksums of fragments. The only module that uses pyeclib.
+"""Erasure coding of stripes and checksums of fragments. No other module calls pyeclib's API.
 
-Format (golden bytes in tests/golden): a stripe of n bytes under k+m is cut into k data fragments of
-ceil(n / k) bytes, in order, the tail filled with zeros; m parity fragments of the same size follow
-from a Cauchy matrix over GF(2^8) (pyeclib's `isa_l_rs_cauchy`), without pyeclib's 80-byte header.
-With k = 1 every fragment is the stripe itself.
+The format is pinned by tests/golden. Under scheme k+m, a stripe of n bytes is cut into k data
+fragments of ceil(n / k) bytes, and the tail is padded with zeros. The m parity fragments have the
+same size and come from a Cauchy matrix over GF(2^8) (pyeclib's `isa_l_rs_cauchy`), without
+pyeclib's 80-byte header. With k = 1, every fragment is a copy of the stripe.
 """
 
 import struct
@@ -33,35 +33,41 @@ _CHECKSUM = struct.Struct("<Q")
 _PACK_CHECKSUM, _UNPACK_CHECKSUM = _CHECKSUM.pack, _CHECKSUM.unpack_from
 
 checksum = xxhash.xxh3_64_intdigest
-"""xxh3-64 of a contiguous buffer, seed 0, as an integer."""
+"""Return the xxh3-64 hash of a contiguous buffer as an integer. The default seed is 0."""
 
 
 def checksum_bytes(buffer: Buffer, seed: int = 0) -> bytes:
-    """The same as stored before a fragment: 8 bytes, little-endian. See `fragment_places` for the seed."""
+    """Return a buffer's checksum as it is stored before a fragment: 8 bytes, little-endian.
+    `fragment_binding` defines the seed.
+    """
     return _PACK_CHECKSUM(checksum(buffer, seed))
 
 
 def checked(stored: Buffer) -> memoryview | None:
-    """The fragment behind its checksum, which is there; None when they do not fit each other."""
+    """Verify a stored checksum followed by its fragment. Return the fragment, or None on a
+    mismatch. `stored` must contain at least the checksum.
+    """
     fragment = memoryview(stored)[CHECKSUM_SIZE_BYTES:]
     return fragment if checksum(fragment) == _UNPACK_CHECKSUM(stored)[0] else None
 
 
 def fragment_size_bytes(k: int, stripe_bytes: int) -> int:
-    """Bytes of every fragment of a stripe of that many plain bytes: ceil(stripe_bytes / k)."""
+    """Return the size of each fragment when a stripe is split into `k` data fragments."""
     return -(-stripe_bytes // k)
 
 
 class Codec:
-    """Coding of stripes under one k+m. Stateless for callers; threads may share it.
+    """Encodes and decodes stripes under one k+m scheme. A codec is thread-safe.
 
-    Methods raise `CodingError` for what would otherwise be answered with wrong bytes or a crash:
-    too few fragments, an index out of range, a buffer of the wrong size or not contiguous. They do
-    *not* notice corrupt fragments: verify checksums first.
+    Methods raise `CodingError` for input that would produce wrong bytes or a crash: too few
+    fragments, an index out of range, or a buffer that has the wrong size or is not contiguous. They
+    do *not* detect corrupt fragments, so verify checksums first.
     """
 
     def __init__(self, k: int, m: int, *, direct: bool = True) -> None:
-        """`direct` False leaves the coding to pyeclib, the reference."""
+        """With `direct=False`, use pyeclib, the reference implementation, instead of calling
+        ISA-L.
+        """
         if not (1 <= k <= 32 and 0 <= m <= 16):
             raise CodingError(f"unsupported scheme {k}+{m}")
         self.k = k
@@ -78,12 +84,14 @@ class Codec:
         return not isinstance(self._coder, _ReferenceCoder)
 
     def padded_size_bytes(self, stripe_bytes: int) -> int:
-        """Room that `encode_into` needs in the stripe's buffer: k whole fragments."""
+        """Return the buffer size that `encode_into` needs for a stripe: k whole fragments."""
         return self.k * fragment_size_bytes(self.k, stripe_bytes)
 
     def encode(self, stripe: Buffer) -> list[Buffer]:
-        """The k + m fragments, data first. Data fragments are views of `stripe` where they lie
-        wholly in it (so `stripe` may not change while they are used), else zero-padded copies.
+        """Return the stripe's k data fragments followed by its m parity fragments.
+
+        Data fragments that need no padding are views of `stripe`, which must not change while they
+        are in use. The others are zero-padded copies.
         """
         view = _plain_view(stripe)
         if self.k == 1:
@@ -113,12 +121,14 @@ class Codec:
         size = fragment_size_bytes(self.k, stripe_bytes)
         padded = size * self.k
         if stripe_bytes < 0 or stripe.nbytes < padded or not _is_plain(stripe):
-            raise CodingError(f"a stripe of {stripe_bytes} bytes needs a buffer of {padded}")
+            raise CodingError(
+                f"a stripe of {stripe_bytes} bytes needs a contiguous buffer of {padded} bytes"
+            )
         if len(parity_out) != self.m:
             raise CodingError(f"{self.m} parity buffers are needed, not {len(parity_out)}")
         for part in parity_out:
             if part.nbytes != size or part.readonly or not _is_plain(part):
-                raise CodingError(f"a parity buffer must be writable and of {size} bytes")
+                raise CodingError(f"a parity buffer must be writable and {size} bytes long")
         if size == 0:
             return
         if padded > stripe_bytes:
@@ -132,7 +142,9 @@ class Codec:
                 part[:] = stripe[:size]
 
     def decode(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> bytes:
-        """The stripe of `stripe_bytes` plain bytes from any k verified fragments by index."""
+        """Reassemble a stripe of `stripe_bytes` bytes from any k verified fragments, keyed by
+        index.
+        """
         size = self._check(fragments, stripe_bytes)
         if self.k == 1:
             return bytes(next(iter(fragments.values())))
@@ -151,11 +163,11 @@ class Codec:
     def reconstruct(
         self, fragments: Mapping[int, Buffer], wanted: Sequence[int], stripe_bytes: int
     ) -> dict[int, bytes]:
-        """The `wanted` fragments, data or parity, from any k verified ones."""
+        """Compute the `wanted` data or parity fragments from any k verified fragments."""
         size = self._check(fragments, stripe_bytes)
         for index in wanted:
             if not 0 <= index < self._width:
-                raise CodingError(f"no fragment {index} in {self.k}+{self.m}")
+                raise CodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
         if self.k == 1:
             copy = bytes(next(iter(fragments.values())))
             return dict.fromkeys(wanted, copy)
@@ -164,15 +176,17 @@ class Codec:
         return {i: bytes(rebuilt[i] if i in rebuilt else fragments[i]) for i in wanted}
 
     def _check(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> int:
-        """The fragment size, once the fragments are safe to hand to C."""
+        """Check that the fragments are safe to pass to C, and return the fragment size."""
         if stripe_bytes < 0:
-            raise CodingError("a stripe has no negative size")
+            raise CodingError("the stripe size must not be negative")
         if len(fragments) < self.k:
-            raise CodingError(f"{len(fragments)} fragments do not decode {self.k}+{self.m}")
+            raise CodingError(
+                f"{len(fragments)} fragments are too few to decode scheme {self.k}+{self.m}"
+            )
         size = fragment_size_bytes(self.k, stripe_bytes)
         for index, part in fragments.items():
             if not 0 <= index < self._width:
-                raise CodingError(f"no fragment {index} in {self.k}+{self.m}")
+                raise CodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
             if isinstance(part, memoryview):
                 if part.nbytes != size or not _is_plain(part):
                     raise CodingError(f"fragment {index} is not {size} contiguous bytes")
@@ -183,10 +197,10 @@ class Codec:
     def _rebuild(
         self, fragments: Mapping[int, Buffer], wanted: tuple[int, ...], size: int
     ) -> Mapping[int, Buffer]:
-        """Fragments that are missing. Data survivors come first: fewer rows to compute."""
+        """Compute missing fragments. Surviving data fragments are preferred, which saves work."""
         if size == 0:
             return dict.fromkeys(wanted, b"")
-        # With m = 0 nothing can be missing: _check demanded k of the k fragments.
+        # With m = 0 nothing can be missing, because _check required all k fragments.
         assert self._coder is not None
         survivors = tuple(sorted(fragments))[: self.k]
         rebuilt = [bytearray(size) for _ in wanted]
@@ -196,12 +210,12 @@ class Codec:
 
 @lru_cache(maxsize=64)
 def codec_for(k: int, m: int) -> Codec:
-    """The process's codec of that scheme."""
+    """Return the shared codec for scheme k+m."""
     return Codec(k, m)
 
 
 def _is_plain(view: memoryview) -> bool:
-    """Bytes in one piece, so that indexes are byte offsets."""
+    """Return whether the view is a contiguous run of bytes, so that indexes are byte offsets."""
     return view.contiguous and view.itemsize == 1 and view.ndim == 1
 
 
@@ -213,10 +227,10 @@ def _plain_view(buffer: Buffer) -> memoryview:
 
 
 class _ReferenceCoder:
-    """The same coding through pyeclib: slower, holds the GIL, but what the format is defined by.
+    """Erasure coding through pyeclib, which defines the format but is slower and holds the GIL.
 
-    pyeclib wants fragments with its own header in front, as `bytes` (other buffers abort the
-    process), so they are wrapped here and unwrapped again.
+    pyeclib needs each fragment as `bytes` (other buffers abort the process) with its own header in
+    front, so this class adds and removes the headers.
     """
 
     _HEADER_SIZE_BYTES = 80
@@ -224,7 +238,7 @@ class _ReferenceCoder:
     """Fragment index, payload size, backend's extra size, size of the stripe."""
     _META_SIZE_BYTES = 59
     _CHECKSUM_AT = 67
-    """Where the CRC-32 of the first 59 bytes stands."""
+    """Offset of the CRC-32 that covers the header's first 59 bytes."""
 
     def __init__(self, k: int, m: int) -> None:
         self._k = k

@@ -1,56 +1,66 @@
-"""Errors of placement and metadata. Each says what the caller can do."""
+"""Errors of the codec, the metadata store and RPC."""
 
 import errno
 
 NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-"""Error numbers of a write for which there is no room: the disk, a quota, the largest file allowed."""
+"""The errno values of a write that hits a full disk, a quota or the file size limit."""
 
 
 class PlacementError(Exception):
-    """Base of this package's errors."""
+    """Base class of this package's errors."""
 
 
 class CodingError(PlacementError):
-    """Fragments cannot be encoded or decoded: too few, or of the wrong size. A bug or lost data."""
+    """Fragments cannot be encoded or decoded because there are too few or their size is wrong. The
+    cause is a bug or data loss.
+    """
 
 
 class MetastoreUnavailable(PlacementError):
-    """The metadata store did not answer in time or at all. Nothing is known to have been applied
-    (reads) or the request was never sent (writes). Retry later."""
+    """The metadata store is unreachable or timed out. Unless this is an `OutcomeUnknown`, no write
+    was applied. Retry later.
+    """
 
 
 class MetastoreFull(MetastoreUnavailable):
-    """The metadata store has no space left and takes no writes until an operator makes room; reads
-    go on. Nothing was applied."""
+    """The metadata store is out of space, and the write was not applied. Reads still work, but
+    writes fail until an operator frees space.
+    """
 
 
 class MetastoreDenied(MetastoreUnavailable):
-    """The metadata store refuses our user, password or certificate. An operator must look."""
+    """The metadata store rejected this process's user, password or certificate. An operator must
+    correct them.
+    """
 
 
 class NewerFormat(MetastoreUnavailable, ValueError):
-    """The metadata holds what a newer version of Ostraka wrote, and this one cannot read. An operator
-    must update this program."""
+    """The metadata was written by a newer release of Ostraka and cannot be read. An operator must
+    upgrade this installation.
+    """
 
 
 class OutcomeUnknown(MetastoreUnavailable):
-    """A transaction was sent and its answer lost: it may or may not have been applied. Only the
-    identical transaction may be retried, or its effect read back."""
+    """A transaction was sent but no response arrived, so it may or may not have been applied. The
+    caller may only retry the identical transaction or read back its effect.
+    """
 
 
 class Compacted(PlacementError):
-    """The revision asked for is older than the kept history. Read the present state instead.
+    """The requested revision has been compacted away. Read the current state instead.
 
-    `revision` is the oldest one still available.
+    `revision` is the oldest revision that is still available.
     """
 
     def __init__(self, revision: int) -> None:
-        super().__init__(f"revision is compacted; the oldest kept is {revision}")
+        super().__init__(
+            f"the requested revision is compacted; the oldest available revision is {revision}"
+        )
         self.revision = revision
 
 
 class RequestTooLarge(PlacementError):
-    """A transaction is beyond the store's limits: 128 operations a level, 1.5 MiB in all."""
+    """A transaction exceeds the metadata store's limits of 128 operations per level or 1.5 MiB."""
 
 
 class DuplicateKey(PlacementError):
@@ -58,7 +68,7 @@ class DuplicateKey(PlacementError):
 
 
 class LeaseNotFound(PlacementError):
-    """The lease has expired or was revoked; what was attached to it is gone."""
+    """The lease has expired or was revoked, and its keys have been deleted."""
 
 
 class PeerUnavailable(PlacementError):
@@ -66,5 +76,6 @@ class PeerUnavailable(PlacementError):
 
 
 class ProtocolError(PeerUnavailable):
-    """A peer broke the framing, speaks no common version, or answers what nobody here understands:
-    it is done without, like one that is away."""
+    """A peer sent an invalid frame or response, or shares no protocol version with this process.
+    Callers treat the peer as offline.
+    """

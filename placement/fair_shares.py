@@ -1,4 +1,4 @@
-"""Computes each drive's fair share of shards, from weights and failure domains. Pure."""
+"""Computes each drive's fair share of shards from weights and failure domains."""
 
 import math
 from collections.abc import Callable, Hashable, Sequence
@@ -8,14 +8,17 @@ from placement.cluster_map import MapDrive
 
 _HALVINGS = 60
 _Counts = tuple[tuple[float, int], ...]
-"""Numbers of shards, each with the share of partitions in which a domain has so many."""
+"""A distribution of shard counts, as pairs of (fraction of partitions, shards in the domain)."""
 K = TypeVar("K", bound=Hashable)
 
 
 def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
-    """Shards a partition of each drive, between 0 and 1; `width` of them or as many as there are
-    drives, all together. Where a domain must have more than its weight, or can have no more, its
-    drives share what it has by their weights, and the others what is left."""
+    """Return each drive's fair number of shards per partition, between 0 and 1.
+
+    The shares add up to `width`, or to the number of drives if that is smaller. If spreading over
+    failure domains forces a domain to hold more or less than its weight, its drives divide that
+    amount by weight and the other domains divide the rest.
+    """
     shares = [0.0] * len(drives)
     whole: _Counts = ((1.0, min(width, len(drives))),)
     every = range(len(drives))
@@ -32,7 +35,9 @@ def _split(
     drives: Sequence[MapDrive],
     domain_of: Callable[[MapDrive], K],
 ) -> list[tuple[list[int], _Counts]]:
-    """The domains among these drives, and how many shards each has."""
+    """Group drives by failure domain, and return each group with its distribution of shard
+    counts.
+    """
     domains: dict[K, list[int]] = {}
     for place in places:
         domains.setdefault(domain_of(drives[place]), []).append(place)
@@ -51,7 +56,9 @@ def _split(
 
 
 def _cap(sizes: Sequence[int], count: int) -> int:
-    """The most that one domain holds of `count` when no other could have one more with fewer."""
+    """Return the most shards that one domain holds when `count` are spread as evenly as
+    possible.
+    """
     cap = 0
     while sum(min(size, cap) for size in sizes) < count:
         cap += 1
@@ -61,7 +68,7 @@ def _cap(sizes: Sequence[int], count: int) -> int:
 def _within(
     weights: Sequence[float], least: Sequence[float], most: Sequence[float], total: float
 ) -> list[float]:
-    """Amounts in proportion to weights, each between its bounds, that add up to `total`."""
+    """Divide `total` in proportion to `weights`, keeping each amount between its bounds."""
 
     def at(factor: float) -> list[float]:
         bounds = zip(weights, least, most, strict=True)

@@ -1,8 +1,9 @@
-"""What the checksum of a fragment says of where it belongs.
+"""Binds a fragment's checksum to the fragment's position.
 
-It is an xxh3-64 whose seed names blob, index and stripe. So two stripes that changed places in a shard, or a
-fragment that a drive wrote elsewhere, fail it. Fragments of blobs of one stripe have seed 0, for what lies around
-them says whose they are; so have all that version 0.1.0 wrote.
+The checksum is an xxh3-64 hash whose seed is derived from the blob, the shard index and the stripe
+number. It therefore fails if two stripes are swapped or a drive writes a fragment to the wrong
+location. Single-stripe blobs use seed 0, because the surrounding record identifies them. So do all
+fragments written by release 0.1.0.
 """
 
 from typing import Final
@@ -14,19 +15,24 @@ _SEED_MAX: Final = (1 << 64) - 1
 
 
 def place_of(blob: bytes, index: int, k: int) -> int:
-    """Of a shard's fragments: the seed of the first one. Whole copies (k = 1) are all alike."""
+    """Return the checksum seed of a shard's first fragment. All full copies (k = 1) share a
+    seed.
+    """
     return _checksum(blob + bytes((index if k > 1 else 0,)))
 
 
 def seed_at(place: int | None, stripe: int) -> int:
-    """What the checksum of that stripe's fragment begins with; `place` None: it says nothing of it."""
+    """Return the checksum seed of a shard's fragment in the given stripe, or 0 if the shard's
+    checksums are not bound to a position (`place` is None).
+    """
     return 0 if place is None else (place + stripe) & _SEED_MAX
 
 
 def belongs(
     fragment: bytes | memoryview, stored: int, place: int, stripe: int, *, of_many: bool
 ) -> bool:
-    """Whether a fragment and its checksum fit each other, and that place. `of_many`: the blob has several
-    stripes, which tells the more likely seed."""
+    """Return whether a fragment matches its stored checksum under the position's seed or seed 0.
+    `of_many` only decides which seed is tried first.
+    """
     seeds = (seed_at(place, stripe), 0) if of_many else (0, seed_at(place, stripe))
     return any(_checksum(fragment, seed) == stored for seed in seeds)

@@ -1,9 +1,8 @@
-"""Direct calls into the ISA-L library of pyeclib: the same bytes without the GIL, copies or
-headers.
+"""Calls the ISA-L library bundled with pyeclib directly, avoiding the GIL, copies and headers.
 
-Only `placement.codec` uses this; pyeclib stays its reference and its fallback. Matrices and tables
-follow what liberasurecode does for `isa_l_rs_cauchy`: a Cauchy matrix over GF(2^8) with the
-identity on top, so the tests can demand equality byte for byte.
+Only `placement.codec` uses this module, with pyeclib as the reference and the fallback. Matrices
+and tables match liberasurecode's `isa_l_rs_cauchy` (an identity matrix above a Cauchy matrix over
+GF(2^8)), so both produce identical bytes.
 """
 
 from collections.abc import Sequence
@@ -25,16 +24,18 @@ void ec_encode_data(int len, int k, int rows, unsigned char *gftbls,
 _TABLE_SIZE_BYTES = 32
 """ISA-L expands every coefficient to a table of this size."""
 _PATTERNS_MAX = 256
-"""Loss patterns whose tables are kept, a codec; each takes at most a few kilobytes."""
+"""Number of loss patterns for which a codec caches decoding tables of a few kilobytes each."""
 
 Buffer = bytes | bytearray | memoryview
 
 
 class IsalLibrary:
-    """The shared library, opened once a process."""
+    """The ISA-L shared library, loaded once per process."""
 
     def __init__(self, path: Path) -> None:
-        """Raises OSError when it cannot be loaded, AttributeError when it lacks a function."""
+        """Load the library. Raise OSError if that fails, or AttributeError if a function is
+        missing.
+        """
         self.ffi: Any = cffi.FFI()
         self.ffi.cdef(_DECLARATIONS)
         self.functions: Any = self.ffi.dlopen(str(path))
@@ -46,7 +47,7 @@ class IsalLibrary:
 
 @lru_cache(maxsize=1)
 def bundled_library() -> IsalLibrary | None:
-    """The ISA-L beside pyeclib, or None where the wheel was built without it."""
+    """Load the ISA-L library from pyeclib's wheel, or return None if the wheel has none."""
     beside = Path(pyeclib_c.__file__).parent / "pyeclib.libs"
     for path in sorted(beside.glob("libisal*.so*")):
         try:
@@ -57,12 +58,14 @@ def bundled_library() -> IsalLibrary | None:
 
 
 class CauchyCoder:
-    """Systematic Cauchy coding of one k+m. All buffers are contiguous and of the sizes asked for:
-    the caller checks them, C does not. Threads may share one coder.
+    """Systematic Cauchy coding for one k+m scheme. A coder is thread-safe.
+
+    The caller must ensure that all buffers are contiguous and correctly sized, because the C code
+    does not check.
     """
 
     def __init__(self, library: IsalLibrary, k: int, m: int) -> None:
-        """`k` ≥ 2 and `m` ≥ 1."""
+        """Build the coding tables. `k` must be at least 2 and `m` at least 1."""
         self._library = library
         self._ffi = library.ffi
         self._k = k
@@ -77,7 +80,7 @@ class CauchyCoder:
     def encode_slices(
         self, stripe: Buffer, fragment_size_bytes: int, parity: Sequence[bytearray | memoryview]
     ) -> None:
-        """Parity of the k fragments that lie one after the other in `stripe`."""
+        """Compute the parity of k fragments that are stored back to back in `stripe`."""
         ffi = self._ffi
         source = ffi.from_buffer(stripe)
         first = ffi.cast("unsigned char *", source)
@@ -95,7 +98,7 @@ class CauchyCoder:
     def encode_fragments(
         self, fragments: Sequence[Buffer], parity: Sequence[bytearray | memoryview]
     ) -> None:
-        """Parity of k fragments that lie anywhere."""
+        """Compute the parity of k fragments in separate buffers."""
         self._run(self._parity_tables, fragments, parity)
 
     def rebuild(
@@ -105,13 +108,17 @@ class CauchyCoder:
         wanted: tuple[int, ...],
         rebuilt: Sequence[bytearray | memoryview],
     ) -> None:
-        """Compute the `wanted` fragments from k `survivors`, given in the same order."""
+        """Compute the `wanted` fragments into `rebuilt`. `survivors` gives the indexes of the k
+        `fragments`.
+        """
         self._run(self._rebuild_tables(survivors, wanted), fragments, rebuilt)
 
     def _run(
         self, tables: Any, sources: Sequence[Buffer], targets: Sequence[bytearray | memoryview]
     ) -> None:
-        """One pass over the sources. The arrays of exports keep every buffer alive and in place."""
+        """Multiply `sources` by the tables into `targets`. The `from_buffer` objects pin the
+        buffers during the call.
+        """
         ffi = self._ffi
         read = [ffi.from_buffer("unsigned char[]", part) for part in sources]
         written = [ffi.from_buffer("unsigned char[]", part, True) for part in targets]
@@ -130,14 +137,16 @@ class CauchyCoder:
         return tables
 
     def _make_rebuild_tables(self, survivors: tuple[int, ...], wanted: tuple[int, ...]) -> Any:
-        """Invert the survivors' rows; a wanted fragment is its own row times that inverse."""
+        """Build decoding tables: each wanted fragment's matrix row times the inverse of the
+        survivors' rows.
+        """
         ffi, k, functions = self._ffi, self._k, self._library.functions
         square = ffi.new("unsigned char[]", k * k)
         for position, index in enumerate(survivors):
             ffi.memmove(square + position * k, self._matrix + index * k, k)
         inverse = ffi.new("unsigned char[]", k * k)
         singular = functions.gf_invert_matrix(square, inverse, k)
-        assert singular == 0, "every square part of a Cauchy matrix can be inverted"
+        assert singular == 0, "every square submatrix of a Cauchy matrix is invertible"
         rows = ffi.new("unsigned char[]", len(wanted) * k)
         for position, index in enumerate(wanted):
             for column in range(k):

@@ -1,21 +1,18 @@
-"""Maps blobs to partitions and partitions to drives: weighted rendezvous hashing over failure
-domains. Pure.
+"""Maps blobs to partitions, and partitions to drives by weighted rendezvous hashing.
 
-The order of a partition is part of the format: data lies where it says, so golden values pin it.
+A partition's drive order determines where data is stored, so it is part of the on-disk format and
+is pinned by golden tests.
 
-Every drive draws a number for every partition from a hash of (partition, *slot*), weighted so that
-a drive comes first in proportion to its weight (the logarithmic method of weighted rendezvous
-hashing: Wang and Ravishankar 1998; Schindelhauer and Schomaker 2005). A drive's draw depends on
-nothing but itself, so adding or removing a drive moves only what goes to it or came from it; and a
-replacement drive takes over its predecessor's slot, so replacing moves nothing at all.
+For each partition, every drive draws a number from a hash of (partition, *slot*). The draws are
+weighted so that a drive comes first in proportion to its weight (the logarithmic method: Wang and
+Ravishankar 1998; Schindelhauer and Schomaker 2005). A draw does not depend on other drives, so
+adding or removing a drive moves only that drive's shards. A replacement takes over its
+predecessor's slot and moves nothing. Draws use the *effective weight*, which a balanced map tunes
+to even out random variation (see `placement.balance_tuning`).
 
-What it draws with is its *pull*: its weight, or in a balanced map a number near it, chosen when the
-map was made so that chance gives no drive much more or less than its weight's share
-(`placement.balance_tuning`).
-
-Which shard of a blob a drive holds follows from the map's lineage: a drive that is among the first n
-in two successive maps keeps its index among them, and the newcomers fill what others left. Without
-that, a newcomer would shift the index of every drive ranked behind it, and nearly every shard.
+The map's lineage determines which shard of a blob a drive holds. A drive that is among the first n
+in two successive maps keeps its shard index, and new drives take the free indexes. Otherwise one
+new drive would shift the index of every drive ranked after it and move nearly every shard.
 """
 
 import math
@@ -30,42 +27,45 @@ from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.ids import BlobId, Epoch, Partition, Slot
 
 _HASH_HEAD = struct.Struct("<4sI")
-"""Of what is hashed; the slot follows, as long."""
+"""The hash input starts with the domain and the partition. The slot follows as four bytes."""
 HASH_DOMAIN = b"ost1"
 _UNIFORM = float(1 << 53)
 _digest = xxhash.xxh3_64_intdigest
 _PARTITION_BITS_MAX = 16
 SPREAD_MAX = 64
-"""Positions that keep to failure domains: more than the widest scheme has (32 + 16)."""
+"""Number of leading positions that respect failure domains. It exceeds the widest scheme, 32+16."""
 BULK_DRIVES = 64
-"""From so many drives on, partitions are worked out in blocks."""
+"""With at least this many drives, orders are computed for a block of partitions at a time."""
 BLOCK_DRAWS = 1 << 15
-"""Draws of a block, about: one or two milliseconds."""
+"""Approximate number of draws per block, which is one or two milliseconds of work."""
 Block = list["array[int]"]
-"""Places of the drives in a block's partitions, in order."""
+"""For each partition in a block, the indexes of the drives in order of preference."""
 
 
 def partition_of(blob: BlobId, count: int) -> Partition:
-    """The leading bits of a blob's id. `count` is a power of two, at most 2^16."""
+    """Return a blob's partition: the leading bits of its id. `count` is a power of two up to
+    2^16.
+    """
     return Partition((blob[0] << 8 | blob[1]) * count >> _PARTITION_BITS_MAX)
 
 
 def order_of(cluster: ClusterMap, partition: Partition) -> tuple[Slot, ...]:
-    """All drives that take writes, in the order in which a blob's shards prefer them.
+    """Return the slots of all writable drives in the partition's order of preference.
 
-    For every width the first drives lie in as many different zones, and within a zone on as many
-    hosts, as there are. Drives that are draining, out or of weight 0 are left out.
+    Every prefix of the order spans as many zones, and as many hosts per zone, as possible. Drives
+    that are draining, out or of weight 0 are omitted.
     """
     takers = Field([drive for drive in cluster.drives if takes_writes(drive)])
     return tuple(drive.slot for drive in takers.order(partition))
 
 
 class Placement:
-    """The orders of one map, worked out when first asked for and kept: one a map and process.
+    """Computes and caches the drive orders of one cluster map.
 
-    `ancestors` are the maps of its lineage, oldest first. `width` is the number of a blob's shards:
-    the first so many drives are their homes, in the order of their indexes; the rest are spares.
-    `known` is the placement of an earlier map: what is the same in both is taken over.
+    `ancestors` are the maps of its lineage, oldest first. `known` is the placement of an earlier
+    map, whose results are reused where they still apply. In the methods, `width` is a blob's number
+    of shards. The first `width` drives of an order are the preferred drives by shard index, and the
+    rest are spares.
     """
 
     def __init__(
@@ -80,8 +80,9 @@ class Placement:
         self._count = cluster.partition_count
         self._takers = Field([drive for drive in cluster.drives if takes_writes(drive)], known)
         self._leavers = Field([drive for drive in cluster.drives if _only_reads(drive)])
-        # By width, then by the first two bytes of an id: a look-up is one slice and two accesses.
-        # At most 2^16 entries a width, which share the tuples of their partition.
+        # Keyed by width, then by the first two bytes of a blob id, so a lookup costs one slice and
+        # two dictionary accesses. Each width has at most 2^16 entries, which share their
+        # partition's tuple.
         self._write_by_head: dict[int, dict[bytes, tuple[MapDrive, ...]]] = {0: {}}
         self._read_by_head: dict[int, dict[bytes, tuple[MapDrive, ...]]] = {0: {}}
         self._write_by_partition: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
@@ -89,13 +90,14 @@ class Placement:
         self._homes: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
 
     def partition(self, blob: BlobId) -> Partition:
-        """The blob's partition under this map."""
         return partition_of(blob, self._count)
 
     def write_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
-        """Drives that take the blob's shards: shard i prefers drive i, the rest are spares."""
+        """Return the writable drives for a blob. Shard i prefers drive i, and the rest are
+        spares.
+        """
         if self._previous is None:
-            width = 0  # indexes are ranks, whatever the width
+            width = 0  # Without a lineage, the order does not depend on the width.
         try:
             return self._write_by_head[width][blob[:2]]
         except KeyError:
@@ -104,7 +106,9 @@ class Placement:
             return order
 
     def read_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
-        """Drives that may hold the blob's shards: the write order, then those draining."""
+        """Return the drives that may hold a blob's shards: the write order, then draining
+        drives.
+        """
         if self._previous is None:
             width = 0
         try:
@@ -115,11 +119,13 @@ class Placement:
             return order
 
     def write_order_of(self, partition: Partition) -> tuple[MapDrive, ...]:
-        """`write_order` of every blob of that partition."""
+        """Return a partition's writable drives by rank, ignoring the lineage."""
         return self.homes_first(partition, 0)
 
     def read_order_of(self, partition: Partition, width: int = 0) -> tuple[MapDrive, ...]:
-        """`read_order` of every blob of that partition."""
+        """Return the drives that may hold a partition's shards: writable ones, then draining
+        ones.
+        """
         key = (partition, width)
         order = self._read_by_partition.get(key)
         if order is None:
@@ -130,7 +136,9 @@ class Placement:
         return order
 
     def homes_first(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
-        """The write order with its first `width` drives in the order of the indexes they have."""
+        """Return a partition's writable drives: the `width` preferred drives by shard index, then
+        the spares.
+        """
         key = (partition, width)
         order = self._write_by_partition.get(key)
         if order is None:
@@ -141,7 +149,7 @@ class Placement:
         return order
 
     def homes(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
-        """The first `width` drives of the write order, in the order of the indexes they have."""
+        """Return the preferred drive of each of a partition's `width` shards, by shard index."""
         key = (partition, width)
         seats = self._homes.get(key)
         if seats is None:
@@ -153,21 +161,25 @@ class Placement:
         return seats
 
     def homes_by_map(self, blob: BlobId, width: int) -> Iterator[tuple[MapDrive, ...]]:
-        """The homes of a blob's shards by this map, then by each of its ancestors, newest first: also
-        drives that were put out or forgotten since."""
+        """Yield a blob's preferred drives under this map and then under each ancestor, newest
+        first. The results can include drives that have since been marked out or removed.
+        """
         placement: Placement | None = self
         while placement is not None:
             yield placement.homes(self.partition(blob), width)
-            placement = placement._previous  # noqa: SLF001 - of its own class
+            placement = placement._previous  # noqa: SLF001 - same class
 
     def same_field(self, drives: Sequence[MapDrive]) -> "Field | None":
-        """What this map's drives draw, where these would draw the same."""
+        """Return this map's ranking if it would rank `drives` identically, otherwise None."""
         return self._takers if self._takers.draws_as(drives) else None
 
     def end_of(self, chain: tuple[Epoch, ...]) -> "Placement | None":
-        """The placement of the last map of this chain, with all the others as its ancestors and no
-        further ones, where it is at hand. A lineage is bounded: a map may have other ancestors of its
-        own than as the ancestor of another."""
+        """Return this placement or its predecessor if its ancestors plus itself are exactly
+        `chain`.
+
+        The whole chain must match. Lineages are truncated, so a map can have a different set of
+        ancestors when it is itself an ancestor.
+        """
         if self._chain == chain:
             return self._previous
         return self if (*self._chain, self.map.epoch) == chain else None
@@ -184,19 +196,20 @@ def _previous_of(ancestors: Sequence[ClusterMap], known: Placement | None) -> Pl
 def _keeping_indexes(
     order: tuple[MapDrive, ...], former: Sequence[Slot], width: int
 ) -> tuple[MapDrive, ...]:
-    """The first `width` drives of an order where `former` had them; newcomers, in their order, take
-    what is free."""
+    """Arrange the drives of `order` so that each keeps the index it had in `former`. New drives
+    take the free indexes in order.
+    """
     first = {drive.slot: drive for drive in order}
     kept = {index: slot for index, slot in enumerate(former) if slot in first}
     stay = set(kept.values())
     newcomers = iter([drive for slot, drive in first.items() if slot not in stay])
     seats = [first[kept[i]] if i in kept else next(newcomers, None) for i in range(width)]
-    # Fewer drives than seats: the last ones are empty, as they are without a lineage.
+    # With fewer drives than shards, the last indexes stay empty, as they do without a lineage.
     return tuple([drive for drive in seats if drive is not None])
 
 
 def takes_writes(drive: MapDrive) -> bool:
-    """Whether new shards go to the drive."""
+    """Return whether new shards can be placed on the drive."""
     return drive.state is DriveState.UP and drive.weight > 0
 
 
@@ -205,7 +218,7 @@ def _only_reads(drive: MapDrive) -> bool:
 
 
 class Field:
-    """Drives that draw for partitions: what of them does not depend on the partition."""
+    """Ranks a fixed set of drives for any partition."""
 
     def __init__(self, drives: Sequence[MapDrive], known: Placement | None = None) -> None:
         self.drives = tuple(sorted(drives, key=lambda drive: drive.slot))
@@ -213,23 +226,27 @@ class Field:
         zones = _numbered(drive.zone for drive in self.drives)
         hosts = _numbered((drive.zone, drive.host) for drive in self.drives)
         self.zones = [zones[drive.zone] for drive in self.drives]
-        """Of each drive, as a number."""
+        """The zone number of each drive."""
         self.hosts = [hosts[drive.zone, drive.host] for drive in self.drives]
         self._zone_count, self._host_count = len(zones), len(hosts)
         count = len(self.drives)
         self.is_flat = len(hosts) in (1, count) and len(zones) in (1, count)
-        """Whether failure domains constrain nothing."""
+        """Whether the failure domains have no effect on the order."""
         same = known.same_field(self.drives) if known is not None else None
         self.blocks: dict[int, Block] = same.blocks if same is not None else {}
-        """What was worked out, by the number of the block."""
+        """Cached orders by block number."""
         self._block_rows = 1 << max(BLOCK_DRAWS // max(count, 1), 8).bit_length()
 
     def draws_as(self, drives: Sequence[MapDrive]) -> bool:
-        """Whether these drives, in order of their slots, would be ranked alike."""
+        """Return whether `drives`, sorted by slot, would be ranked exactly like this object's
+        drives.
+        """
         return [_drawing(drive) for drive in drives] == [_drawing(drive) for drive in self.drives]
 
     def order(self, partition: Partition, width: int | None = None) -> tuple[MapDrive, ...]:
-        """All of them, or the first `width`, as a blob's shards prefer them."""
+        """Return the drives in the partition's order of preference, optionally only the first
+        `width`.
+        """
         drives = self.drives
         return tuple([drives[place] for place in self._places(partition)[:width]])
 
@@ -243,7 +260,9 @@ class Field:
         return block[row]
 
     def _block(self, number: int) -> "Block":
-        """The partitions around one, together: each then costs a tenth."""
+        """Compute the orders of a block of partitions at once, which is ten times cheaper per
+        partition.
+        """
         from placement import partition_tables
 
         first = number * self._block_rows
@@ -262,9 +281,11 @@ class Field:
         return block
 
     def _ranked(self, partition: Partition) -> list[int]:
-        """Places by their draws: exponentially distributed with the pull as rate, so that the
-        smallest of several draws falls to each drive in proportion to its pull. The slot breaks
-        the tie that will never be."""
+        """Return the drive indexes sorted by their draws for the partition.
+
+        A draw is exponentially distributed with the effective weight as its rate, so a drive has
+        the smallest draw in proportion to that weight. Ties are broken by slot.
+        """
         head, log, digest = _HASH_HEAD.pack(HASH_DOMAIN, partition), math.log, _digest
         draws = [
             -log(((digest(head + slot) >> 11) + 0.5) / _UNIFORM) / pull
@@ -273,18 +294,18 @@ class Field:
         return sorted(range(len(draws)), key=draws.__getitem__)
 
     def _spread(self, ranked: list[int]) -> list[int]:
-        """Reorder so that no zone, and in a zone no host, gets a further drive while another could
-        have one with fewer.
+        """Reorder a ranking so that drives are spread evenly over zones, and over hosts within a
+        zone.
 
-        Passes over the ranking under caps a zone and a host, which rise only when nothing more fits
-        below them. Under fixed caps this is the greedy choice of a laminar matroid, so one more
-        drive changes the first n by one exchange.
+        Each pass picks drives up to a cap per zone and per host. The caps rise only when no further
+        drive fits. Under fixed caps this is the greedy algorithm on a laminar matroid, so adding a
+        drive changes the first n by at most one exchange.
         """
         if self.is_flat:
             return ranked
         zones, hosts = self.zones, self.hosts
         of_zone, of_host = [0] * self._zone_count, [0] * self._host_count
-        # A level with one member only constrains nothing.
+        # A single zone needs no cap.
         zone_cap = 1 if self._zone_count > 1 else len(ranked)
         host_cap = 1
         chosen: list[int] = []
@@ -304,7 +325,7 @@ class Field:
                 if of_zone[zone] == zone_cap:
                     open_zones -= 1
                     if not open_zones:
-                        break  # nobody behind fits either
+                        break  # All zones are full.
             ranked = passed_over + ranked[seen:]
             if open_zones and any(of_zone[zones[place]] < zone_cap for place in ranked):
                 host_cap += 1

@@ -3,26 +3,28 @@
 from typing import NewType
 
 BlobId = NewType("BlobId", bytes)
-"""16 random bytes naming one immutable blob. Its first bytes decide its partition."""
+"""An immutable blob's id: 16 random bytes, the first of which determine its partition."""
 
 GroupId = NewType("GroupId", bytes)
-"""16 bytes naming a unit of reclaiming: a plain blob's own id, or the id of a multipart upload."""
+"""The 16-byte id of blobs that are reclaimed together: a single blob's id, or a multipart upload's
+id.
+"""
 
 UploadId = NewType("UploadId", bytes)
-"""16 random bytes naming a multipart upload; also the group of its parts."""
+"""A multipart upload's id: 16 random bytes. It is also the group id of the upload's parts."""
 
 BucketId = NewType("BucketId", bytes)
-"""8 random bytes naming a bucket for its lifetime; a bucket made again has another."""
+"""A bucket's id: 8 random bytes. A bucket that is deleted and created again gets a new id."""
 
 DriveId = NewType("DriveId", bytes)
-"""16 random bytes in a drive's identity file; an emptied folder gets a new one."""
+"""A drive's id: 16 random bytes in its identity file. An emptied directory gets a new id."""
 
 Slot = NewType("Slot", int)
 """A drive's position in the cluster map. A replacement drive takes its predecessor's slot, so
 placement does not change."""
 
 Epoch = NewType("Epoch", int)
-"""Version of the cluster map, from 1."""
+"""The version number of a cluster map, starting at 1."""
 
 Partition = NewType("Partition", int)
-"""0 ≤ partition < the map's partition count."""
+"""A partition number, from 0 up to but excluding the map's partition count."""

@@ -1,7 +1,8 @@
-"""Changes of the cluster map as pure functions: each returns the next epoch or refuses.
+"""Changes to the cluster map. Each function returns a new map or raises `MapRefused`.
 
-A change that moves shards opens the epoch it leaves: readers look there too until the moves are
-done. One planned move runs at a time; only putting out what is lost does not wait.
+A change that moves shards leaves the previous epoch open, so that readers also search it until the
+moves finish. Only one planned change runs at a time. Urgent changes, such as marking a lost drive
+out, do not wait.
 """
 
 import dataclasses
@@ -14,18 +15,20 @@ from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
 
 WEIGHT_UNIT_BYTES = 1 << 40
-"""A drive of a TiB has weight 1."""
+"""A drive of 1 TiB has weight 1."""
 REWEIGHT_RATIO_MIN = 1.01
 """Weights that are this close to the drives' sizes are not worth moving shards for."""
 OPEN_EPOCHS_MAX = 8
 DOMAIN_OF_DRIVE = 3
-"""So many names has the failure domain that is a single drive."""
+"""Length of the tuple from `domain_of` when the failure domain is a single drive."""
 LINEAGE_MAX = 16
-"""Earlier maps whose indexes drives keep. What a longer history moves is only more, never wrong."""
+"""Number of earlier maps that shard indexes are carried over from. Truncating the lineage causes
+extra moves but is safe.
+"""
 
 
 class MapRefused(Exception):
-    """The change is not possible; the message is one sentence for the operator."""
+    """The requested change to the cluster map is not possible. The message is for the operator."""
 
 
 def weight_of(capacity_bytes: int) -> float:
@@ -34,8 +37,9 @@ def weight_of(capacity_bytes: int) -> float:
 
 
 def weighed_by_size(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
-    """A map whose weights are only relative to each other, in the unit of `weight_of`: drives that
-    are added later get shares that fit. All weights grow alike, so no shard moves."""
+    """Scale all weights to the unit of `weight_of`, so that drives added later get a fitting share.
+    The proportions stay the same, so no shard moves.
+    """
     mean = sum(drive.weight for drive in cluster.drives) / max(len(cluster.drives), 1)
     if mean <= 0 or mean_capacity_bytes <= 0:
         return cluster
@@ -54,18 +58,20 @@ def weighed_by_size(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterM
 def first_map(
     records: Sequence[DriveRecord], scheme: Scheme | None, partition_count: int
 ) -> ClusterMap:
-    """The map of a new cluster."""
+    """Build the balanced map of a new cluster from its registered drives."""
     if not records:
         raise MapRefused("no drive is registered: start the nodes first")
     scheme = scheme or default_scheme(len(records))
     if scheme.width > len(records):
-        raise MapRefused(f"scheme {scheme} needs {scheme.width} drives, there are {len(records)}")
+        raise MapRefused(
+            f"scheme {scheme} needs {scheme.width} drives, but only {len(records)} are registered"
+        )
     places = [_place(Slot(slot), record) for slot, record in enumerate(_sorted(records))]
     return balanced(ClusterMap(Epoch(1), tuple(places), scheme, partition_count))
 
 
 def add_drives(now: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMap:
-    """Take registered drives in: new ones, or known ones that were drained or put out."""
+    """Return a map that adds new drives and puts drained or out drives back into service."""
     known = {drive.drive_id: drive for drive in now.drives}
     drives = list(now.drives)
     free = iter(_free_slots(now))
@@ -85,7 +91,9 @@ def add_drives(now: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMap:
 
 
 def drain(now: ClusterMap, wanted: Collection[DriveId]) -> ClusterMap:
-    """Empty these drives: they are read from, and take no writes."""
+    """Return a map in which the given drives are draining: they serve reads but get no new
+    shards.
+    """
     _demand_known(now, wanted)
     after = _with_state(now, wanted, DriveState.DRAINING)
     left = sum(drive.state is DriveState.UP for drive in after)
@@ -101,23 +109,28 @@ def drain(now: ClusterMap, wanted: Collection[DriveId]) -> ClusterMap:
 def put_out(
     now: ClusterMap, lost: Collection[DriveId], *, awaited: Collection[DriveId] = ()
 ) -> ClusterMap:
-    """These drives are gone: their shards are rebuilt elsewhere. Does not wait for other moves.
-    `awaited`: those of them that `take_back` may bring back without an operator."""
+    """Return a map that marks lost drives out, so that their shards are rebuilt elsewhere.
+
+    This change does not wait for earlier moves. The drives in `awaited` are put back into service
+    automatically if they return.
+    """
     _demand_known(now, lost)
     return _moved(now, _with_state(now, lost, DriveState.OUT, awaited=awaited), waits=False)
 
 
 def take_back(now: ClusterMap, back: Collection[DriveId]) -> ClusterMap:
-    """These drives were put out and are there again: they have their old places. That does not wait
-    for what is being moved, since it saves moves: what lies on them need not be rebuilt."""
+    """Return a map that puts drives that were marked out back into service in their old slots.
+
+    This change normally does not wait for earlier moves, because it saves rebuilding their shards.
+    """
     _demand_known(now, back)
     if len(now.open_epochs) > OPEN_EPOCHS_MAX // 2:
-        _demand_quiet(now)  # drives that come and go: no epoch may be forgotten for them
+        _demand_quiet(now)  # A flapping drive must not push an open epoch off the list.
     return _moved(now, _with_state(now, back, DriveState.UP), waits=False)
 
 
 def remove(now: ClusterMap, wanted: Collection[DriveId]) -> ClusterMap:
-    """Forget drives that hold nothing any more."""
+    """Return a map without the given drives, which must already be drained or out."""
     _demand_known(now, wanted)
     for drive in now.drives:
         if drive.drive_id in wanted and drive.state is DriveState.UP:
@@ -128,14 +141,14 @@ def remove(now: ClusterMap, wanted: Collection[DriveId]) -> ClusterMap:
 
 
 def replace(now: ClusterMap, old: DriveId, record: DriveRecord) -> ClusterMap:
-    """A new drive takes over an old one's slot, and with it exactly what the old one held."""
+    """Return a map in which a new drive takes over an old drive's slot and exactly its shards."""
     _demand_known(now, [old])
     if any(drive.drive_id == record.drive for drive in now.drives):
         raise MapRefused(f"drive {record.drive.hex()} is in use already")
     drives = []
     for drive in now.drives:
         if drive.drive_id == old:
-            # The old weight and pull: else the slot would draw another share, and shards would move.
+            # Keep both weights. Otherwise the slot's share would change and shards would move.
             drives.append(
                 dataclasses.replace(
                     _place(drive.slot, record), weight=drive.weight, tuned_pull=drive.tuned_pull
@@ -147,8 +160,9 @@ def replace(now: ClusterMap, old: DriveId, record: DriveRecord) -> ClusterMap:
 
 
 def succeeded(now: ClusterMap, slot: Slot, new: DriveId) -> ClusterMap:
-    """On one machine another drive lies where the one of that slot was, and is to hold what that one held. If that
-    was being emptied, or given up, the new one is in use all the same."""
+    """Return a map in which the drive `new` takes over `slot` at the same location, for a
+    single-machine store. The new drive is up even if its predecessor was draining or out.
+    """
     before = next((drive for drive in now.drives if drive.slot == slot), None)
     if before is None:
         return now
@@ -161,17 +175,21 @@ def succeeded(now: ClusterMap, slot: Slot, new: DriveId) -> ClusterMap:
 
 
 def balance(now: ClusterMap) -> ClusterMap:
-    """Tune all pulls anew: for a map that was made before there were balanced ones, or by version 0.1.0,
-    and after changes of the scheme, or drives lost, left some drives with more than their share."""
+    """Return a map with all effective weights tuned again.
+
+    This upgrades older maps, and corrects imbalance left by scheme changes or lost drives.
+    """
     _demand_quiet(now)
     after = balanced(now)
     if after == now:
-        raise MapRefused("the map is balanced as it is")
+        raise MapRefused("the map is already balanced")
     return _opened(now, after)
 
 
 def reweight(now: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
-    """Weight the drives by their sizes in bytes. Every drive in use must have one."""
+    """Return a map whose weights match the drives' sizes in bytes. `capacities` must include every
+    drive that is up.
+    """
     _demand_quiet(now)
     used = [drive for drive in now.drives if drive.state is DriveState.UP]
     for drive in used:
@@ -183,7 +201,7 @@ def reweight(now: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
     factors = {d.slot: weight_of(capacities[d.drive_id]) / d.weight for d in used if d.weight}
     if not factors or max(factors.values()) <= min(factors.values()) * REWEIGHT_RATIO_MIN:
         raise MapRefused("the drives are already weighted by size")
-    # Drives that are not in use keep their proportion, in case they are taken back.
+    # Drives that are not in use keep their proportion, in case they return to service.
     mean = sum(factors.values()) / len(factors)
     drives = [
         dataclasses.replace(d, weight=d.weight * factors.get(d.slot, mean)) for d in now.drives
@@ -192,18 +210,18 @@ def reweight(now: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
 
 
 def close_epochs(now: ClusterMap) -> ClusterMap:
-    """Every move is verified: readers need not look elsewhere any more."""
+    """Return a map without open epochs. Call this once all shard moves have been verified."""
     return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), open_epochs=())
 
 
 def with_scheme(now: ClusterMap, scheme: Scheme) -> ClusterMap:
-    """Another scheme for new objects; what is stored keeps its own."""
+    """Return a map with a new default scheme. Existing objects keep their scheme."""
     demand_fits(now, scheme)
     return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), scheme=scheme)
 
 
 def with_class(now: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
-    """A scheme for new objects of a storage class; what is stored keeps its own."""
+    """Return a map that sets a storage class's scheme. Existing objects keep their scheme."""
     demand_fits(now, scheme)
     classes = {**dict(now.classes), name: scheme}
     if len(classes) > CLASSES_MAX:
@@ -214,7 +232,9 @@ def with_class(now: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
 
 
 def without_class(now: ClusterMap, name: str) -> ClusterMap:
-    """A storage class takes no new objects any more; what is stored in it stays as it is."""
+    """Return a map in which a storage class accepts no new objects. Existing objects are
+    unaffected.
+    """
     left = tuple(item for item in now.classes if item[0] != name)
     if left == now.classes:
         raise MapRefused(f"storage class {name} has no scheme")
@@ -222,15 +242,16 @@ def without_class(now: ClusterMap, name: str) -> ClusterMap:
 
 
 def demand_fits(now: ClusterMap, scheme: Scheme) -> None:
-    """Raises MapRefused for a scheme wider than the drives that are in use."""
+    """Raise MapRefused if the scheme needs more drives than are up."""
     up = sum(drive.state is DriveState.UP for drive in now.drives)
     if scheme.width > up:
-        raise MapRefused(f"scheme {scheme} needs {scheme.width} drives, there are {up}")
+        raise MapRefused(f"scheme {scheme} needs {scheme.width} drives, but only {up} are up")
 
 
 def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
-    """The failure domain that placement spreads over: zones where there are several, else hosts,
-    else drives."""
+    """Return the drive's failure domain: its zone if the cluster has several zones, else its host
+    if there are several hosts, else the drive itself.
+    """
     if len({d.zone for d in cluster.drives}) > 1:
         return (drive.zone,)
     if len({d.host for d in cluster.drives}) > 1:
@@ -239,7 +260,9 @@ def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
 
 
 def may_put_out(now: ClusterMap, lost: Collection[DriveId]) -> str | None:
-    """Why these drives may not be put out by themselves; None when they may."""
+    """Return the reason why the lost drives cannot be marked out automatically, or None if they
+    can.
+    """
     gone = [drive for drive in now.drives if drive.drive_id in lost]
     if len({domain_of(now, drive) for drive in gone}) > 1:
         return "more than one failure domain is missing"
@@ -250,7 +273,9 @@ def may_put_out(now: ClusterMap, lost: Collection[DriveId]) -> str | None:
 
 
 def _moved(now: ClusterMap, drives: Iterable[MapDrive], *, waits: bool = True) -> ClusterMap:
-    """What does not wait is urgent, and moves nothing for balance's sake."""
+    """Return the next map with new drives. With `waits=False` the change is urgent: it neither
+    waits for earlier moves nor rebalances.
+    """
     if not waits:
         return _opened(now, dataclasses.replace(now, drives=tuple(drives)))
     _demand_quiet(now)
@@ -294,8 +319,8 @@ def _with_state(
 
 
 def _free_slots(now: ClusterMap) -> Iterable[Slot]:
-    # Slots of removed drives are not given again while damage marks may still name them: the next
-    # ones count on from the highest.
+    # Count up from the highest slot instead of filling gaps, because damage marks may still refer
+    # to the slots of removed drives.
     slot = max((drive.slot for drive in now.drives), default=-1)
     while True:
         slot += 1

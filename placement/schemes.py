@@ -1,24 +1,26 @@
-"""Erasure-coding schemes: data and parity counts, and narrower schemes for fewer drives."""
+"""Erasure-coding schemes: numbers of data and parity fragments, and fallbacks for fewer drives."""
 
 import re
 from dataclasses import dataclass
 
 STRIPE_SIZE_BYTES = 1 << 20
-"""Plain bytes in a full stripe."""
+"""Bytes of object data in a full stripe."""
 
 _FORM = re.compile(r"([0-9]{1,2})\+([0-9]{1,2})")
 
 
 @dataclass(frozen=True, slots=True)
 class Scheme:
-    """`k` data and `m` parity fragments a stripe. With k = 1 every fragment is a whole copy."""
+    """An erasure-coding scheme with `k` data and `m` parity fragments per stripe. With k = 1, every
+    fragment is a full copy.
+    """
 
     k: int
     m: int
     stripe_size_bytes: int = STRIPE_SIZE_BYTES
 
     def __post_init__(self) -> None:
-        """Refuse what the codec or the formats cannot carry."""
+        """Raise ValueError if the codec or the storage formats do not support the scheme."""
         if not (1 <= self.k <= 32 and 0 <= self.m <= 16 and self.stripe_size_bytes > 0):
             raise ValueError(f"unsupported scheme {self.k}+{self.m}")
 
@@ -27,45 +29,45 @@ class Scheme:
 
     @property
     def width(self) -> int:
-        """Fragments a stripe, k + m."""
+        """The number of fragments per stripe, k + m."""
         return self.k + self.m
 
     @property
     def copies(self) -> "Scheme":
-        """The scheme of small objects: m + 1 whole copies, of the same tolerance."""
+        """The scheme for small objects: m + 1 full copies, which tolerate as many failures."""
         return Scheme(1, self.m, self.stripe_size_bytes)
 
     @classmethod
     def parse(cls, text: str) -> "Scheme":
-        """Read "4+2"; raises ValueError otherwise."""
+        """Parse a scheme such as "4+2", or raise ValueError."""
         match = _FORM.fullmatch(text)
         if match is None:
-            raise ValueError(f"a scheme reads K+M, like 4+2, not {text!r}")
+            raise ValueError(f"a scheme must have the form K+M, such as 4+2, not {text!r}")
         return cls(int(match[1]), int(match[2]))
 
 
 @dataclass(frozen=True, slots=True)
 class Schemes:
-    """What new blobs are stored under: the default scheme, and that of each storage class that has
-    one."""
+    """The schemes for new blobs: the default, and those of individual storage classes."""
 
     default: Scheme
     classes: tuple[tuple[str, Scheme], ...] = ()
 
     def of_class(self, name: str) -> Scheme | None:
-        """The scheme of a storage class; None for one that was given none."""
+        """Return a storage class's own scheme, or None if it has none."""
         return next((scheme for known, scheme in self.classes if known == name), None)
 
     @property
     def tolerance(self) -> int:
-        """Drives that may fail without loss, whichever of them an object is stored under."""
+        """The number of drive failures that every one of these schemes survives."""
         return min((self.default.m, *(scheme.m for _, scheme in self.classes)))
 
 
 def widest_that_fits(scheme: Scheme, live_drives: int) -> Scheme | None:
-    """The widest scheme with the same m on that many drives: 4+2 → 3+2 → 2+2 → m + 1 copies.
+    """Return the widest scheme with the same parity that fits on `live_drives` drives.
 
-    None when fewer than m + 1 drives are live: then nothing may be acknowledged.
+    For example, 4+2 falls back to 3+2, 2+2 and finally three copies. Return None if fewer than m +
+    1 drives are available, in which case the write must fail.
     """
     if live_drives < scheme.m + 1:
         return None
@@ -75,7 +77,7 @@ def widest_that_fits(scheme: Scheme, live_drives: int) -> Scheme | None:
 
 
 def default_scheme(drives: int) -> Scheme:
-    """What `serve` picks when no scheme is named: the tolerance a person would expect of N drives."""
+    """Return the scheme to use for this number of drives if the operator specifies none."""
     table = {1: (1, 0), 2: (1, 1), 3: (2, 1), 4: (2, 2), 5: (3, 2)}
     if drives in table:
         return Scheme(*table[drives])

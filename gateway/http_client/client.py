@@ -1,6 +1,6 @@
-"""An HTTP/1.1 client with persistent connections, for requests to other servers.
+"""An asyncio HTTP/1.1 client with persistent connections, for requests to other servers.
 
-Nothing here waits in a thread: a server that hangs, or answers byte by byte, costs nobody else anything.
+No request occupies a thread, so a slow or hung server does not delay other requests.
 """
 
 import asyncio
@@ -22,21 +22,27 @@ from gateway.s3.message import Buffer
 from placement.runtime.tls import TlsFiles, client_context
 
 USER_AGENT: Final = "Ostraka"
-"""For every request to another server. Web application firewalls block requests without one."""
+"""Sent with every outgoing request, because web application firewalls block requests without
+one.
+"""
 _READ_SIZE_BYTES: Final = 64 << 10
 _HEAD_SIZE_BYTES_MAX: Final = 64 << 10
 _IDLE_MAX: Final = 64
 _IDLE_SECONDS: Final = 30.0
-"""Longer than that a connection is not trusted: what lies between may have forgotten it silently."""
+"""Idle connections expire after this time, because a NAT or firewall may have dropped them
+silently.
+"""
 
 FAILURES: Final = (OSError, ValueError, httptools.HttpParserError)
-"""What is raised where there is no answer: by the network, of names and heads that cannot be."""
+"""The exceptions of a failed request: network errors, invalid host names and malformed
+responses.
+"""
 CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
 """A request on an idle connection raises one of these if the server has closed the connection."""
 
 
 class Place(NamedTuple):
-    """Where a server listens."""
+    """The scheme, host and port of a server."""
 
     scheme: str
     host: str
@@ -44,17 +50,18 @@ class Place(NamedTuple):
 
     @classmethod
     def of(cls, url: str) -> "Place":
-        """Raises ValueError."""
+        """Return the origin of a URL. Raise ValueError if its port or host is invalid."""
         parts = urlsplit(url)
         default = 443 if parts.scheme == "https" else 80
         return cls(parts.scheme, parts.hostname or "", parts.port or default)
 
 
 class Answer:
-    """What a parser finds. Interim answers are passed over, but for the one that asks for the body.
+    """An HTTP response that is parsed incrementally. The `on_*` methods are httptools callbacks.
 
-    `to_head`: it has no body, whatever it says. Of a body longer than `body_size_bytes_max` the rest is
-    thrown away; then it `is_cut`.
+    Interim responses are skipped, except that 100 Continue sets `may_continue`. Set `to_head` for
+    the response to a HEAD request, which has no body. Body bytes beyond `body_size_bytes_max` are
+    discarded, and `is_cut` is set.
     """
 
     def __init__(self, *, body_size_bytes_max: int = 0, to_head: bool = False) -> None:
@@ -71,38 +78,39 @@ class Answer:
         self._parser = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes) -> None:
-        """Raises HttpParserError for what is no answer, and ValueError for a head without an end."""
+        """Parse received bytes. Raise HttpParserError if they are malformed, or ValueError if the
+        headers are too long.
+        """
         self.size_bytes += len(data)
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserUpgrade:
-            raise httptools.HttpParserError("it wants to speak another protocol") from None
+            raise httptools.HttpParserError("the server tried to switch protocols") from None
         except httptools.HttpParserError:
             self.keeps_alive = False
             if not self.is_complete:
                 raise
         if not self.status and self.size_bytes > _HEAD_SIZE_BYTES_MAX:
-            raise ValueError("its answer has no end")
+            raise ValueError("the response headers are too long")
 
     def end(self) -> None:
-        """The server has closed the connection, which is how some bodies end."""
+        """Handle the server closing the connection, which completes a body of unspecified
+        length.
+        """
         self.keeps_alive = False
         if self.status and not self.headers.keys() & {"content-length", "transfer-encoding"}:
             self.is_complete = True
 
     def on_message_begin(self) -> None:
-        """For the parser."""
-        if self.status:  # an answer that nobody asked for
+        if self.status:  # an unsolicited second response
             self.keeps_alive = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """For the parser."""
-        if not self.status:  # else a trailer
+        if not self.status:  # Trailers are ignored.
             word, text = name.decode("latin-1").lower(), value.decode("latin-1")
             self.headers[word] = f"{self.headers[word]}, {text}" if word in self.headers else text
 
     def on_headers_complete(self) -> None:
-        """For the parser."""
         status = self._parser.get_status_code()
         if status < 200:
             self.may_continue = self.may_continue or status == 100
@@ -113,7 +121,6 @@ class Answer:
             self.is_complete = self._to_head
 
     def on_body(self, data: bytes) -> None:
-        """For the parser."""
         if self._to_head:
             self.keeps_alive = False
             return
@@ -122,12 +129,14 @@ class Answer:
         self.is_cut = self.is_cut or len(data) > room
 
     def on_message_complete(self) -> None:
-        """For the parser."""
         self.is_complete = self.status > 0
 
 
 class Connection(asyncio.Protocol):
-    """One question after the other, each asked by one task: `begin`, `send`, `until`."""
+    """A client connection that carries one request at a time.
+
+    One task calls `begin`, then `send`, then `until`.
+    """
 
     def __init__(self) -> None:
         self.is_open = False
@@ -139,25 +148,29 @@ class Connection(asyncio.Protocol):
         self._news = asyncio.Event()
 
     def begin(self, answer: Answer) -> None:
-        """What comes from now on belongs to this answer."""
+        """Start a request. Bytes received from now on are parsed into `answer`."""
         self._answer = answer
 
     async def send(self, data: Buffer, stall_seconds: float | None = None) -> None:
-        """Returns when the buffer may be used again, or when there is an answer already. Raises as
-        `until` does."""
+        """Write data, and wait until its buffer can be reused or the server has responded. Errors
+        are those of `until`.
+        """
         answer = self._answer
-        assert answer is not None, "nobody waits for an answer"
+        assert answer is not None, "no request is in progress"
         if self.is_open and not answer.status:
             self._transport.write(data)
-        # Else who sends fast never hears an answer, and nobody else has a turn.
+        # Yield, or a fast sender would starve other tasks and never see an early response.
         await asyncio.sleep(0)
         await self.until(
             lambda: answer.status or (self.is_open and self.is_writable), stall_seconds
         )
 
     async def until(self, is_so: Callable[[], object], stall_seconds: float | None = None) -> None:
-        """Raises one of FAILURES when that cannot be any more, among them TimeoutError when for so
-        long no byte went either way."""
+        """Wait until `is_so` returns true.
+
+        Raise one of FAILURES if the connection fails first, including TimeoutError if no byte is
+        sent or received for `stall_seconds`.
+        """
         while not is_so():
             if self._failure is not None:
                 raise self._failure
@@ -168,40 +181,42 @@ class Connection(asyncio.Protocol):
                     await self._news.wait()
             except TimeoutError:
                 if self._unsent_size_bytes() >= unsent:
-                    raise TimeoutError(f"nothing moved for {stall_seconds:.0f} s") from None
+                    raise TimeoutError(
+                        f"no data was transferred for {stall_seconds:.0f} s"
+                    ) from None
 
     def rest(self) -> None:
-        """The answer is complete; the next question may come."""
+        """Mark the connection as idle and ready for the next request."""
         self._answer = None
         self.idle_since = asyncio.get_running_loop().time()
 
     def close(self) -> None:
-        """At once, whatever is under way."""
+        """Close the connection immediately, even during a request."""
         self.is_open = False
         self._transport.abort()
 
-    # For the event loop
+    # Called by the event loop
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The first call."""
         # uvloop's transports do not derive from asyncio's classes.
         self._transport = stream = cast("asyncio.Transport", transport)
         self.is_open = True
         if stream.get_extra_info("sslcontext") is None:
-            # Who sends uses his buffer again. TLS has made a copy of it.
+            # Senders reuse their buffers, so `send` must wait until the kernel has everything. TLS
+            # makes its own copy.
             stream.set_write_buffer_limits(high=0)
 
     def pause_writing(self) -> None:
-        """There are bytes that the kernel has not taken."""
         self.is_writable = False
 
     def resume_writing(self) -> None:
-        """It has."""
         self.is_writable = True
         self._news.set()
 
     def data_received(self, data: bytes) -> None:
-        """Also between questions, where servers say why they close."""
+        """Parse response bytes. Data on an idle connection announces that the server is closing
+        it.
+        """
         if self._answer is None:
             self.close()
             return
@@ -213,20 +228,21 @@ class Connection(asyncio.Protocol):
         self._news.set()
 
     def eof_received(self) -> None:
-        """The transport closes itself then."""
         if self._answer is not None:
             self._answer.end()
-        self._end(ConnectionError("it closed the connection without an answer"))
+        self._end(ConnectionError("the server closed the connection without a complete response"))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The last call; the socket is still there."""
         if isinstance(exc, OSError) and self._answer is not None and self._failure is None:
             self._read_last_words(self._answer)
         self._end(exc or ConnectionError("the connection was closed"))
 
     def _read_last_words(self, answer: Answer) -> None:
-        """Who answers early and closes makes our next write fail. The answer came before that, and the
-        transport does not read it any more."""
+        """Read a response that is still in the socket after a write error.
+
+        A server that responds early and closes makes the next write fail, and the transport then
+        stops reading. The socket stays open until `connection_lost` returns.
+        """
         if self._transport.get_extra_info("sslcontext") is None:
             descriptor = self._transport.get_extra_info("socket").fileno()
             with contextlib.suppress(*FAILURES):
@@ -240,7 +256,9 @@ class Connection(asyncio.Protocol):
         self._news.set()
 
     def _unsent_size_bytes(self) -> int:
-        """What the other side has not confirmed: in our buffer and in the kernel's."""
+        """Return the bytes that the server has not acknowledged, in the transport and in the
+        kernel.
+        """
         if not self.is_open:
             return 0
         descriptor = self._transport.get_extra_info("socket").fileno()
@@ -249,14 +267,16 @@ class Connection(asyncio.Protocol):
 
 
 class Connections:
-    """Those that are open and have nothing to do."""
+    """A pool of idle connections."""
 
     def __init__(self) -> None:
         self._idle: deque[tuple[Place, Connection]] = deque()
         self._is_closed = False
 
     def kept(self, place: Place) -> Connection | None:
-        """One to this place that is open still, as far as one can know."""
+        """Remove and return an idle connection to the origin, or None. Close expired
+        connections.
+        """
         self._is_closed = False
         oldest = asyncio.get_running_loop().time() - _IDLE_SECONDS
         for found in reversed(tuple(self._idle)):
@@ -270,7 +290,7 @@ class Connections:
         return None
 
     def give_back(self, place: Place, connection: Connection, answer: Answer) -> None:
-        """After its question, however that ended: to be kept if it can be."""
+        """Return a connection to the pool after a request, or close it if it cannot be reused."""
         is_quiet = connection.is_open and connection.is_writable
         if answer.is_complete and answer.keeps_alive and is_quiet and not self._is_closed:
             connection.rest()
@@ -281,14 +301,16 @@ class Connections:
             connection.close()
 
     def close(self) -> None:
-        """After the last question. One that is under way keeps no connection either."""
+        """Close the idle connections. Connections in use are closed when they are released."""
         self._is_closed = True
         while self._idle:
             self._idle.pop()[1].close()
 
 
 def is_own_host(url: SplitResult) -> bool:
-    """Whether an address is http on this host: secrets go to another one over https only."""
+    """Return whether a URL is plain HTTP to a loopback address. Secrets may be sent to other hosts
+    only over HTTPS.
+    """
     host = url.hostname or ""
     try:
         return url.scheme == "http" and ipaddress.ip_address(host).is_loopback
@@ -300,7 +322,7 @@ async def connect(place: Place, trusted: str = "") -> Connection:
     """A new connection; the certificate of a server is held to the system's authorities, or must be the
     one in the file `trusted`, whatever its name. Raises one of FAILURES."""
     context = None
-    if place.scheme == "https":  # reads the authorities' certificates
+    if place.scheme == "https":  # Loading the CA certificates blocks.
         files = TlsFiles(trusted)
         context = await asyncio.to_thread(client_context, files, pinned=bool(trusted))
     loop = asyncio.get_running_loop()

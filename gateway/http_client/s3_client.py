@@ -1,4 +1,4 @@
-"""An S3 client for other stores, with persistent connections. Callers interpret the answers."""
+"""An S3 client for remote stores, with persistent connections. Callers interpret the responses."""
 
 import asyncio
 import contextlib
@@ -27,18 +27,18 @@ from placement.runtime.clock import Clock
 
 CONNECT_SECONDS: Final = 10.0
 STALL_SECONDS: Final = 60.0
-"""How long no byte may go either way."""
+"""A request fails if no byte is sent or received for this long."""
 ANSWER_SIZE_BYTES_MAX: Final = 1 << 20
 _CONTINUE_SECONDS: Final = 1.0
-"""How long a store may take to ask for a body. Some never do, and wait for it."""
+"""How long to wait for 100 Continue before sending the body. Some stores never send it."""
 
 
 class RemoteFailed(Exception):
-    """There was no answer, or not all of it. The request may have been carried out."""
+    """A request to a remote store got no complete response. It may still have been executed."""
 
 
 class RemoteAnswer(NamedTuple):
-    """Names of headers are lower case, their text is latin-1."""
+    """A remote store's response. Header names are lowercase, and values are decoded as Latin-1."""
 
     status: int
     headers: dict[str, str]
@@ -55,14 +55,18 @@ def presigned_url(
     *,
     seconds: int,
 ) -> str:
-    """An address in the store at `url` with which anybody may get the object for so long."""
+    """Return a presigned URL that lets anyone GET the object from the store at `url` for
+    `seconds`.
+    """
     target, host = _target(bucket, key, query), _authority(Place.of(url))
     return url + presign_target(signatory, "GET", target, host, _timestamp(clock), seconds)
 
 
 @dataclass(slots=True)
 class _Request:
-    """`pieces` are sent when the store asks for them; other bodies go with the head."""
+    """A serialized request. An in-memory body is part of `head`; `pieces` is a streamed body that
+    is sent after 100 Continue.
+    """
 
     head: bytes
     is_for_head: bool
@@ -72,7 +76,7 @@ class _Request:
 
 
 class S3Client:
-    """For one store, whose `url` has no path. `close` it after the last question."""
+    """A client for the S3 store at `url`, which must have no path. Call `close` when done."""
 
     def __init__(
         self,
@@ -85,7 +89,9 @@ class S3Client:
         stall_seconds: float = STALL_SECONDS,
         answer_size_bytes_max: int = ANSWER_SIZE_BYTES_MAX,
     ) -> None:
-        """`trusted` is as that of `connect`. A longer answer is none."""
+        """`trusted` is the file of a pinned server certificate. A successful response larger than
+        `answer_size_bytes_max` is an error.
+        """
         self._place = Place.of(url)
         self._signatory = signatory
         self._clock = clock
@@ -105,11 +111,13 @@ class S3Client:
         body: AsyncIterator[Buffer] | bytes = b"",
         size_bytes: int = 0,
     ) -> RemoteAnswer:
-        """One request, signed. Names of `headers` are lower case, their text is latin-1.
+        """Sign and send a request, and return the response. Raise RemoteFailed if there is none.
 
-        A `body` that is an iterator has `size_bytes`. Each of its pieces may be used again once the next
-        is asked for; a generator is closed in the end. What it raises is raised here, and then the store
-        did not get all of the body. Redirects are answers like others. Raises RemoteFailed.
+        Header names must be lowercase and values Latin-1. Redirects are returned, not followed.
+
+        If `body` is an iterator, `size_bytes` is its total size. It may reuse a buffer once the
+        next piece is requested, and a generator is closed afterward. Its exceptions propagate, and
+        the store then never receives the complete body.
         """
         try:
             if not isinstance(body, bytes) and size_bytes == 0:
@@ -125,7 +133,7 @@ class S3Client:
                 await body.aclose()
 
     def close(self) -> None:
-        """Ends the connections that are kept."""
+        """Close the idle connections."""
         self._connections.close()
 
     def _request(
@@ -136,7 +144,7 @@ class S3Client:
         body: AsyncIterator[Buffer] | bytes,
         size_bytes: int,
     ) -> _Request:
-        """Raises ValueError for headers that cannot be sent."""
+        """Sign and serialize a request. Raise ValueError if a header is invalid."""
         at_once = body if isinstance(body, bytes) else None
         signed = {
             **headers,
@@ -185,7 +193,7 @@ class S3Client:
                 )
                 if kept is None or not was_closed or request.is_begun:
                     raise
-                # Kept for longer than the store keeps it: another one.
+                # The store had closed this idle connection. Retry on another one.
             finally:
                 if is_over:
                     self._connections.give_back(self._place, connection, answer)
@@ -198,10 +206,12 @@ class S3Client:
                 with _failing():
                     return await connect(self._place, self._trusted)
         except TimeoutError:
-            raise RemoteFailed(f"no connection within {self._connect_seconds:.0f} s") from None
+            raise RemoteFailed(f"could not connect within {self._connect_seconds:.0f} s") from None
 
     async def _over(self, connection: Connection, request: _Request, answer: Answer) -> bool:
-        """Whether the connection is ready for the next question."""
+        """Send the request and receive the response. Return whether the connection can be
+        reused.
+        """
         stall_seconds = self._stall_seconds
         connection.begin(answer)
         with _failing():
@@ -215,10 +225,14 @@ class S3Client:
         except RemoteFailed:
             if answer.status < 300:
                 raise
-            return False  # what it refuses is known
+            return False  # The error status is enough, even without its body.
         if answer.status < 300 and (answer.is_cut or not is_sent):
-            early = "before it had the body" if not is_sent else "without an end"
-            raise RemoteFailed(f"it answered {answer.status} {early}")
+            early = (
+                "before it had received the body"
+                if not is_sent
+                else "with a body that is too large"
+            )
+            raise RemoteFailed(f"the store responded with {answer.status} {early}")
         return is_sent
 
     async def _send_pieces(
@@ -228,8 +242,11 @@ class S3Client:
         pieces: AsyncIterator[Buffer],
         answer: Answer,
     ) -> bool:
-        """Whether the store wanted all of it. The last byte waits until the iterator has ended, and so
-        has said that all of it was right."""
+        """Stream the body, and return False if the store responded before it was complete.
+
+        The last byte is held back until the iterator ends, so that the iterator can still fail the
+        request.
+        """
         if not await _wants_body(connection, answer):
             return False
         request.is_begun = True
@@ -251,7 +268,7 @@ class S3Client:
 
 
 async def _wants_body(connection: Connection, answer: Answer) -> bool:
-    """Also of a store that does not say so."""
+    """Wait briefly for 100 Continue. Return False if the store sent a final response instead."""
     with _failing(), contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_CONTINUE_SECONDS):
             await connection.until(lambda: answer.may_continue or answer.status)
@@ -260,7 +277,7 @@ async def _wants_body(connection: Connection, answer: Answer) -> bool:
 
 @contextlib.contextmanager
 def _failing() -> Iterator[None]:
-    """What the network raises, and nothing that a body raises, becomes RemoteFailed."""
+    """Convert network errors to RemoteFailed. Do not wrap the body's iterator in this."""
     try:
         yield
     except FAILURES as error:
@@ -273,7 +290,9 @@ def _demand_size(size_bytes: int, expected: int) -> None:
 
 
 def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
-    """Encoded as it is signed; "." and ".." are parts of a key like any other."""
+    """Return the request target, encoded as it is signed. The segments "." and ".." are not
+    normalized.
+    """
     path = f"/{quote(bucket, safe='')}/{quote(key)}" if key else f"/{quote(bucket, safe='')}"
     words = [
         f"{quote(name, safe='')}={quote(value, safe='')}" if value else quote(name, safe="")
@@ -283,7 +302,7 @@ def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
 
 
 def _authority(place: Place) -> str:
-    """As clients write it: without the port that everybody would take."""
+    """Return the Host header for an origin, omitting the default port."""
     host = f"[{place.host}]" if ":" in place.host else place.host
     return (
         host if place.port == {"http": 80, "https": 443}[place.scheme] else f"{host}:{place.port}"

@@ -17,18 +17,18 @@ from gateway.http_client.client import (
 )
 
 TIMEOUT_SECONDS: Final = 10.0
-"""Until the answer's head is there."""
+"""Time limit for connecting, sending and receiving the response headers."""
 _REST_SECONDS: Final = 0.5
-"""For the rest of an answer. It does not matter, but without it the connection cannot be kept."""
+"""Time limit for the response body, which is read only so that the connection can be reused."""
 _REST_SIZE_BYTES_MAX: Final = 64 << 10
 
 
 class DeliveryFailed(Exception):
-    """The webhook could not be reached, or did not take the message. It may have got it."""
+    """The webhook was unreachable or returned an error. It may still have received the message."""
 
 
 class Webhook(NamedTuple):
-    """Where messages go, and what they say in their Authorization header ("" for nothing)."""
+    """A webhook's URL and the value of its Authorization header, which may be empty."""
 
     url: str
     authorization: str = ""
@@ -38,25 +38,25 @@ class Webhook(NamedTuple):
 
 
 class Webhooks:
-    """One a process."""
+    """Posts JSON messages to webhooks. A process shares one instance and its connection pool."""
 
     def __init__(self) -> None:
         self._connections = Connections()
 
     async def post(self, webhook: Webhook, message: bytes) -> None:
-        """Raises DeliveryFailed unless the answer is one of success."""
+        """Post a message. Raise DeliveryFailed unless the response has a 2xx status."""
         try:
             async with asyncio.timeout(TIMEOUT_SECONDS):
                 status = await self._post(webhook, message)
         except TimeoutError:
-            raise DeliveryFailed(f"no answer within {TIMEOUT_SECONDS:.0f} s") from None
+            raise DeliveryFailed(f"no response within {TIMEOUT_SECONDS:.0f} s") from None
         except FAILURES as error:
             raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
         if not 200 <= status < 300:
-            raise DeliveryFailed(f"it answered {status}")
+            raise DeliveryFailed(f"the webhook responded with status {status}")
 
     def close(self) -> None:
-        """After the last post."""
+        """Close the idle connections."""
         self._connections.close()
 
     async def _post(self, webhook: Webhook, message: bytes) -> int:

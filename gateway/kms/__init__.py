@@ -1,1 +1,1 @@
-"""Key services: what wraps the data keys of objects."""
+"""Key services, which encrypt and decrypt the data keys of objects."""

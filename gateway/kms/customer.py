@@ -1,7 +1,8 @@
-"""Data keys encrypted with a key that the client supplies (SSE-C). The key is not kept.
+"""Wraps data keys with a key that the client supplies (SSE-C). The client's key is never stored.
 
-The wrapped form is a salt and the AES-256-GCM ciphertext of the data key, under a key derived from the
-customer's and the salt. So one customer key may serve any number of objects.
+A wrapped key is a salt followed by the AES-256-GCM ciphertext of the data key. The wrapping key is
+derived from the client's key and the salt, so one client key can safely protect any number of
+objects.
 """
 
 import hmac
@@ -15,23 +16,23 @@ from placement.runtime.clock import Randomness
 
 _SALT_SIZE_BYTES: Final = 16
 _LABEL: Final = b"ostraka customer key v1\x00"
-_NONCE: Final = bytes(12)  # every wrapping key is used once
+_NONCE: Final = bytes(12)  # A fixed nonce is safe because each wrapping key is used once.
 
 
 def new_customer_data_key(customer_key: bytes, randomness: Randomness) -> DataKey:
-    """A random data key, wrapped under the customer's key."""
+    """Generate a random data key and wrap it with the customer's key."""
     key = randomness.token(DATA_KEY_SIZE_BYTES)
     salt = randomness.token(_SALT_SIZE_BYTES)
     return DataKey(key, salt + _wrapping(customer_key, salt).encrypt(_NONCE, key, _LABEL))
 
 
 def open_customer_data_key(customer_key: bytes, wrapped: bytes) -> bytes:
-    """The data key. Raises KeyUnusable for another customer key."""
+    """Decrypt a wrapped data key. Raise KeyUnusable if the customer's key is wrong."""
     salt, sealed = wrapped[:_SALT_SIZE_BYTES], wrapped[_SALT_SIZE_BYTES:]
     try:
         return _wrapping(customer_key, salt).decrypt(_NONCE, sealed, _LABEL)
     except (InvalidTag, ValueError) as error:
-        raise KeyUnusable("a data key does not open with the customer's key") from error
+        raise KeyUnusable("the data key cannot be decrypted with the customer's key") from error
 
 
 def _wrapping(customer_key: bytes, salt: bytes) -> AESGCM:

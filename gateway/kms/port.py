@@ -1,4 +1,4 @@
-"""The key service port: encrypts and decrypts the data keys of objects."""
+"""The interface of key services, which encrypt and decrypt the data keys of objects."""
 
 from typing import NamedTuple, Protocol
 
@@ -6,11 +6,11 @@ DATA_KEY_SIZE_BYTES = 32
 
 
 class KeyServiceError(Exception):
-    """Base of what key services refuse."""
+    """Base class of key service errors."""
 
 
 class KeyNotFound(KeyServiceError):
-    """No master key of that id."""
+    """No master key has the given id."""
 
     def __init__(self, key_id: str) -> None:
         super().__init__(f"Key '{key_id}' does not exist")
@@ -18,27 +18,29 @@ class KeyNotFound(KeyServiceError):
 
 
 class KeyExists(KeyServiceError):
-    """A master key of that id exists."""
+    """A master key with the given id already exists."""
 
 
 class KeyIdInvalid(KeyServiceError):
-    """Not the form of a master key's id."""
+    """The string is not a valid master key id."""
 
 
 class KeyUnusable(KeyServiceError):
-    """A wrapped data key does not open: another master key or context, or damage."""
+    """A wrapped data key cannot be decrypted: the master key or context is wrong, or it is
+    corrupt.
+    """
 
 
 class KeyServiceDenied(KeyServiceError):
-    """The service does not let this store use that master key."""
+    """The key service denies this store the use of the master key."""
 
 
 class KeyServiceUnavailable(KeyServiceError):
-    """The service cannot be reached or does not answer in time. Try again."""
+    """The key service is unreachable or timed out. The request can be retried."""
 
 
 class DataKey(NamedTuple):
-    """A fresh key of one object, and its wrapped form."""
+    """An object's data key, in plaintext and in wrapped (encrypted) form."""
 
     key: bytes
     wrapped: bytes
@@ -48,17 +50,20 @@ class DataKey(NamedTuple):
 
 
 class KeyService(Protocol):
-    """Wraps under named master keys. `context` is bound to what is wrapped: it opens with the same
-    one only. Raises `KeyNotFound`, `KeyUnusable`, `KeyServiceUnavailable`."""
+    """Wraps and unwraps data keys with named master keys.
+
+    A key can be unwrapped only with the `context` that it was wrapped with. Methods raise
+    `KeyNotFound`, `KeyUnusable`, `KeyServiceDenied` or `KeyServiceUnavailable`.
+    """
 
     async def new_data_key(self, key_id: str, context: bytes) -> DataKey:
-        """A random key of 32 bytes, wrapped under the newest version of the master key."""
+        """Generate a random 32-byte key and wrap it with the newest version of the master key."""
         ...
 
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
-        """The same for a data key that there is already: its wrapped form."""
+        """Wrap an existing data key with the newest version of the master key."""
         ...
 
     async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
-        """The data key; wrapped under any version of the master key that there was."""
+        """Decrypt a data key that was wrapped with any version of the master key."""
         ...

@@ -1,8 +1,8 @@
-"""The local key service: master keys in the metadata, encrypted with the cluster key.
+"""The built-in key service. Master keys are stored in the metadata, encrypted with the cluster key.
 
-A wrapped data key is the version of the master key (4 bytes, big-endian), a nonce and the AES-256-GCM
-ciphertext of the data key, bound to the master key's id and the context. Rotation adds a version; what
-older ones wrapped stays readable, so nothing has to be wrapped anew.
+A wrapped data key consists of the master key's version (4 bytes, big-endian), a nonce and the
+AES-256-GCM ciphertext, which is bound to the master key's id and the context. Rotation adds a
+version and keeps the old ones, so existing data keys need no rewrapping.
 """
 
 import contextlib
@@ -39,14 +39,14 @@ from placement.metastore.pages import all_under
 from placement.runtime.clock import Clock, Randomness
 
 STORE_KEY: Final = "ostraka/sse-s3"
-"""The master key of SSE-S3 and of encryption at rest; made when it is first needed."""
+"""The id of the master key for SSE-S3 and encryption at rest. The key is created on first use."""
 _VERSION_SIZE_BYTES: Final = 4
 _TRIES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class KeyInfo:
-    """A master key as operators see it."""
+    """The description of a master key for operators, without key material."""
 
     key_id: str
     versions: int
@@ -55,9 +55,10 @@ class KeyInfo:
 
 
 class KeyRing:
-    """Implements `gateway.kms.port.KeyService`. One a process; `start` and `close` in its loop.
+    """The built-in `KeyService`. Each process has one, and calls `start` and `close` on its event
+    loop.
 
-    Opened keys are cached until the metadata says that a key changed. What is absent is not cached.
+    Decrypted master keys are cached until a watch reports a change. Missing keys are not cached.
     """
 
     def __init__(
@@ -85,11 +86,11 @@ class KeyRing:
         )
 
     def start(self) -> None:
-        """Begin to watch for changes of keys."""
+        """Start watching for changes to master keys."""
         self._watcher.start()
 
     async def close(self) -> None:
-        """End the watch."""
+        """Stop watching for changes to master keys."""
         await self._watcher.close()
 
     def _forget_all(self) -> None:
@@ -100,15 +101,13 @@ class KeyRing:
         self._generation += 1
         self._opened.pop(key[len(keys.KMS_KEYS) :].decode(), None)
 
-    # For objects
+    # Data keys
 
     async def new_data_key(self, key_id: str, context: bytes) -> DataKey:
-        """See `KeyService`."""
         key = self._randomness.token(DATA_KEY_SIZE_BYTES)
         return DataKey(key, await self.wrap_data_key(key_id, key, context))
 
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
-        """See `KeyService`."""
         versions = self._opened.get(key_id)
         if versions is None:
             versions = await self._open(key_id)
@@ -121,7 +120,6 @@ class KeyRing:
         return len(versions).to_bytes(_VERSION_SIZE_BYTES, "big") + nonce + sealed
 
     async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
-        """See `KeyService`."""
         number = int.from_bytes(wrapped[:_VERSION_SIZE_BYTES], "big")
         versions = self._opened.get(key_id)
         if versions is None or number > len(versions):
@@ -135,7 +133,7 @@ class KeyRing:
         try:
             return versions[number - 1].decrypt(nonce, sealed, _bound(key_id, context))
         except (InvalidTag, ValueError) as error:
-            raise KeyUnusable(f"a data key does not open with key {key_id!r}") from error
+            raise KeyUnusable(f"the data key cannot be decrypted with key {key_id!r}") from error
 
     async def _open(self, key_id: str) -> tuple[AESGCM, ...]:
         generation = self._generation
@@ -147,31 +145,33 @@ class KeyRing:
             AESGCM(self._sealing_key.open(version.sealed, _place(record.key_id, number)))
             for number, version in enumerate(record.versions, 1)
         )
-        if generation == self._generation:  # else what was read may be outdated
+        if generation == self._generation:  # Otherwise the record may already be stale.
             self._opened[key_id] = opened
         return opened
 
     async def _make_store_key(self) -> tuple[AESGCM, ...]:
         for _ in range(_TRIES):
-            with contextlib.suppress(KeyExists):  # another gateway was first
+            with contextlib.suppress(KeyExists):  # Another gateway created it first.
                 await self._create(STORE_KEY)
             if opened := await self._open(STORE_KEY):
                 return opened
         raise KeyNotFound(STORE_KEY)
 
-    # For operators
+    # Administration
 
     async def create(self, key_id: str) -> KeyInfo:
-        """Make a master key. Raises KeyExists, KeyIdInvalid."""
+        """Create a master key. Raise KeyExists or KeyIdInvalid if the id is taken or invalid."""
         if MASTER_KEY_ID.fullmatch(key_id) is None or key_id.startswith("ostraka/"):
             raise KeyIdInvalid(
-                "a key's id has 1 to 128 letters, digits or /_.:@+=,- and begins with a letter or "
-                "digit; ostraka/ is reserved"
+                "a key id must consist of 1 to 128 letters, digits or /_.:@+=,- and begin with a "
+                "letter or digit; the prefix ostraka/ is reserved"
             )
         return await self._create(key_id)
 
     async def rotate(self, key_id: str) -> KeyInfo:
-        """Add a version, which new writes use from now on. Raises KeyNotFound."""
+        """Add a new version of a master key for future writes. Raise KeyNotFound if the key is
+        missing.
+        """
         place = keys.kms_key(key_id)
         for attempt in range(_TRIES):
             (found,) = await self._metastore.get_many([place])
@@ -183,10 +183,10 @@ class KeyRing:
             if await self._put(place, unchanged(place, found.mod_revision), rotated):
                 return _info(rotated)
             await self._transactions.pause(attempt, first_seconds=0.01)
-        raise KeyUnusable(f"key {key_id!r} keeps changing")
+        raise KeyUnusable(f"key {key_id!r} is being changed concurrently; try again")
 
     async def list(self) -> list[KeyInfo]:
-        """All master keys in order of id."""
+        """Return all master keys, sorted by id."""
         found = all_under(self._metastore, keys.KMS_KEYS, page_keys=1000)
         return [_info(decode(KmsKeyRecord, kv.value)) async for kv in found]
 
@@ -197,7 +197,7 @@ class KeyRing:
             key_id=key_id, created_ms=now_ms, versions=(self._new_version(key_id, 1),)
         )
         if not await self._put(place, absent(place), record):
-            raise KeyExists(f"a key {key_id!r} exists")
+            raise KeyExists(f"key {key_id!r} already exists")
         return _info(record)
 
     async def _put(self, place: bytes, compare: Compare, record: KmsKeyRecord) -> bool:
@@ -221,7 +221,7 @@ class KeyRing:
 
 
 def _place(key_id: str, version: int) -> bytes:
-    """What a sealed master key belongs to."""
+    """Return the associated data that binds an encrypted master key to its id and version."""
     return keys.kms_key(key_id) + b"\x00" + version.to_bytes(_VERSION_SIZE_BYTES, "big")
 
 

@@ -1,4 +1,4 @@
-"""Connection settings of HashiCorp Vault."""
+"""Connection settings for HashiCorp Vault."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -8,8 +8,11 @@ DEFAULT_KEY: Final = "aws-s3"
 
 @dataclass(frozen=True, slots=True)
 class VaultSettings:
-    """Where Vault is. The token is read from its file for each request, so that an agent may renew
-    it. `ca_file` "" means the system's authorities. `default_key` serves requests that name no key."""
+    """Connection settings for Vault's transit engine.
+
+    The token file is read for each request, so that an agent can renew it. An empty `ca_file`
+    selects the system's CAs. `default_key` is used for requests that name no key.
+    """
 
     url: str
     token_file: str

@@ -1,9 +1,9 @@
-"""Remembers which folder a node served each drive from, beyond the node's lease.
+"""Records which directory a node last served each drive from.
 
-A folder that held a drive and is empty now is most likely a mount that failed. A drive's record ends
-with its node's lease; what is kept here tells, whenever the node starts again, that the folder is not
-free for a new drive. It binds while the cluster map names the drive, until an operator says that the
-drive is gone.
+An empty directory that once held a drive most likely means a failed mount. Unlike a drive's
+registration, these records outlive the node's lease, so a restarted node knows not to create a new
+drive there. A record applies while the cluster map contains the drive, until an operator declares
+the drive lost.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -32,19 +32,21 @@ from placement.metastore.interface import (
 
 
 class Served(NamedTuple):
-    """A drive, and the slot that its identity file names."""
+    """The id and slot of a drive that a node served from a directory."""
 
     drive: DriveId
     slot: Slot
 
 
 def served_key(node: str, path: str) -> bytes:
-    """Key of what a node served from that folder. No node's name has a zero byte."""
+    """Return the metadata key for a node's directory. Node names cannot contain the NUL
+    separator.
+    """
     return SERVED + node.encode() + b"\x00" + path.encode(errors="surrogateescape")
 
 
 async def remember(metastore: Metastore, node: str, path: str, served: Served) -> None:
-    """The node serves this drive from there. Raises MetastoreUnavailable."""
+    """Record that the node serves a drive from `path`. Raise MetastoreUnavailable on failure."""
     key = served_key(node, path)
     value = encode(ServedRecord(drive=served.drive, slot=served.slot))
     (found,) = await metastore.get_many([key])
@@ -53,8 +55,9 @@ async def remember(metastore: Metastore, node: str, path: str, served: Served) -
 
 
 async def served_from(metastore: Metastore, node: str, path: str) -> Served | None:
-    """What the node served last from that folder; None: nothing, or it was given up. Raises
-    MetastoreUnavailable."""
+    """Return the drive that the node last served from `path`, or None if there was none or it was
+    released. Raise MetastoreUnavailable on failure.
+    """
     (found,) = await metastore.get_many([served_key(node, path)])
     return None if found is None else _served(found)
 
@@ -62,9 +65,11 @@ async def served_from(metastore: Metastore, node: str, path: str) -> Served | No
 async def bound(
     metastore: Metastore, now: ClusterMap | None, node: str, paths: Sequence[str]
 ) -> Mapping[str, Served]:
-    """The drives that these folders held when the node served them last, as far as the map names
-    them still and nobody serves them elsewhere: what was carried away has left its folder free.
-    Raises MetastoreUnavailable, and MembershipRefused for records of another version."""
+    """Return the drive that each of the node's directories is expected to contain.
+
+    That is the drive last served from it, unless the drive has left the map or is now served from
+    somewhere else. Raise MetastoreUnavailable, or MembershipRefused for an unreadable record.
+    """
     known = frozenset(drive.drive_id for drive in now.drives) if now else frozenset()
     found = await metastore.get_many([served_key(node, path) for path in paths])
     held = {path: _served(kv) for path, kv in zip(paths, found, strict=True) if kv is not None}
@@ -73,7 +78,8 @@ async def bound(
     return {
         path: served
         for (path, served), kv in zip(held.items(), records, strict=True)
-        # One of our own name: from the run before, whose lease has not ended yet.
+        # A registration at the same location is from this node's previous run, whose lease has not
+        # expired yet.
         if kv is None or _is_at(decode(DriveRecord, kv.value), node, path)
     }
 
@@ -88,8 +94,9 @@ def _is_at(record: DriveRecord, node: str, path: str) -> bool:
 
 
 async def release(metastore: Metastore, drives: Collection[DriveId]) -> int:
-    """These drives are gone for good: wherever they were served, a new drive may come. How many
-    folders that were. Raises MetastoreUnavailable."""
+    """Free the directories of permanently lost drives for new drives, and return how many were
+    freed. Raise MetastoreUnavailable on failure.
+    """
     count = 0
     page = await metastore.range(Range(SERVED, prefix_end(SERVED)))
     for kv in page.kvs:

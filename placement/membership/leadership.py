@@ -1,7 +1,8 @@
-"""Leader election: a key under a process's lease names the leader of a duty.
+"""Leader election for background jobs. A key attached to a process's lease names a job's leader.
 
-A lease is trusted for less than its length, counted on our own monotonic clock from before it was
-renewed: so nobody else can lead while we believe that we do, unless the clocks' rates differ wildly.
+A process trusts its lease for less than the lease's lifetime, measured on its own monotonic clock
+from before the renewal was sent. Two processes therefore cannot both believe that they lead, unless
+their clocks run at very different rates.
 """
 
 import asyncio
@@ -20,12 +21,12 @@ _log = logging.getLogger("ostraka.leadership")
 
 
 def leader_key(duty: str) -> bytes:
-    """The key that says who leads it."""
+    """Return the metadata key that names the leader of a background job."""
     return LEADERS + duty.encode()
 
 
 class Leadership:
-    """The duties that this process leads."""
+    """Acquires and holds the leadership of background jobs for this process."""
 
     def __init__(
         self, metastore: Metastore, name: str, clock: Clock, *, lease_seconds: int = LEASE_SECONDS
@@ -42,11 +43,11 @@ class Leadership:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to keep the lease alive."""
+        """Start renewing the lease in the background."""
         self._task = supervised(self._keep_alive, self._clock, "renewing the leadership")
 
     async def close(self) -> None:
-        """Step down: another may lead at once."""
+        """Give up all leadership, so that another process can take over immediately."""
         if self._task is not None:
             await end(self._task)
         self._held.clear()
@@ -56,12 +57,15 @@ class Leadership:
 
     @property
     def held(self) -> frozenset[str]:
-        """Duties led now."""
+        """The names of the jobs that this process currently leads."""
         return frozenset(self._held) if self._trusted else frozenset()
 
     def term(self, duty: str) -> int:
-        """Names the unbroken time for which this process has led the duty: the mod_revision of its
-        `leader_key`. `NO_TERM` while it does not lead. Between two terms others may have led."""
+        """Return an id for this process's current uninterrupted leadership of a job, or `NO_TERM`.
+
+        The id is the mod_revision of the job's `leader_key`. If it changes, another process may
+        have led in between.
+        """
         return self._held.get(duty, NO_TERM) if self._trusted else NO_TERM
 
     @property
@@ -69,10 +73,12 @@ class Leadership:
         return self._clock.monotonic() < self._trusted_until
 
     async def leads(self, duty: str) -> bool:
-        """Whether this process leads the duty, trying to. Raises MetastoreUnavailable."""
+        """Try to become the leader of a job, and return whether this process leads it. Raise
+        MetastoreUnavailable on failure.
+        """
         if not self._trusted:
-            # One at a time: a lease that another call granted meanwhile must not be lost, for what
-            # is held under it would end with it.
+            # Renew under a lock. Overwriting a lease that a concurrent call was just granted would
+            # let the keys attached to it expire.
             async with self._renewing:
                 if not self._trusted:
                     self._held.clear()
@@ -84,10 +90,12 @@ class Leadership:
         try:
             mine = Put(key, self._name.encode(), lease)
             await self._metastore.txn(Txn((absent(key),), (mine,)))
-            # Whatever was answered: it may be ours since before, when an answer was lost.
+            # Read the key whatever the result: an earlier attempt whose response was lost may have
+            # succeeded.
             (found,) = await self._metastore.get_many([key])
             if found is not None and not found.lease:
-                # Keepers of 0.1.0 could leave a key that never ends, and under which nobody leads.
+                # Release 0.1.0 could leave a key without a lease, which would block the job
+                # forever.
                 await self._metastore.txn(Txn((unchanged(key, found.mod_revision),), (mine,)))
                 (found,) = await self._metastore.get_many([key])
         except LeaseNotFound:
@@ -96,14 +104,15 @@ class Leadership:
         if found is None or found.lease != lease:
             return False
         if lease != self._lease:
-            return False  # it ended meanwhile, and what was put under it ends, too
+            return False  # The lease expired meanwhile, and the key expires with it.
         self._held[duty] = found.mod_revision
         _log.info("%s leads %s", self._name, duty)
         return True
 
     async def publish(self, duty: str, value: bytes) -> None:
-        """What operators may see of the duty's work, for as long as we live. Raises
-        MetastoreUnavailable."""
+        """Publish a job's progress for operators, under this process's lease. Raise
+        MetastoreUnavailable on failure.
+        """
         if not self._trusted or self._published.get(duty) == (self._lease, value):
             return
         with contextlib.suppress(LeaseNotFound):
@@ -124,7 +133,8 @@ class Leadership:
             try:
                 await self._metastore.lease_keep_alive(self._lease)
             except LeaseNotFound:
-                # While the next one is granted nothing may be taken: without a lease it would be for ever.
+                # Acquire nothing until the next lease is granted: a key without a lease would never
+                # expire.
                 self._lease, self._trusted_until = 0, 0.0
                 self._held.clear()
         if not self._lease:

@@ -35,19 +35,19 @@ _KEY_CHECK = b"ostraka cluster key check"
 
 
 class MembershipRefused(PlacementError):
-    """A process may not be a member; the message is one sentence for the operator."""
+    """A process cannot join the cluster. The message is for the operator."""
 
 
 class WrongClusterKey(MembershipRefused):
-    """It has another one."""
+    """The process's cluster key differs from the cluster's."""
 
 
 class _Stored(msgspec.Struct, frozen=True, array_like=True, kw_only=True, gc=False):
-    """Fields are only appended, with defaults."""
+    """Base class of membership records. New fields must be appended and have defaults."""
 
 
 class ClusterRecord(_Stored, frozen=True, kw_only=True):
-    """The cluster itself. `key_check` tells whether a process has the right key, and nothing else."""
+    """The cluster's identity. `key_check` verifies a cluster key without revealing it."""
 
     cluster_id: bytes
     incarnation: int
@@ -55,20 +55,22 @@ class ClusterRecord(_Stored, frozen=True, kw_only=True):
 
 
 class MachineRecord(_Stored, frozen=True, kw_only=True):
-    """A machine that `ostraka up` runs. `name` is the `host` of its node."""
+    """A machine managed by `ostraka up`. `name` equals the `host` of its node."""
 
     name: str
     address: str
     drives: int
     etcd_peer_url: str
-    """Where its member of etcd is reached by the others, if it has one."""
+    """The peer URL of the machine's etcd member, if it runs one."""
     leaving: bool = False
     region: str = ""
-    """That its gateway answers for; empty: not known."""
+    """The S3 region of the machine's gateway, or empty if unknown."""
 
 
 class NodeRecord(_Stored, frozen=True, kw_only=True):
-    """A node process. `run` differs from start to start; `zone` and `host` are failure domains."""
+    """A running node process. `run` is unique to each start. `zone` and `host` are failure
+    domains.
+    """
 
     name: str
     address: str
@@ -78,18 +80,24 @@ class NodeRecord(_Stored, frozen=True, kw_only=True):
     started_ms: int
     tls: bool = False
     boot_id: str = ""
-    """The kernel's: who has the same one may look for the drives' files."""
+    """The kernel's boot id. A process with the same boot id can try to open the node's drive files
+    directly.
+    """
 
 
 class ServedRecord(_Stored, frozen=True, kw_only=True):
-    """The drive that a node served last from a folder, and the slot that its identity names."""
+    """The drive that a node last served from a directory, and the slot in the drive's identity
+    file.
+    """
 
     drive: bytes
     slot: int
 
 
 class DriveRecord(_Stored, frozen=True, kw_only=True):
-    """A drive that a node serves. `condition` as in the node's report."""
+    """A drive that a node currently serves. `condition` is the value from the node's drive
+    report.
+    """
 
     drive: bytes
     node: str
@@ -100,7 +108,7 @@ class DriveRecord(_Stored, frozen=True, kw_only=True):
     condition: str
     capacity_bytes: int
     free_bytes: int = 0
-    """When it was last written down; the node's reports are exact."""
+    """Free space when the record was last written. The node's reports have the current value."""
     holds_shards: bool = False
 
 
@@ -109,12 +117,14 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(record: _Stored) -> bytes:
-    """Version byte, then MessagePack."""
+    """Serialize a record as a version byte followed by MessagePack."""
     return bytes([VERSION]) + _encoder.encode(record)
 
 
 def decode(kind: type[R], value: bytes) -> R:
-    """Raises MembershipRefused for bytes that this version does not read."""
+    """Parse a membership record. Raise MembershipRefused if it is malformed or has an unknown
+    version.
+    """
     if not value or value[0] != VERSION:
         raise MembershipRefused("a membership record was written by another version of Ostraka")
     try:
@@ -124,53 +134,61 @@ def decode(kind: type[R], value: bytes) -> R:
 
 
 def node_key(name: str) -> bytes:
-    """Key of a node's record."""
+    """Return the metadata key of a node's record."""
     return NODES + name.encode()
 
 
 def drive_key(drive: DriveId | bytes) -> bytes:
-    """Key of a drive's record."""
+    """Return the metadata key of a drive's record."""
     return DRIVES + drive
 
 
 class OtherCluster(MetastoreUnavailable):
-    """The metadata store holds another cluster. Wait for ours, or check which etcd was named."""
+    """The metadata store belongs to a different cluster. Wait for the right store, or check the
+    etcd endpoints.
+    """
 
 
 async def join_cluster(
     metastore: Metastore, cluster_key: bytes, randomness: Randomness, *, cluster_id: bytes = b""
 ) -> ClusterRecord:
-    """The cluster's record, made by whichever process comes first, under `cluster_id` if given.
+    """Return the cluster's record, creating it (with `cluster_id`, if given) if it does not exist.
 
-    Raises MembershipRefused when our key is not the cluster's, MetastoreUnavailable.
+    Raise WrongClusterKey if `cluster_key` does not match the record, or MetastoreUnavailable.
     """
     for _ in range(4):
         (found,) = await metastore.get_many([CLUSTER])
         if found is not None:
             record = decode(ClusterRecord, found.value)
             if not has_key(record, cluster_key):
-                raise WrongClusterKey("the cluster key is not the one of this cluster")
+                raise WrongClusterKey("the cluster key does not match this cluster's key")
             return record
         first = cluster_record(cluster_id or randomness.token(16), 1, cluster_key)
         await metastore.txn(Txn((absent(CLUSTER),), (Put(CLUSTER, encode(first)),)))
-    raise MembershipRefused("the cluster's record comes and goes")
+    raise MembershipRefused("the cluster's record keeps disappearing from the metadata store")
 
 
 async def demand_cluster(metastore: Metastore, cluster_id: bytes) -> Compare:
-    """What a transaction compares that is meant for this cluster alone. Raises MetastoreUnavailable where
-    another one is, or none: a second etcd may have taken the place of the first."""
+    """Return a comparison that restricts a transaction to the given cluster.
+
+    Raise MetastoreUnavailable if the store holds a different cluster or none, which happens when
+    etcd has been replaced.
+    """
     (found,) = await metastore.get_many([CLUSTER])
     if found is None:
         raise MetastoreUnavailable(
-            "the metadata store holds no cluster: that of our drives is lost"
+            "the metadata store holds no cluster: the metadata for this node's drives is lost"
         )
     if decode(ClusterRecord, found.value).cluster_id != cluster_id:
-        raise OtherCluster("the metadata store holds another cluster than that of our drives")
+        raise OtherCluster(
+            "the metadata store holds a different cluster from the one that this node's drives "
+            "belong to"
+        )
     return unchanged(CLUSTER, found.mod_revision)
 
 
 def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> ClusterRecord:
-    """The record of a cluster with that key."""
+    """Build a cluster record that can verify `cluster_key`."""
     return ClusterRecord(
         cluster_id=cluster_id,
         incarnation=incarnation,
@@ -179,7 +197,7 @@ def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> C
 
 
 def has_key(record: ClusterRecord, cluster_key: bytes) -> bool:
-    """Whether this is the key of that cluster."""
+    """Return whether `cluster_key` is the key of the cluster in `record`."""
     return hmac.compare_digest(record.key_check, _check_of(cluster_key, record.cluster_id))
 
 

@@ -35,7 +35,11 @@ _log = logging.getLogger("ostraka.membership")
 
 
 class Registrar:
-    """Registers one node. `failed` is set when that ended, mostly as another process took its name."""
+    """Keeps a node and its drives registered in the metadata store.
+
+    The `failed` future gets an exception if registration stops, usually because another process
+    took the node's name.
+    """
 
     def __init__(
         self,
@@ -46,7 +50,7 @@ class Registrar:
         lease_seconds: int = LEASE_SECONDS,
         cluster_id: bytes = b"",
     ) -> None:
-        """`cluster_id`: it registers in that cluster alone; b"": wherever it is."""
+        """If `cluster_id` is not empty, register only in that cluster."""
         self._metastore = metastore
         self._node = node
         self._clock = clock
@@ -57,7 +61,7 @@ class Registrar:
         self._node_written = False
         self._wanted: dict[DriveId, DriveRecord] = {}
         self._told: set[DriveId] = set()
-        """Of whom a record may stand there under our lease."""
+        """The drives that may have a record under this node's lease."""
         self._refused: set[DriveId] = set()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -65,27 +69,31 @@ class Registrar:
 
     @property
     def refused(self) -> frozenset[DriveId]:
-        """Drives that another live node serves too: a copied identity. They are not registered."""
+        """The drives that are not registered because another running node serves a drive with the
+        same id.
+        """
         return frozenset(self._refused)
 
     async def start(self, drives: Sequence[DriveRecord]) -> None:
-        """Register and go on doing so. Raises MembershipRefused, MetastoreUnavailable."""
+        """Register the node and keep renewing the registration in the background. Raise
+        MembershipRefused or MetastoreUnavailable if the first attempt fails.
+        """
         self.update(drives)
-        while self._changed.is_set():  # by what one round could not write
+        while self._changed.is_set():  # set again if a round could not write everything
             self._changed.clear()
             await self._round()
         self._task = asyncio.create_task(self._run(), name="membership")
         self._task.add_done_callback(self._ended)
 
     def update(self, drives: Sequence[DriveRecord]) -> None:
-        """What the drives are like now."""
+        """Set the drive records to publish."""
         wanted = {DriveId(record.drive): record for record in drives}
         if wanted != self._wanted:
             self._wanted = wanted
             self._changed.set()
 
     async def close(self) -> None:
-        """Leave: the records go at once."""
+        """Stop renewing and revoke the lease, which deletes the records immediately."""
         if self._task is not None:
             await end(self._task)
         if self._lease:
@@ -94,7 +102,9 @@ class Registrar:
         self.failed.cancel()
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
-        """A fault of ours: a node that nobody sees any more had better start again."""
+        """Report an unexpected error through `failed`, so that the node restarts instead of running
+        unregistered.
+        """
         error = None if task.cancelled() else task.exception()
         if error is not None and not self.failed.done():
             self.failed.set_exception(error)
@@ -110,10 +120,10 @@ class Registrar:
                 await self._round()
                 if troubled:
                     troubled = False
-                    _log.warning("the registration is renewed again")
+                    _log.warning("the node's registration is being renewed again")
             except MetastoreUnavailable as error:
-                if not troubled:  # once, however long it lasts
-                    _log.warning("the registration cannot be renewed (trying on): %s", error)
+                if not troubled:  # Log once per outage.
+                    _log.warning("cannot renew the node's registration (retrying): %s", error)
                 troubled = True
                 await self._clock.sleep(0.5)
                 self._changed.set()
@@ -122,14 +132,14 @@ class Registrar:
                 return
 
     async def _round(self) -> None:
-        """Renew the lease, or take a new one, and write what is not written."""
+        """Renew or replace the lease, then write any missing or outdated records."""
         if self._cluster_id:
             self._cluster = (await demand_cluster(self._metastore, self._cluster_id),)
         if self._lease:
             try:
                 await self._metastore.lease_keep_alive(self._lease)
             except LeaseNotFound:
-                _log.warning("the node's lease has ended: registering again")
+                _log.warning("the node's lease has expired; registering again")
                 self._lease = 0
         if not self._lease:
             self._lease = await self._metastore.lease_grant(self._lease_seconds)
@@ -152,14 +162,15 @@ class Registrar:
         cluster = self._cluster
         if not await self._put(key, encode(self._node), found) and self._cluster_id:
             self._cluster = (await demand_cluster(self._metastore, self._cluster_id),)
-            if self._cluster != cluster:  # it was not our record that had changed
+            if self._cluster != cluster:  # The cluster's record changed, not the node's.
                 self._changed.set()
                 return
         self._node_written = True
 
     async def _write_drives(self) -> None:
-        """Make the records what they should be. What stands there is read each time: an answer may
-        have been lost, and whatever took a record away, the drive is to be seen again."""
+        """Bring the stored drive records up to date. They are read every time, because a response
+        may have been lost or a record deleted.
+        """
         wanted = self._wanted
         self._refused &= set(wanted)
         drives = sorted(self._told | set(wanted))
@@ -179,7 +190,7 @@ class Registrar:
         if found is not None and (other := decode(DriveRecord, found.value)).node != record.node:
             if drive not in self._refused:
                 _log.error(
-                    "drive %s (%s) is served by node %s already, as %s: two drives have one identity",
+                    "drive %s (%s) is already served by node %s as %s: two drives have the same id",
                     drive.hex(),
                     record.path,
                     other.node,

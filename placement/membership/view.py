@@ -23,7 +23,9 @@ _log = logging.getLogger("ostraka.membership")
 
 
 class LiveView:
-    """What is registered now. `changed` callbacks run after every change, on the loop."""
+    """The currently registered nodes and drives. The `changed` callbacks run on the event loop
+    after every change.
+    """
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self.nodes: dict[str, NodeRecord] = {}
@@ -34,17 +36,19 @@ class LiveView:
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Read everything, then follow. Raises MetastoreUnavailable."""
+        """Load all records, then watch for changes. Raise MetastoreUnavailable if loading fails."""
         await self.load()
-        self._task = supervised(self._follow, self._clock, "following the membership")
+        self._task = supervised(self._follow, self._clock, "watching the membership")
 
     async def close(self) -> None:
-        """Stop following."""
+        """Stop watching for changes."""
         if self._task is not None:
             await end(self._task)
 
     async def load(self) -> int:
-        """Read all records at one instant; its revision. Raises MetastoreUnavailable."""
+        """Load all records from one snapshot and return its revision. Raise MetastoreUnavailable on
+        failure.
+        """
         nodes, drives = await self._metastore.read(
             [Range(NODES, prefix_end(NODES)), Range(DRIVES, prefix_end(DRIVES))]
         )
@@ -63,7 +67,7 @@ class LiveView:
                 drive = decode(DriveRecord, kv.value)
                 self.drives[DriveId(drive.drive)] = drive
         except MembershipRefused as error:
-            _log.warning("%r is left out: %s", kv.key, error)
+            _log.warning("ignoring membership record %r: %s", kv.key, error)
 
     def _apply(self, event: Event) -> bool:
         key = event.kv.key
@@ -85,7 +89,7 @@ class LiveView:
         while True:
             try:
                 revision = await self.load()
-                # One range holds both families, and some keys between that are passed over.
+                # One range covers both prefixes. Other keys between them are ignored.
                 watch = self._metastore.watch(
                     DRIVES, prefix_end(NODES), start_revision=revision + 1
                 )
@@ -94,5 +98,5 @@ class LiveView:
                     if any(applied):
                         self._tell()
             except (MetastoreUnavailable, Compacted) as error:
-                _log.info("the watch of membership ended: %s", error)
+                _log.info("the membership watch ended: %s", error)
             await self._clock.sleep(RETRY_SECONDS)

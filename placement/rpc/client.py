@@ -28,28 +28,28 @@ from placement.runtime.clock import Randomness, SystemRandomness
 _log = logging.getLogger("ostraka.rpc")
 
 CALLS_MAX = 16384
-"""Calls that may be open on one connection."""
+"""Maximum number of pending calls per connection."""
 STREAM_ELEMENTS_MAX = 4096
 STREAM_SIZE_BYTES_MAX = 64 << 20
 _SWEEP_SECONDS = 0.05
 _BACKOFF_SECONDS_MIN = 0.02
 _BACKOFF_SECONDS_MAX = 2.0
 DIAL_SECONDS = 5.0
-"""From the first packet to both hellos."""
+"""Time limit for connecting and completing the handshake."""
 PING_SECONDS = 1.0
 SILENCE_SECONDS_MAX = 6.0
-"""A TCP peer that sends nothing for so long, though it was asked, is gone or stands still."""
+"""A TCP peer that ignores pings for this long is considered dead or hung."""
 
 
 class Reply(msgspec.Struct, frozen=True, gc=False):
-    """An answer, or one element of a stream."""
+    """The response to a call, or one element of a stream."""
 
     header: memoryview
     payload: memoryview
 
 
 class _Stream:
-    """Elements received and not yet taken."""
+    """Buffers the elements of a stream until the consumer takes them."""
 
     __slots__ = ("elements", "ended", "error", "size_bytes", "waiter")
 
@@ -61,7 +61,7 @@ class _Stream:
         self.waiter: asyncio.Future[None] | None = None
 
     def add(self, reply: Reply) -> bool:
-        """False when the consumer is too far behind."""
+        """Buffer an element. Return False if the consumer has fallen too far behind."""
         size = len(reply.header) + len(reply.payload)
         if (
             len(self.elements) >= STREAM_ELEMENTS_MAX
@@ -84,16 +84,16 @@ class _Stream:
 
 
 class RpcClient:
-    """One multiplexed connection to a peer; reconnects with back-off.
+    """One multiplexed RPC connection to a peer, which reconnects with backoff.
 
-    While it is down, calls fail with `NotSent`; calls that were open when it broke, or whose time is
-    up, fail with `AnswerLost`. Both are `PeerUnavailable`.
+    While the connection is down, calls fail with `NotSent`. Calls that time out or are pending when
+    it breaks fail with `AnswerLost`. Both are subclasses of `PeerUnavailable`.
     """
 
     def __init__(
         self, target: str | TcpEndpoint, *, name: str, randomness: Randomness | None = None
     ) -> None:
-        """Use `connect` or `dial`. `target`: the path of a Unix socket, or a TCP endpoint."""
+        """Use `connect` or `dial` instead. `target` is a Unix socket path or a TCP endpoint."""
         self.name = name
         self.on_connect: list[Callable[[], None]] = []
         self.on_disconnect: list[Callable[[], None]] = []
@@ -116,7 +116,7 @@ class RpcClient:
     def dial(
         cls, target: str | TcpEndpoint, *, name: str, randomness: Randomness | None = None
     ) -> "RpcClient":
-        """A client that connects as soon as the peer can be reached. Until then calls fail."""
+        """Return a client that connects in the background. Calls fail until it is connected."""
         client = cls(target, name=name, randomness=randomness)
         client._reconnecting = client._loop.create_task(client._dial_until_open())
         return client
@@ -130,7 +130,9 @@ class RpcClient:
         timeout_seconds: float = 5,
         randomness: Randomness | None = None,
     ) -> "RpcClient":
-        """Connect, waiting for the peer to appear. Raises PeerUnavailable."""
+        """Return a connected client, retrying until the timeout. Raise PeerUnavailable on
+        failure.
+        """
         client = cls(target, name=name, randomness=randomness)
         try:
             async with asyncio.timeout(timeout_seconds):
@@ -139,7 +141,7 @@ class RpcClient:
             await client.close()
             why = f": {client._last_failure}" if client._last_failure else ""
             raise PeerUnavailable(
-                f"no answer on {target} within {timeout_seconds} s{why}"
+                f"no response from {target} within {timeout_seconds} s{why}"
             ) from None
         return client
 
@@ -158,11 +160,12 @@ class RpcClient:
         background: bool = False,
         is_duty: bool = False,
     ) -> "asyncio.Future[Reply]":
-        """Send one request. The future's errors: RemoteError, NotSent, AnswerLost. `is_duty`: it is for no
-        client, but begins at once, unlike `background` ones.
+        """Send a request and return a future for its reply.
 
-        The buffers must not change before the answer. Cancelling the future tells the peer.
-        Raises ValueError for a request beyond the frame limit.
+        The future fails with RemoteError, NotSent or AnswerLost, and cancelling it notifies the
+        peer. The buffers must not change until it completes. A `background` request may be queued
+        behind client requests. An `is_duty` request starts at once but does not count as client
+        traffic. Raise ValueError if the request exceeds the frame size limit.
         """
         future: asyncio.Future[Reply] = self._loop.create_future()
         protocol = self._protocol
@@ -184,10 +187,10 @@ class RpcClient:
     async def stream(
         self, verb: int, header: Buffer, payload: Sequence[Buffer] = ()
     ) -> AsyncGenerator[Reply, None]:
-        """What the peer pushes, until it ends. Closing the iterator cancels it at the peer.
+        """Send a request and yield the peer's stream of replies. Closing the iterator cancels it.
 
-        Raises RemoteError, NotSent, and AnswerLost when the connection breaks or the consumer falls
-        too far behind.
+        Raise RemoteError, NotSent, or AnswerLost if the connection breaks or the consumer falls too
+        far behind.
         """
         protocol = self._protocol
         if protocol is None:
@@ -213,7 +216,7 @@ class RpcClient:
                 self._send_cancel(request_id)
 
     async def close(self) -> None:
-        """Close the connection; what is open fails with AnswerLost."""
+        """Close the connection. Pending calls fail with AnswerLost."""
         self._closed = True
         if self._reconnecting is not None:
             self._reconnecting.cancel()
@@ -231,7 +234,7 @@ class RpcClient:
     # --- connecting ---
 
     async def _dial(self) -> None:
-        """Connect and exchange hellos. Raises OSError, ProtocolError."""
+        """Connect and perform the handshake. Raise OSError or ProtocolError on failure."""
         self._opening = opening = self._loop.create_future()
         protocols: list[FramedProtocol] = []
 
@@ -259,7 +262,7 @@ class RpcClient:
                 await self._loop.create_unix_connection(build, target)
             await opening
         except BaseException:
-            # The future may hold a failure that nobody will ask for.
+            # Retrieve any exception so that asyncio does not log it as unhandled.
             if opening.done() and not opening.cancelled():
                 opening.exception()
             opening.cancel()
@@ -281,7 +284,7 @@ class RpcClient:
             delay = min(delay * 2, _BACKOFF_SECONDS_MAX)
 
     def _failed_to_dial(self, error: Exception) -> None:
-        """A peer that may not or cannot speak to us is worth a line, once; an absent one is not."""
+        """Log a failed attempt to connect. Only a new protocol error is logged as a warning."""
         words = str(error) or type(error).__name__
         if isinstance(error, ProtocolError) and words != self._last_failure:
             _log.warning("cannot connect to %s: %s", self._target, words)
@@ -308,7 +311,9 @@ class RpcClient:
         self, protocol: FramedProtocol, opening: "asyncio.Future[None]", error: Exception | None
     ) -> None:
         if not opening.done():
-            opening.set_exception(error or ConnectionResetError("closed before its hello"))
+            opening.set_exception(
+                error or ConnectionResetError("the peer closed the connection during the handshake")
+            )
         if self._protocol is not protocol:
             return
         self._protocol = None
@@ -322,13 +327,13 @@ class RpcClient:
             self._reconnecting = self._loop.create_task(self._dial_until_open())
 
     def _ping(self, protocol: FramedProtocol) -> None:
-        """Ask for a sign of life; without one for long enough, cut the connection."""
+        """Send a ping, or abort the connection if the peer has been silent for too long."""
         if protocol.heard:
             protocol.heard, self._silent_seconds = False, 0.0
         else:
             self._silent_seconds += PING_SECONDS
         if self._silent_seconds > SILENCE_SECONDS_MAX:
-            protocol.abort(PeerUnavailable(f"silent for {self._silent_seconds:.0f} s"))
+            protocol.abort(PeerUnavailable(f"the peer was silent for {self._silent_seconds:.0f} s"))
             return
         protocol.send(Kind.PING, 0, 0, 0, 0, b"", ())
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping, protocol)
@@ -353,7 +358,7 @@ class RpcClient:
     def _answer_lost(self, error: Exception | None) -> AnswerLost:
         return AnswerLost(f"{self._target}: connection lost ({error or 'closed by the peer'})")
 
-    # --- answers ---
+    # --- responses ---
 
     def _receive(
         self,
@@ -385,14 +390,14 @@ class RpcClient:
             elif (stream := self._streams.get(request_id)) is not None:
                 stream.finish(error)
         else:
-            raise ProtocolError(f"the peer sent a frame of kind {kind}")
+            raise ProtocolError(f"the peer sent a frame of unexpected kind {kind}")
 
     def _send_cancel(self, request_id: int) -> None:
         if self._protocol is not None:
             self._protocol.send(Kind.CANCEL, request_id, 0, 0, 0, b"", ())
 
     def _sweep(self) -> None:
-        """Give up calls whose time is up or that their caller cancelled."""
+        """Drop calls that timed out or were cancelled, and tell the peer to cancel them."""
         now = self._loop.time()
         over = [
             (request_id, future)
@@ -402,7 +407,7 @@ class RpcClient:
         for request_id, future in over:
             del self._calls[request_id]
             if not future.done():
-                future.set_exception(AnswerLate(f"{self._target}: no answer in time"))
+                future.set_exception(AnswerLate(f"{self._target}: the request timed out"))
             self._send_cancel(request_id)
         self._sweeping = bool(self._calls)
         if self._sweeping:

@@ -1,6 +1,6 @@
-"""Splits received bytes into frames and joins sent frames into writes.
+"""Splits received bytes into RPC frames and coalesces outgoing frames into writes.
 
-Not for what frames mean: `client` and `server` give it their callbacks.
+The `client` and `server` modules interpret the frames through callbacks.
 """
 
 import asyncio
@@ -23,10 +23,12 @@ from placement.rpc.sockets import watch_peer
 
 _RECEIVE_SIZE_BYTES = 64 << 10
 _DIRECT_SIZE_BYTES_MIN = 16 << 10
-"""A frame of this size that is not complete yet is received into memory of its own, uncopied."""
+"""An incomplete frame of at least this size is received directly into its own buffer, to avoid a
+copy.
+"""
 _JOIN_SIZE_BYTES_MAX = 256 << 10
 _OUTGOING_SIZE_BYTES_MAX = 64 << 20
-"""Bytes that may wait for a peer that does not read."""
+"""Maximum number of bytes queued for a peer that is not reading."""
 _TRANSPORT_HIGH_WATER_BYTES = 1 << 20
 HANDSHAKE_SECONDS = 10.0
 
@@ -34,13 +36,15 @@ _unpack = FRAME_HEADER.unpack_from
 _pack = FRAME_HEADER.pack
 
 FrameReceiver = Callable[[int, int, int, int, int, memoryview, memoryview], None]
-"""Called with kind, request id, verb, flags, deadline in ms, header, payload."""
+"""A callback that takes a frame's kind, request id, verb, flags, deadline in ms, header and
+payload.
+"""
 
 
 class FramedProtocol(asyncio.BufferedProtocol):
-    """Both directions of one connection. Sent frames leave in one write a loop turn.
+    """Sends and receives the frames of one connection, with one write per event loop iteration.
 
-    Header and payload handed out are views of memory that belongs to that frame alone.
+    The header and payload passed to the receiver are views of a buffer that no other frame shares.
     """
 
     def __init__(
@@ -53,8 +57,9 @@ class FramedProtocol(asyncio.BufferedProtocol):
         congested: Callable[[bool], None] | None = None,
         admit: Callable[[], bool] | None = None,
     ) -> None:
-        """`admit`: whether a connection that now stands is wanted at all. One whose TLS fails never does, and
-        nothing is called for it."""
+        """`admit` decides whether to keep a new connection. No callback runs for a connection whose
+        TLS handshake fails.
+        """
         self._handshake = handshake
         self._receive = receive
         self._opened = opened
@@ -68,7 +73,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._frame_size_bytes_max = HANDSHAKE_FRAME_SIZE_BYTES_MAX
         self._patience: asyncio.TimerHandle | None = None
         self.heard = False
-        """Set whenever bytes arrive; whoever watches the peer's health clears it."""
+        """Set whenever bytes arrive. The liveness check clears it."""
         self._buffer = bytearray(_RECEIVE_SIZE_BYTES)
         self._view = memoryview(self._buffer)
         self._filled = 0
@@ -87,10 +92,10 @@ class FramedProtocol(asyncio.BufferedProtocol):
         address = self._transport.get_extra_info("peername") if self._transport else None
         return str(address[0]) if isinstance(address, tuple) else ""
 
-    # --- the transport's side ---
+    # --- called by the transport ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Introduce ourselves."""
+        """Start the handshake by sending the hello frame."""
         # uvloop's transports do not derive from asyncio's classes.
         self._transport = stream = cast("asyncio.Transport", transport)
         if self._admit is not None and not self._admit():
@@ -102,7 +107,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self.send(Kind.HELLO, 0, 0, 0, 0, header, (payload,))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell the owner, with the reason if it was ours."""
+        """Notify the owner, preferring the error for which this side closed the connection."""
         self._transport = None
         self._outgoing.clear()
         self._outgoing_later.clear()
@@ -111,26 +116,24 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._lost(self._error or exc)
 
     def pause_writing(self) -> None:
-        """The peer does not keep up."""
         self._writable = False
         if self._congested is not None:
             self._congested(True)
 
     def resume_writing(self) -> None:
-        """The peer caught up."""
         self._writable = True
         self.flush()
         if self._writable and self._congested is not None:
             self._congested(False)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the next bytes go: a large frame's own memory, or the shared buffer."""
+        """Return the buffer for the next bytes: a large frame's own buffer, or the shared one."""
         if self._large is not None:
             return self._large[self._large_filled :]
         return self._view[self._filled :]
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Hand out every frame that is complete."""
+        """Deliver every complete frame."""
         self.heard = True
         try:
             if self._large is None:
@@ -145,15 +148,15 @@ class FramedProtocol(asyncio.BufferedProtocol):
             if self._greeted:
                 self.abort(error)
             else:
-                # What we said first must still arrive: it tells the peer what is wrong.
+                # Close gracefully, so that the peer gets our hello and can diagnose the mismatch.
                 self._error = self._error or error
                 self.close()
 
     def eof_received(self) -> bool:
-        """Close: half-open connections are not used."""
+        """Let the transport close, because the protocol does not use half-open connections."""
         return False
 
-    # --- the owner's side ---
+    # --- called by the client or server ---
 
     def send(
         self,
@@ -165,15 +168,15 @@ class FramedProtocol(asyncio.BufferedProtocol):
         header: Buffer,
         payload: Sequence[Buffer],
     ) -> bool:
-        """Queue one frame. False when the connection is gone or too much waits already.
+        """Queue a frame. Return False if the connection is closed or the send queue is full.
 
-        Raises ValueError for a frame beyond the limit.
+        Raise ValueError if the frame exceeds the size limit.
         """
         header_size = size = len(header)
         for part in payload:
             size += len(part)
         if size > FRAME_SIZE_BYTES_MAX:
-            raise ValueError(f"a frame of {size} bytes is beyond {FRAME_SIZE_BYTES_MAX}")
+            raise ValueError(f"a frame of {size} bytes exceeds the limit of {FRAME_SIZE_BYTES_MAX}")
         if self._transport is None or self._outgoing_size_bytes > _OUTGOING_SIZE_BYTES_MAX:
             return False
         outgoing = self._outgoing_later if flags & BACKGROUND else self._outgoing
@@ -188,7 +191,9 @@ class FramedProtocol(asyncio.BufferedProtocol):
         return True
 
     def flush(self) -> None:
-        """Write now what was queued, unless the peer is behind; background frames last."""
+        """Write the queued frames, background frames last, unless the transport has paused
+        writing.
+        """
         transport = self._transport
         if not self._writable or transport is None:
             return
@@ -205,28 +210,26 @@ class FramedProtocol(asyncio.BufferedProtocol):
             transport.writelines(parts)
 
     def watch_peer(self) -> None:
-        """Notice a TCP peer that vanished."""
+        """Enable TCP keepalive and related options, so that a vanished peer is detected."""
         if self._transport is not None:
             watch_peer(self._transport)
 
     def pause_reading(self) -> None:
-        """Take no more frames for now."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
 
     def resume_reading(self) -> None:
-        """Take frames again."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
     def close(self) -> None:
-        """Send what is queued, then close."""
+        """Send the queued frames, then close the connection."""
         self.flush()
         if self._transport is not None:
             self._transport.close()
 
     def abort(self, error: Exception | None = None) -> None:
-        """Close at once; what is queued is lost."""
+        """Close the connection immediately and discard queued frames."""
         self._error = self._error or error
         if self._transport is not None:
             self._transport.abort()
@@ -244,7 +247,9 @@ class FramedProtocol(asyncio.BufferedProtocol):
             if size > self._frame_size_bytes_max or header_size > size:
                 if not self._greeted:
                     raise ProtocolError("the peer does not speak this protocol")
-                raise ProtocolError(f"the peer sent a frame of {size} bytes")
+                raise ProtocolError(
+                    f"the peer sent an oversized or malformed frame of {size} bytes"
+                )
             begin = start + FRAME_HEADER_SIZE_BYTES
             end = begin + size
             if end > filled:
@@ -288,7 +293,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
             self._open(self._handshake.proved(header))
             return
         if kind != Kind.HELLO:
-            raise ProtocolError("the peer's first frame is no hello")
+            raise ProtocolError("the peer's first frame is not a hello")
         hello, proof = self._handshake.greeted(header, payload)
         if proof is None:
             self._open(hello)
@@ -304,4 +309,8 @@ class FramedProtocol(asyncio.BufferedProtocol):
 
     def _too_slow(self) -> None:
         if not self._greeted:
-            self.abort(ProtocolError(f"the peer did not introduce itself in {HANDSHAKE_SECONDS} s"))
+            self.abort(
+                ProtocolError(
+                    f"the peer did not complete the handshake within {HANDSHAKE_SECONDS} s"
+                )
+            )

@@ -17,33 +17,35 @@ from typing import NamedTuple, TypeAlias
 from placement.errors import PeerUnavailable, PlacementError, ProtocolError
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
-"""What may be sent. A memoryview must count bytes (format "B"); nothing may change before it left."""
+"""Data that can be sent. A memoryview must have format "B", and a buffer must not change until it
+has been sent.
+"""
 
 FRAME_HEADER = struct.Struct("<IQHBBII")
 FRAME_HEADER_SIZE_BYTES = FRAME_HEADER.size
 FRAME_SIZE_BYTES_MAX = 16 << 20
-"""Header and payload of one frame; a longer one closes the connection."""
+"""Limit on a frame's header plus payload. A larger frame closes the connection."""
 
 HANDSHAKE_FRAME_SIZE_BYTES_MAX = 1024
-"""What a peer may send in one frame before it is known."""
+"""Limit on the size of a frame before the handshake is complete."""
 
 BACKGROUND = 1
-"""Flag: the call is not for a waiting client."""
+"""Frame flag: no client is waiting for this call, so it may be queued."""
 DUTY = 2
-"""Flag: the same of a call that is short and need not wait for those of clients."""
+"""Frame flag: a short call from a background job, which need not queue behind client calls."""
 
 _HELLO = struct.Struct("<8sHHQ")
 _MAGIC = b"OSTRAKA\x00"
 NONCE_SIZE_BYTES = 32
 AUTHENTICATES = 1
-"""Feature bit: a nonce follows, and a proof after the hello."""
+"""Feature bit: the hello contains a nonce and is followed by a proof."""
 VERSION_MIN = 1
 VERSION_MAX = 1
 _ERROR_CODE = struct.Struct("<I")
 
 
 class Kind(IntEnum):
-    """What a frame is."""
+    """The type of an RPC frame."""
 
     HELLO = 0
     CALL = 1
@@ -58,7 +60,7 @@ class Kind(IntEnum):
 
 
 class ErrorCode(IntEnum):
-    """Errors of the protocol itself. Services use codes from 16."""
+    """Error codes of the RPC layer. Services use codes from 16 upward."""
 
     INTERNAL = 1
     UNKNOWN_VERB = 2
@@ -68,8 +70,9 @@ class ErrorCode(IntEnum):
 
 
 class RemoteError(PlacementError):
-    """The peer answered with an error. `code` is an `ErrorCode` or one of the service's own; the
-    adapter of the service translates it."""
+    """The peer responded with an error. `code` is an `ErrorCode` or a service's own code, which
+    that service's client translates.
+    """
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(f"{message} (code {code})")
@@ -78,19 +81,19 @@ class RemoteError(PlacementError):
 
 
 class NotSent(PeerUnavailable):
-    """The call never left this process. It may be made again."""
+    """The request was never sent, so it is safe to retry."""
 
 
 class AnswerLost(PeerUnavailable):
-    """The call left and no answer came, by deadline or disconnection: its outcome is unknown."""
+    """The request was sent, but it timed out or the connection broke. Its outcome is unknown."""
 
 
 class AnswerLate(AnswerLost):
-    """Its time was up. The peer is connected, and may be busy."""
+    """The request timed out while the peer was still connected. The peer may only be busy."""
 
 
 class Hello(NamedTuple):
-    """How a peer introduces itself."""
+    """The contents of a peer's first frame: protocol versions, features, name and nonce."""
 
     version_min: int
     version_max: int
@@ -100,12 +103,12 @@ class Hello(NamedTuple):
 
 
 def encode_hello(name: str, features: int = 0, nonce: bytes = b"") -> tuple[bytes, bytes]:
-    """Header and payload of this side's hello."""
+    """Return the header and payload of a hello frame."""
     return _HELLO.pack(_MAGIC, VERSION_MIN, VERSION_MAX, features) + nonce, name.encode()[:255]
 
 
 def decode_hello(header: Buffer, payload: Buffer) -> Hello:
-    """The peer's hello. Raises ProtocolError when it is none or no version is common."""
+    """Parse a hello frame. Raise ProtocolError if it is invalid or shares no protocol version."""
     if len(header) < _HELLO.size:
         raise ProtocolError("the peer's hello is too short")
     magic, version_min, version_max, features = _HELLO.unpack_from(header)
@@ -122,12 +125,12 @@ def decode_hello(header: Buffer, payload: Buffer) -> Hello:
 
 
 def encode_error(code: int, message: str) -> bytes:
-    """Header of an error frame."""
+    """Return the header of an error frame."""
     return _ERROR_CODE.pack(code) + message.encode()[:4096]
 
 
 def decode_error(header: Buffer) -> RemoteError:
-    """The error a peer answered with. Raises ProtocolError."""
+    """Parse the header of an error frame. Raise ProtocolError if it is too short."""
     if len(header) < _ERROR_CODE.size:
         raise ProtocolError("an error frame is too short")
     message = bytes(header[_ERROR_CODE.size :]).decode(errors="replace")

@@ -1,9 +1,9 @@
-"""Mutual authentication of RPC peers by the cluster key, and their TCP addresses.
+"""Mutual authentication of RPC peers with the cluster key, and parsing of their addresses.
 
-Over TCP each hello carries a fresh nonce. Then each side proves that it holds the cluster key: an
-HMAC over its role and both hellos, compared in constant time. The roles differ, so neither a replayed
-nor a reflected proof is ever right. Nothing but these two frames is read before. What follows is
-neither hidden nor sealed: where the network is not trusted, TLS goes under it.
+Over TCP, each hello carries a fresh nonce. Each side then proves that it has the cluster key by
+sending an HMAC of its role and both hellos, which is compared in constant time. Nonces and roles
+make replayed and reflected proofs invalid. No other frame is accepted until then. Later frames are
+neither encrypted nor authenticated, so use TLS on untrusted networks.
 """
 
 import hashlib
@@ -28,29 +28,31 @@ _PURPOSE = b"ostraka wire 1"
 
 
 class Role(Enum):
-    """Which end of the connection a proof speaks for."""
+    """The end of the connection that a handshake proof comes from."""
 
     DIALS = b"dials\x00"
     LISTENS = b"listens\x00"
 
 
 class ClusterKey:
-    """The secret that all processes of a cluster share, as far as the wire needs it."""
+    """The RPC authentication key, derived from the secret that all processes of a cluster share."""
 
     __slots__ = ("_wire",)
 
     def __init__(self, secret: bytes) -> None:
-        """Raises ValueError unless these are 32 bytes."""
+        """Derive the key. Raise ValueError unless `secret` is 32 bytes long."""
         if len(secret) != KEY_SIZE_BYTES:
-            raise ValueError(f"a cluster key has {KEY_SIZE_BYTES} bytes, not {len(secret)}")
-        # A key of its own for each purpose: the same secret seals what is at rest.
+            raise ValueError(
+                f"a cluster key must be {KEY_SIZE_BYTES} bytes long, not {len(secret)}"
+            )
+        # Derive a separate key, because the same secret also encrypts data at rest.
         self._wire = hmac.digest(secret, _PURPOSE, hashlib.sha256)
 
     def __repr__(self) -> str:
         return "ClusterKey(…)"
 
     def proof(self, role: Role, dialer_hello: bytes, listener_hello: bytes) -> bytes:
-        """What the side of that role sends after these hellos."""
+        """Return the HMAC that the side with this role sends to authenticate itself."""
         mac = hmac.new(self._wire, role.value, hashlib.sha256)
         for hello in (dialer_hello, listener_hello):
             mac.update(len(hello).to_bytes(4, "little"))
@@ -59,8 +61,11 @@ class ClusterKey:
 
 
 class Handshake:
-    """One side's part of opening one connection. Without a key nothing is proved (Unix sockets,
-    whose file mode says who may connect)."""
+    """One side of a connection's handshake.
+
+    Without a key, no authentication takes place. That is used for Unix sockets, where file
+    permissions control access.
+    """
 
     def __init__(
         self,
@@ -81,14 +86,16 @@ class Handshake:
         self._peer_bytes = b""
 
     def greeted(self, header: Buffer, payload: Buffer) -> tuple[Hello, bytes | None]:
-        """The peer's hello, and the proof to send; no proof: the connection is open. Raises
-        ProtocolError."""
+        """Process the peer's hello, and return it with the proof to send.
+
+        The proof is None if the handshake is already complete. Raise ProtocolError for a bad hello.
+        """
         if self._peer is not None:
-            raise ProtocolError("the peer said hello twice")
+            raise ProtocolError("the peer sent a second hello")
         peer = decode_hello(header, payload)
         if self._key is None:
             if peer.features & AUTHENTICATES:
-                raise ProtocolError("the peer asks for a cluster key and this end has none")
+                raise ProtocolError("the peer requires a cluster key, but this process has none")
             return peer, None
         if not peer.features & AUTHENTICATES or len(peer.nonce) != NONCE_SIZE_BYTES:
             raise ProtocolError("the peer does not authenticate itself")
@@ -97,12 +104,14 @@ class Handshake:
         return peer, self._key.proof(self._role, *self._hellos())
 
     def proved(self, proof: Buffer) -> Hello:
-        """The peer's hello, now that its proof was right. Raises ProtocolError."""
+        """Verify the peer's proof and return its hello. Raise ProtocolError if the proof is
+        wrong.
+        """
         if self._key is None or self._peer is None:
-            raise ProtocolError("the peer's first frame is no hello")
+            raise ProtocolError("the peer's first frame is not a hello")
         other = Role.LISTENS if self._role is Role.DIALS else Role.DIALS
         if not hmac.compare_digest(self._key.proof(other, *self._hellos()), bytes(proof)):
-            raise ProtocolError("the peer has another cluster key")
+            raise ProtocolError("the peer has a different cluster key")
         return self._peer
 
     def _hellos(self) -> tuple[bytes, bytes]:
@@ -114,7 +123,7 @@ class Handshake:
 
 @dataclass(frozen=True, slots=True)
 class TcpEndpoint:
-    """Where a peer listens, and what it takes to speak to it."""
+    """A peer's TCP address, with the cluster key and TLS context needed to connect to it."""
 
     host: str
     port: int
@@ -126,17 +135,17 @@ class TcpEndpoint:
 
 
 def format_address(host: str, port: int) -> str:
-    """HOST:PORT; an IPv6 host in brackets."""
+    """Format an address as HOST:PORT, with an IPv6 host in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_address(text: str) -> tuple[str, int]:
-    """Read HOST:PORT; raises ValueError otherwise."""
+    """Parse HOST:PORT, or raise ValueError."""
     host, colon, port = text.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
         host = ""
     if not host or not colon or not (port.isascii() and port.isdigit()) or int(port) > 65535:
-        raise ValueError(f"an address reads HOST:PORT, not {text!r}")
+        raise ValueError(f"an address must have the form HOST:PORT, not {text!r}")
     return host, int(port)

@@ -30,22 +30,29 @@ from placement.rpc.handshake import ClusterKey, Handshake, Role
 _log = logging.getLogger("ostraka.rpc")
 
 REQUESTS_MAX = 4096
-"""Requests a connection may have open; beyond, nothing more is read from it until some are answered."""
+"""Maximum number of pending requests per connection. At the limit, the server stops reading from
+it.
+"""
 REQUESTS_SIZE_BYTES_MAX = 64 << 20
-"""Bytes of a connection's open requests; beyond, the same."""
+"""Maximum total size of a connection's pending requests. At the limit, the server stops reading
+from it.
+"""
 STRANGERS_MAX = 256
-"""Connections that may be opening at once; further ones are closed."""
+"""Maximum number of connections in the handshake at once. Further connections are closed."""
 BACKGROUND_MAX = 16
-"""Background requests at work at once in a server; the others wait."""
+"""Maximum number of background requests that a server runs at once. The others are queued."""
 BACKGROUND_BUSY_MAX = 2
-"""The same while clients wait for more than `BUSY_REQUESTS` answers."""
+"""The limit on running background requests while more than `BUSY_REQUESTS` client requests are
+pending.
+"""
 BUSY_REQUESTS = 8
 
 
 class Request:
-    """One call. Answer it once with `reply` or `fail`, or many times with `push` and then `end`.
+    """A request received by the RPC server.
 
-    All methods belong to the loop's thread. After the peer cancelled or left, answers go nowhere.
+    Respond once with `reply` or `fail`, or stream with `push` and finish with `end`. Call methods
+    only on the event loop's thread. Responses are discarded after the peer cancels or disconnects.
     """
 
     __slots__ = (
@@ -81,41 +88,45 @@ class Request:
         self.background = bool(flags & BACKGROUND)
         self.is_duty = bool(flags & DUTY)
         self.deadline_ms = deadline_ms
-        """Milliseconds the caller waits, counted from when it sent; 0: no limit."""
+        """The caller's timeout in milliseconds from when it sent the request, or 0 for no limit."""
         self.on_cancel: Callable[[], None] | None = None
-        """Called once when the caller no longer waits."""
+        """Called once if the caller cancels the request or disconnects."""
         self.size_bytes = len(header) + len(payload)
         self.is_stream = False
-        """It is answered bit by bit, and perhaps never ends: nobody waits for that."""
+        """Whether the response is a stream. Streams may never end, so they do not count as waiting
+        clients.
+        """
         self._id = request_id
         self._open = True
         self._task: asyncio.Task[None] | None = None
 
     @property
     def open(self) -> bool:
-        """Whether an answer is still wanted."""
+        """Whether the caller still expects a response."""
         return self._open
 
     def reply(self, header: Buffer = b"", payload: Sequence[Buffer] = ()) -> None:
-        """The answer. The buffers must not change afterwards."""
+        """Send the response. The buffers must not change afterward."""
         self._finish(Kind.REPLY, header, payload)
 
     def fail(self, code: int, message: str) -> None:
-        """The answer is an error; the caller gets `RemoteError`."""
+        """Respond with an error, which the caller receives as a `RemoteError`."""
         self._finish(Kind.ERROR, encode_error(code, message), ())
 
     def push(self, header: Buffer, payload: Sequence[Buffer] = ()) -> None:
-        """One element of a stream."""
+        """Send one element of a streamed response."""
         if self._open:
             self.is_stream = True
             self.connection.send(Kind.PUSH, self._id, self.verb, header, payload)
 
     def end(self) -> None:
-        """The stream is over."""
+        """Finish a streamed response."""
         self._finish(Kind.END, b"", ())
 
     def cancel(self) -> None:
-        """The caller no longer waits: stop the work and forget the request."""
+        """Stop the handler and discard any later response, because the caller is no longer
+        waiting.
+        """
         if not self._open:
             return
         self._open = False
@@ -125,7 +136,7 @@ class Request:
             self.on_cancel()
 
     def run(self, work: Awaitable[None]) -> None:
-        """Own a handler's coroutine until it ends."""
+        """Run a handler's awaitable in a task that the connection owns."""
         if inspect.iscoroutine(work):
             coroutine: Coroutine[Any, Any, None] = work
         else:
@@ -135,13 +146,13 @@ class Request:
         self._task.add_done_callback(self._ran)
 
     def failed(self, error: BaseException) -> None:
-        """Answer with what a handler raised."""
+        """Respond with the error that a handler raised."""
         if isinstance(error, RemoteError):
             self.fail(error.code, error.message)
         elif isinstance(error, asyncio.CancelledError):
             self.fail(ErrorCode.CANCELLED, "cancelled")
         else:
-            _log.error("a handler failed", extra={"verb": self.verb}, exc_info=error)
+            _log.error("an RPC handler failed", extra={"verb": self.verb}, exc_info=error)
             self.fail(ErrorCode.INTERNAL, f"{type(error).__name__}: {error}")
 
     def _ran(self, task: "asyncio.Task[None]") -> None:
@@ -158,11 +169,15 @@ class Request:
 
 
 Handler = Callable[[Request], Awaitable[None] | None]
-"""Returns None and answers now or later, or returns an awaitable that the server runs as a Task."""
+"""A request handler. It either returns None and responds now or later, or returns an awaitable that
+the server runs as a task.
+"""
 
 
 class Connection:
-    """One peer. `state` is the handlers' own; `on_close` is called once when the peer is gone."""
+    """The server's side of one peer's connection. Handlers can keep data in `state`. The `on_close`
+    callbacks run once when the peer disconnects.
+    """
 
     def __init__(self, server: "RpcServer", key: ClusterKey | None = None) -> None:
         self.state: dict[str, object] = {}
@@ -191,12 +206,14 @@ class Connection:
 
     @property
     def open_requests(self) -> int:
-        """Requests without an answer so far."""
+        """The number of requests that have not been answered yet."""
         return len(self._requests)
 
     @property
     def awaited_requests(self) -> int:
-        """Those of them that clients wait for."""
+        """The number of pending requests that clients wait for, excluding streams and background
+        work.
+        """
         return sum([not r.is_stream and not r.background for r in self._requests.values()])
 
     def send(
@@ -208,14 +225,14 @@ class Connection:
         payload: Sequence[Buffer],
         flags: int = 0,
     ) -> None:
-        """Queue a frame; a peer that lets too much pile up is cut off."""
+        """Queue a frame, or abort the connection if the peer has let the send queue fill up."""
         try:
             sent = self.protocol.send(kind, request_id, verb, flags, 0, header, payload)
         except ValueError as error:
             failure = encode_error(ErrorCode.REPLY_TOO_LARGE, str(error))
             sent = self.protocol.send(Kind.ERROR, request_id, verb, 0, 0, failure, ())
         if not sent:
-            self.protocol.abort(ProtocolError("the peer does not read its answers"))
+            self.protocol.abort(ProtocolError("the peer is not reading its responses"))
 
     def finish(
         self,
@@ -237,13 +254,13 @@ class Connection:
             self._pace()
 
     def own(self, task: "asyncio.Task[None]") -> None:
-        """Keep a task until it ends."""
+        """Hold a reference to a task until it finishes."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     @property
     def tasks(self) -> tuple["asyncio.Task[None]", ...]:
-        """Handlers still running."""
+        """The handler tasks that are still running."""
         return tuple(self._tasks)
 
     def _opened(self, hello: Hello) -> None:
@@ -286,14 +303,16 @@ class Connection:
                     self._server.background_over(cancelled)
                 self._pace()
         else:
-            raise ProtocolError(f"the peer sent a frame of kind {kind}")
+            raise ProtocolError(f"the peer sent a frame of unexpected kind {kind}")
 
     def _set_congested(self, congested: bool) -> None:
         self._congested = congested
         self._pace()
 
     def _pace(self) -> None:
-        """Read only from a peer that reads, and that has not too many requests open."""
+        """Pause reading while the peer is congested or has too many pending requests; otherwise
+        resume.
+        """
         wanted = (
             not self._congested
             and len(self._requests) < REQUESTS_MAX
@@ -308,7 +327,7 @@ class Connection:
 
     def _lost(self, error: Exception | None) -> None:
         if isinstance(error, ProtocolError):
-            _log.warning("connection of %s closed: %s", self.peer_name or "a stranger", error)
+            _log.warning("connection from %s closed: %s", self.peer_name or "an unauthenticated peer", error)
         requests, self._requests = self._requests, {}
         for request in requests.values():
             request.cancel()
@@ -320,12 +339,12 @@ class Connection:
 
 
 class RpcServer:
-    """Calls the handler of each request's verb."""
+    """Accepts RPC connections and dispatches each request to the handler for its verb."""
 
     def __init__(self, handlers: Mapping[int, Handler], *, name: str) -> None:
         self.name = name
         self.calls = 0
-        """Requests so far that were no background work."""
+        """The number of client requests received so far, excluding background work."""
         self._handlers = dict(handlers)
         self._connections: set[Connection] = set()
         self._listeners: list[asyncio.Server] = []
@@ -337,14 +356,14 @@ class RpcServer:
 
     @property
     def connections(self) -> tuple[Connection, ...]:
-        """The peers at this moment."""
+        """The currently open connections."""
         return tuple(self._connections)
 
     async def listen_unix(self, path: str, *, replaces: bool = False) -> None:
-        """Accept on a Unix socket of mode 0600; a stale socket file is replaced.
+        """Listen on a Unix socket with mode 0600, replacing a stale socket file.
 
-        Raises OSError, also when another process answers there; unless this one `replaces` it, which may
-        still be dying.
+        Raise OSError on failure, or if another process is listening there. With `replaces`, take
+        the path over from such a process, which may still be exiting.
         """
         _remove_stale_socket(path, replaces=replaces)
         listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -368,8 +387,9 @@ class RpcServer:
     async def listen_tcp(
         self, host: str, port: int, key: ClusterKey, tls: ssl.SSLContext | None = None
     ) -> int:
-        """Accept peers that hold the cluster key; the port (that the kernel chose, for 0). Raises
-        OSError."""
+        """Listen on TCP for peers that have the cluster key, and return the bound port. Raise
+        OSError on failure.
+        """
         listener = await asyncio.get_running_loop().create_server(
             lambda: Connection(self, key).protocol,
             host,
@@ -383,7 +403,9 @@ class RpcServer:
         return chosen
 
     async def close(self, *, drain_seconds: float = 5) -> None:
-        """Accept no more, let open calls end for a while, then cut the rest."""
+        """Stop accepting, wait up to `drain_seconds` for pending requests, then close all
+        connections.
+        """
         self._closing = True
         for listener in self._listeners:
             listener.close()
@@ -392,7 +414,7 @@ class RpcServer:
                 os.unlink(path)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + drain_seconds
-        while loop.time() < deadline and any(c.open_requests for c in self._connections):  # noqa: ASYNC110 — a stop may poll
+        while loop.time() < deadline and any(c.open_requests for c in self._connections):  # noqa: ASYNC110 — polling is fine at shutdown
             await asyncio.sleep(0.01)
         tasks = [task for connection in self._connections for task in connection.tasks]
         for connection in tuple(self._connections):
@@ -417,14 +439,14 @@ class RpcServer:
             return
         try:
             work = handler(request)
-        except Exception as error:  # the edge: whatever a handler raises is its caller's answer
+        except Exception as error:  # Any handler error becomes the caller's response.
             request.failed(error)
             return
         if work is not None:
             request.run(work)
 
     def dispatch_later(self, request: Request) -> None:
-        """Start a background request when clients leave room for it."""
+        """Queue a background request until the client load leaves room for it."""
         loop = asyncio.get_running_loop()
         end = loop.time() + request.deadline_ms / 1000 if request.deadline_ms else math.inf
         if len(self._waiting) >= REQUESTS_MAX:
@@ -433,12 +455,13 @@ class RpcServer:
         self._start_background()
 
     def background_over(self, request: Request) -> None:
-        """One was answered or given up: the next may start."""
+        """Record that a background request finished or was cancelled, and start the next one."""
         self._background.discard(request)
         self._start_background()
 
     def _start_background(self) -> None:
-        if self._starting:  # from a handler that answered at once: the loop below goes on
+        # Reentered from a handler that responded at once; the outer loop continues.
+        if self._starting:
             return
         self._starting = True
         now = asyncio.get_running_loop().time()
@@ -449,14 +472,16 @@ class RpcServer:
                 break
             request, end = self._waiting.popleft()
             if now >= end:
-                request.fail(ErrorCode.CANCELLED, "its time was up before it could begin")
+                request.fail(ErrorCode.CANCELLED, "the request timed out in the background queue")
             elif request.open:
                 self._background.add(request)
                 self.dispatch(request)
         self._starting = False
 
     def admit(self, connection: Connection) -> bool:
-        """A connection stands: whether there is room for a stranger. It is one of ours until `forget`."""
+        """Register a new connection. Return False if the server is closing or has too many
+        unauthenticated connections.
+        """
         strangers = sum(not known.known for known in self._connections)
         if self._closing or strangers >= STRANGERS_MAX:
             return False
@@ -464,7 +489,7 @@ class RpcServer:
         return True
 
     def forget(self, connection: Connection) -> None:
-        """A peer is gone."""
+        """Unregister a closed connection."""
         self._connections.discard(connection)
 
 
@@ -475,7 +500,7 @@ async def _await(work: Awaitable[None]) -> None:
 def _remove_stale_socket(path: str, *, replaces: bool) -> None:
     try:
         if not stat.S_ISSOCK(os.stat(path).st_mode):
-            raise FileExistsError(f"{path} is in the way and no socket")
+            raise FileExistsError(f"{path} exists and is not a socket")
     except FileNotFoundError:
         return
     if replaces:
@@ -489,4 +514,4 @@ def _remove_stale_socket(path: str, *, replaces: bool) -> None:
             with suppress(FileNotFoundError):
                 os.unlink(path)
             return
-    raise OSError(f"another process answers on {path}")
+    raise OSError(f"another process is listening on {path}")

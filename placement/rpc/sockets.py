@@ -10,7 +10,9 @@ UNACKNOWLEDGED_MS_MAX = 15_000
 
 
 def watch_peer(transport: asyncio.BaseTransport) -> None:
-    """Set them on a connected transport's socket."""
+    """Enable TCP_NODELAY, keepalive and a send timeout on a TCP transport. Ignore other
+    transports.
+    """
     peer = transport.get_extra_info("socket")
     if peer is None or peer.family not in (socket.AF_INET, socket.AF_INET6):
         return

@@ -1,12 +1,12 @@
-"""How long a batch of writes waits for more writers before it is sent.
+"""Decides how long a batch of writes waits for more writers before it is sent.
 
 A batch pays for its flushes, wake-ups and transaction once, however many writes it holds. Clients
-that wrote at the same time do so again, because each sends its next request when it has its answer.
-So a batch waits until it holds as many writes as the last ones did. PostgreSQL's `commit_delay` and
-`commit_siblings` do the same with configured numbers; here the writers are counted.
+that wrote together tend to do so again, because each sends its next request when it gets a
+response. A batch therefore waits until it is as large as recent batches. PostgreSQL's
+`commit_delay` and `commit_siblings` do the same with configured numbers.
 
-Waiting trades latency for CPU time. Where processors are the bottleneck it shortens latency, too, so
-the delay grows with CPU pressure.
+Waiting trades latency for CPU time. When the CPU is the bottleneck it also reduces latency, so the
+delay grows with CPU pressure.
 """
 
 import asyncio
@@ -17,23 +17,25 @@ from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 BATCH_DELAY_SECONDS = 0.003
 """The longest delay on a machine with idle processors."""
 CPU_PRESSURE_DELAY_SECONDS = 0.04
-"""The longest delay under full CPU pressure; in between it is proportional."""
+"""The longest delay under full CPU pressure. The delay scales linearly with the pressure."""
 CALLERS_MIN = 3
-"""Fewer callers than this never wait: two do better by taking turns."""
+"""Batches do not wait if fewer writers than this are expected. Two writers are faster when they
+alternate.
+"""
 
 
 def expected_next(expected: int, members: int) -> int:
-    """How many writes to expect after a batch of `members`: absent writers count half."""
+    """Return the expected size of the next batch. The estimate rises at once and falls halfway."""
     return max(members, (expected + members) // 2)
 
 
 def batch_delay_seconds(cpu_pressure: float) -> float:
-    """The longest time that a batch waits for missing writers."""
+    """Return the longest time that a batch waits for more writers at this CPU pressure."""
     return max(BATCH_DELAY_SECONDS, CPU_PRESSURE_DELAY_SECONDS * cpu_pressure)
 
 
 class BatchDelay:
-    """Calls `start` when a batch should be sent. Belongs to the event loop in which it is made."""
+    """Calls `start` when a batch should be sent. Use it only on the event loop that created it."""
 
     __slots__ = ("_cpu_pressure", "_expected", "_loop", "_start", "_timer")
 
@@ -47,7 +49,7 @@ class BatchDelay:
         self._expected = 1
 
     def waiting(self, members: int) -> None:
-        """A batch of `members` could be sent now."""
+        """Report that a batch of `members` writes is ready, and start it now or after a delay."""
         if members >= self._expected or self._expected < CALLERS_MIN:
             self._start()
         elif self._timer is None:
@@ -55,13 +57,13 @@ class BatchDelay:
             self._timer = self._loop.call_later(delay, self._delay_over)
 
     def sent(self, members: int) -> None:
-        """A batch of `members` was sent."""
+        """Record that a batch of `members` writes was sent, and cancel the timer."""
         self._expected = expected_next(self._expected, members)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def _delay_over(self) -> None:
-        # `start` may send nothing, if all callers have given up: the next ones wait anew.
+        # Clear the timer here, because `start` sends nothing if all callers were cancelled.
         self._timer = None
         self._start()

@@ -1,4 +1,4 @@
-"""Time and randomness as ports. No other module uses the real ones."""
+"""Interfaces for time and randomness, so that tests and simulations can replace them."""
 
 import asyncio
 import os
@@ -8,10 +8,10 @@ from typing import Protocol
 
 
 class Clock(Protocol):
-    """Wall time for what people read, monotonic time for ages and deadlines."""
+    """A source of wall-clock time for timestamps, and of monotonic time for ages and deadlines."""
 
     def now_ns(self) -> int:
-        """Nanoseconds since the Unix epoch."""
+        """Return the wall-clock time in nanoseconds since the Unix epoch."""
         ...
 
     def now_ms(self) -> int:
@@ -19,49 +19,42 @@ class Clock(Protocol):
         ...
 
     def monotonic(self) -> float:
-        """Seconds on a clock that never goes back."""
+        """Return the time in seconds on a clock that never goes backward."""
         ...
 
-    async def sleep(self, seconds: float) -> None:
-        """Return after that many seconds."""
-        ...
+    async def sleep(self, seconds: float) -> None: ...
 
 
 class Randomness(Protocol):
-    """Source of ids, jitter and secrets."""
+    """A source of random values for ids, jitter and secrets."""
 
     def token(self, size_bytes: int) -> bytes:
-        """That many unpredictable bytes."""
+        """Return `size_bytes` cryptographically secure random bytes."""
         ...
 
     def uniform(self) -> float:
-        """A number in [0, 1)."""
+        """Return a uniformly distributed number in [0, 1)."""
         ...
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """The `Clock` that reads the operating system's clocks."""
 
     now_ns = staticmethod(time.time_ns)
-    """Nanoseconds since the Unix epoch."""
     monotonic = staticmethod(time.monotonic)
-    """Seconds on a clock that never goes back."""
 
     def now_ms(self) -> int:
         return self.now_ns() // 1_000_000
 
     async def sleep(self, seconds: float) -> None:
-        """Return after that many seconds."""
         await asyncio.sleep(seconds)
 
 
 class SystemRandomness:
-    """The kernel's random source."""
+    """The `Randomness` that reads the kernel's random source."""
 
     def token(self, size_bytes: int) -> bytes:
-        """That many unpredictable bytes."""
         return os.urandom(size_bytes)
 
     def uniform(self) -> float:
-        """A number in [0, 1)."""
         return secrets.randbits(53) / (1 << 53)

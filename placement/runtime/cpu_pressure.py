@@ -1,4 +1,4 @@
-"""CPU pressure: the share of its working time that a thread waits for a processor."""
+"""Measures CPU pressure: the fraction of its runnable time that a thread waits for a processor."""
 
 import time
 from collections.abc import Callable
@@ -6,29 +6,32 @@ from pathlib import Path
 
 LOOK_SECONDS = 0.1
 MEMORY_LOOKS = 4
-"""About so many looks the answer remembers."""
+"""Approximate number of samples in the moving average."""
 
 CpuPressure = Callable[[], float]
-"""Of the time in which a thread had work, the part in which it waited for a processor: 0 to 1."""
+"""A function that returns the current CPU pressure, from 0 to 1."""
 
 
 def no_cpu_pressure() -> float:
-    """Nobody ever waits for a processor: for simulations, whose time has nothing to do with it."""
+    """Report zero CPU pressure. Simulations use this because their time is virtual."""
     return 0.0
 
 
 class RunQueueDelay:
-    """CPU pressure of the thread that made this, over the last half second or so; 0 where the
-    kernel does not tell. Source: Linux, Documentation/scheduler/sched-stats.rst, "/proc/<pid>/schedstat"."""
+    """Measures the CPU pressure on the creating thread over roughly the last half second.
+
+    The result is 0 if the kernel provides no statistics. See "/proc/<pid>/schedstat" in Linux's
+    Documentation/scheduler/sched-stats.rst.
+    """
 
     def __init__(self, account: Path = Path("/proc/thread-self/schedstat")) -> None:
-        self._account = account.resolve()  # "thread-self" is whoever asks
+        self._account = account.resolve()  # "thread-self" depends on the calling thread.
         self._looked_at = time.monotonic()
         self._ran, self._waited = self._read()
         self._share = 0.0
 
     def __call__(self) -> float:
-        """Looks at the account ten times a second at most."""
+        """Return the CPU pressure, reading the kernel's statistics at most ten times per second."""
         now = time.monotonic()
         if now - self._looked_at >= LOOK_SECONDS:
             self._looked_at = now
@@ -40,7 +43,7 @@ class RunQueueDelay:
         return self._share
 
     def _read(self) -> tuple[int, int]:
-        """Nanoseconds of running and of waiting so far."""
+        """Return the nanoseconds that the thread has spent running and waiting to run."""
         try:
             ran, waited, _ = self._account.read_text().split()
         except (OSError, ValueError):

@@ -1,14 +1,15 @@
-"""How many files and connections a process may have open."""
+"""Raises the process's limit on open files and connections."""
 
 import resource
 
 LIMIT_MAX = 1 << 20
-"""More is of no use, and some systems say a thousand times that."""
+"""Cap on the descriptor limit. Some systems allow a thousand times more, which is of no use."""
 
 
 def raise_descriptor_limit() -> int:
-    """Take all that the system allows: service managers and shells often begin with 1,024. The limit
-    from now on."""
+    """Raise the soft limit on file descriptors as far as allowed, and return the new limit. Shells
+    and service managers often start processes with only 1,024.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     allowed = LIMIT_MAX if hard == resource.RLIM_INFINITY else min(hard, LIMIT_MAX)
     if soft == resource.RLIM_INFINITY or soft >= allowed:

@@ -1,7 +1,7 @@
-"""Tunes the C library's allocator for stripes, and returns free memory to the system.
+"""Tunes the C allocator for stripe-sized buffers and returns free memory to the kernel.
 
-Thresholds and statistics are glibc's (mallopt(3), mallinfo(3), malloc_trim(3)). Elsewhere, and where
-the C library is older than 2.33, nothing is tuned or given back.
+This module relies on glibc's mallopt(3), mallinfo(3) and malloc_trim(3). Other C libraries are left
+alone, and trimming needs glibc 2.33 or later.
 """
 
 import asyncio
@@ -12,10 +12,10 @@ from functools import partial
 
 LOOK_SECONDS = 0.5
 LOOKS = 4
-"""What lay free at the heap's top at each of so many looks was not needed for two seconds."""
+"""Memory is released after it has been free in this many consecutive samples (two seconds)."""
 GIVE_BACK_SIZE_BYTES_MIN = 4 << 20
 
-# mallopt(3): the parameters, and the values chosen (measured with 1 MiB stripes under 4+2).
+# Parameters of mallopt(3), and values measured with 1 MiB stripes under scheme 4+2.
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
@@ -25,13 +25,12 @@ _ARENAS_MAX = 2
 
 
 def tune_allocator() -> bool:
-    """Keep freed stripes in the heap instead of giving them back to the kernel page by page.
+    """Make glibc keep freed stripes in the heap. Return False if `mallopt` is missing or fails.
 
-    glibc maps every allocation above 128 KiB afresh, so that coding a MiB costs hundreds of page
-    faults: more than the coding. Called once by the main function of each process, before threads
-    start. Memory stays bounded: an arena keeps at most `_TRIM_SIZE_BYTES` free at its top, there
-    are at most `_ARENAS_MAX` of them, and `SpareHeap` gives back what the main one does not use.
-    False where the C library has no `mallopt`.
+    By default glibc maps every allocation above 128 KiB separately, so encoding 1 MiB causes
+    hundreds of page faults, which cost more than the encoding. Call this once per process, before
+    starting threads. Memory stays bounded: there are at most `_ARENAS_MAX` arenas, each keeps at
+    most `_TRIM_SIZE_BYTES` free at its top, and `SpareHeap` trims the main arena.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
@@ -46,17 +45,23 @@ def tune_allocator() -> bool:
 
 
 class SpareHeap:
-    """Gives the kernel what a heap's top has had to spare for two seconds, while the loop turns."""
+    """Returns memory to the kernel after it has been free at the top of the heap for two
+    seconds.
+    """
 
     def __init__(self, top_size_bytes: Callable[[], int], keep: Callable[[int], object]) -> None:
-        """`top_size_bytes` tells what is free at the top; `keep` gives back all but so much."""
+        """`top_size_bytes` returns the free bytes at the top of the heap. `keep(n)` releases all
+        but n of them.
+        """
         self._top_size_bytes = top_size_bytes
         self._keep = keep
         self._seen: deque[int] = deque(maxlen=LOOKS)
 
     @classmethod
     def of_process(cls) -> "SpareHeap | None":
-        """The C library's main heap; None where it tells nothing of it."""
+        """Return a trimmer for the process's main heap, or None if the C library lacks
+        `mallinfo2`.
+        """
         try:
             library = ctypes.CDLL(None)
             tell, trim = library.mallinfo2, library.malloc_trim
@@ -67,12 +72,14 @@ class SpareHeap:
         return cls(lambda: int(tell().keepcost), trim)
 
     def watch(self) -> None:
-        """Look from now on, on the running loop."""
+        """Start sampling the heap periodically on the running event loop."""
         loop = asyncio.get_running_loop()
         loop.call_later(LOOK_SECONDS, partial(self._look_again, loop))
 
     def look(self) -> None:
-        """One look; the last of `LOOKS` may give back."""
+        """Sample the free heap space, and release what stayed free during the last `LOOKS`
+        samples.
+        """
         now = self._top_size_bytes()
         self._seen.append(now)
         spare = min(self._seen)
@@ -86,7 +93,7 @@ class SpareHeap:
 
 
 class _MallInfo(ctypes.Structure):
-    """`struct mallinfo2`."""
+    """The layout of glibc's `struct mallinfo2`."""
 
     _fields_ = tuple(
         (name, ctypes.c_size_t)

@@ -1,8 +1,8 @@
-"""What an error of SQLite says about the disk: out of space, or something else.
+"""Determines whether an SQLite error was caused by a lack of disk space.
 
-SQLite reports ENOSPC as SQLITE_FULL. A quota that is used up (EDQUOT) it reports as an I/O error like
-any other, and a file that cannot be made as SQLITE_CANTOPEN, whatever the reason. So a small file is
-written beside the database: its error number tells.
+SQLite reports ENOSPC as SQLITE_FULL, but an exceeded quota (EDQUOT) as a generic I/O error, and any
+failure to create a file as SQLITE_CANTOPEN. For those errors, this module writes a small file next
+to the database and inspects the errno.
 """
 
 import os
@@ -17,11 +17,13 @@ _MAY_BE_FULL = frozenset(
     {sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_SHMOPEN, sqlite3.SQLITE_CANTOPEN}
 )
 _TRIAL_SIZE_BYTES = 64 << 10
-"""More than SQLite writes at once: what is left of a quota may hold a single page."""
+"""Size of the probe file. It exceeds one SQLite write, because the remaining quota may still fit a
+single page.
+"""
 
 
 def is_out_of_space(error: BaseException | None, database: str) -> bool:
-    """Whether SQLite failed for want of space. May write to the disk to find out."""
+    """Return whether an SQLite error means that the disk is full. This may write a probe file."""
     code = getattr(error, "sqlite_errorcode", None)
     if code is None:
         return False
@@ -33,11 +35,11 @@ def is_out_of_space(error: BaseException | None, database: str) -> bool:
 
 
 def _has_space(folder: str) -> bool:
-    """Whether a file can be written there; also true where that fails for another reason."""
+    """Return False if writing a file in the directory fails for lack of space, otherwise True."""
     try:
         with tempfile.TemporaryFile(dir=folder, buffering=0) as trial:
-            # Random, so that no filesystem compresses it into nothing; flushed, since some look at
-            # the quota only then.
+            # Use random data so that the filesystem cannot compress it, and sync it because some
+            # filesystems check the quota only then.
             left = memoryview(SystemRandomness().token(_TRIAL_SIZE_BYTES))
             while left:
                 left = left[trial.write(left) :]

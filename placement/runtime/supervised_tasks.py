@@ -1,4 +1,4 @@
-"""Supervises tasks: background ones that restart after an unexpected error, and groups that end together."""
+"""Helpers for asyncio tasks: restarting them after errors, cancelling them and awaiting groups."""
 
 import asyncio
 import logging
@@ -14,8 +14,7 @@ T = TypeVar("T")
 
 
 def supervised(work: Callable[[], Awaitable[None]], clock: Clock, name: str) -> asyncio.Task[None]:
-    """Do `work`, which does not end by itself. If a fault of ours ends it, that is told, and it begins
-    anew."""
+    """Run `work` in a task forever, logging unexpected errors and restarting it after a pause."""
 
     async def go_on() -> None:
         while True:
@@ -24,21 +23,22 @@ def supervised(work: Callable[[], Awaitable[None]], clock: Clock, name: str) -> 
             except (Exception, asyncio.CancelledError):
                 if is_given_up():
                     raise
-                log.exception("%s: a fault of ours; it begins anew", name)
+                log.exception("%s: internal error; restarting the task", name)
             await clock.sleep(PAUSE_SECONDS)
 
     return asyncio.create_task(go_on(), name=name)
 
 
 async def end(task: asyncio.Task[Any]) -> None:
-    """Cancel a task and wait for it. What ended it before is not raised here."""
+    """Cancel a task and wait until it ends, without raising the task's exception."""
     task.cancel()
     await asyncio.wait((task,))
 
 
 async def gather_all(works: Iterable[Awaitable[T]]) -> list[T]:
-    """What they return. Unlike `asyncio.gather` it leaves none running: when all have ended, it raises what the
-    first of them failed with."""
+    """Wait for all awaitables and return their results. Unlike `asyncio.gather`, raise the first
+    error only after all have finished.
+    """
     found: list[T] = []
     for outcome in await asyncio.gather(*works, return_exceptions=True):
         if isinstance(outcome, BaseException):
@@ -48,7 +48,8 @@ async def gather_all(works: Iterable[Awaitable[T]]) -> list[T]:
 
 
 def is_given_up() -> bool:
-    """Whether the task that runs is being cancelled: else a CancelledError came from within a call,
-    and whoever let it pass would end without a word."""
+    """Return whether the current task is being cancelled. If it is not, a CancelledError came from
+    something that it awaited, and propagating it would end the task silently.
+    """
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0

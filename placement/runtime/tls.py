@@ -1,5 +1,8 @@
-"""TLS by certificates in files. A file that is replaced counts from the next connection on: certificates
-are renewed while processes run."""
+"""TLS contexts that reload their certificate files.
+
+A replaced file takes effect for the next connection, so certificates can be renewed without a
+restart.
+"""
 
 import logging
 import os
@@ -16,12 +19,12 @@ _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-
 
 
 class TlsFiles(NamedTuple):
-    """Paths of PEM files."""
+    """The paths of the PEM files for a TLS client."""
 
     authorities: str = ""
-    """Who signs the peers' certificates; "": the system's authorities."""
+    """The CA certificates that verify peers. If empty, the system's CAs are used."""
     certificate: str = ""
-    """The chain that is shown; "": none."""
+    """The certificate chain to present to peers. If empty, none is presented."""
     key: str = ""
 
 
@@ -29,10 +32,10 @@ NO_FILES = TlsFiles()
 
 
 class Renewed(Generic[_Made]):
-    """What is made of files, and made anew when one of them has changed."""
+    """Caches a value that is built from files, and rebuilds it when one of the files changes."""
 
     def __init__(self, paths: Sequence[str], make: Callable[[], _Made]) -> None:
-        """Raises what `make` does: OSError or ValueError for files that cannot be used."""
+        """Build the first value. Raise OSError or ValueError if the files are unusable."""
         self._paths = [path for path in paths if path]
         self._make = make
         self._state = self._look()
@@ -40,7 +43,9 @@ class Renewed(Generic[_Made]):
         self._made = make()
 
     def get(self) -> _Made:
-        """The newest that could be made: a certificate may be replaced before its key is."""
+        """Return the current value. If rebuilding fails, keep the previous one, because a
+        certificate may be replaced before its key.
+        """
         state = self._look()
         if state != self._state:
             try:
@@ -49,11 +54,13 @@ class Renewed(Generic[_Made]):
                 if state != self._refused:
                     self._refused = state
                     _log.warning(
-                        "%s cannot be used, the former stay: %s", ", ".join(self._paths), error
+                        "cannot load %s; keeping the previous contents: %s",
+                        ", ".join(self._paths),
+                        error,
                     )
             else:
                 self._state = state
-                _log.info("%s: read again", ", ".join(self._paths))
+                _log.info("reloaded %s", ", ".join(self._paths))
         return self._made
 
     def _look(self) -> tuple[tuple[int, ...], ...]:
@@ -61,7 +68,7 @@ class Renewed(Generic[_Made]):
 
 
 class _RenewedContext(ssl.SSLContext):
-    """A context whose connections are made by the newest one that the files give."""
+    """An SSL context that delegates each new connection to the most recently loaded context."""
 
     newest: Renewed[ssl.SSLContext]
 
@@ -73,7 +80,9 @@ class _RenewedContext(ssl.SSLContext):
 
 
 def server_context(certificate: str, key: str) -> ssl.SSLContext:
-    """Shows that certificate, asks for none. Raises OSError, ValueError."""
+    """Return a server context that presents the certificate and requests none from clients. Raise
+    OSError or ValueError if the files are unusable.
+    """
 
     def build() -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -88,16 +97,19 @@ def server_context(certificate: str, key: str) -> ssl.SSLContext:
 def client_context(
     files: TlsFiles = NO_FILES, *, alpn: Sequence[str] = (), pinned: bool = False
 ) -> ssl.SSLContext:
-    """Trusts the authorities for the name that is dialled; `pinned`: trusts the very certificate in
-    `files.authorities`, whatever its name. Raises OSError, ValueError."""
+    """Return a client context that verifies the server's certificate chain and host name.
+
+    With `pinned`, trust the certificate in `files.authorities` whatever its host name. Raise
+    OSError or ValueError if the files are unusable.
+    """
     assert files.authorities or not pinned
 
     def build() -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=files.authorities or None)
-        # Python 3.13 asks for extensions that many private authorities lack. Chain, name and dates are
-        # checked all the same.
+        # Python 3.13's strict mode requires extensions that many private CAs lack. The chain, host
+        # name and dates are still checked.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        # So does Python 3.13, and Go: the authority that a file names need not be a root.
+        # Accept an intermediate CA as the trust anchor, as Python 3.13 and Go do.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if pinned:
             context.check_hostname = False
@@ -113,31 +125,35 @@ def client_context(
 
 
 def watched(files: TlsFiles) -> tuple[str, ...]:
-    """The files that a client's connection rests on."""
+    """Return the paths of the CA, certificate and key files that a client context is built from."""
     authorities = files.authorities or ssl.get_default_verify_paths().cafile or ""
     return authorities, files.certificate, files.key
 
 
 def system_authorities() -> bytes:
-    """PEM of the authorities that the system trusts, for libraries that bring their own."""
+    """Return the system's CA certificates as PEM, for libraries that would otherwise use their
+    own.
+    """
     paths = ssl.get_default_verify_paths()
     files = [Path(paths.cafile)] if paths.cafile else []
     if paths.capath:
         files += [path for path in Path(paths.capath).iterdir() if _HASHED.fullmatch(path.name)]
     found: dict[bytes, None] = {}
     for file in files:
-        if file.is_file():  # a link may lead nowhere
+        if file.is_file():  # skips dangling symlinks
             found.update(dict.fromkeys(_CERTIFICATE.findall(file.read_bytes())))
     return b"\n".join(found) + b"\n"
 
 
 def _show(context: ssl.SSLContext, certificate: str, key: str) -> None:
-    # A password would be asked for at the terminal.
+    # The empty password keeps OpenSSL from prompting on the terminal.
     context.load_cert_chain(certificate, key or None, password="")
 
 
 def _state_of(path: str) -> tuple[int, ...]:
-    """What changes when a file is written or replaced, also by way of a link."""
+    """Return a fingerprint that changes when the file or its symlink target is modified or
+    replaced.
+    """
     try:
         found = os.stat(path)
     except OSError:

@@ -1,4 +1,4 @@
-"""Background work that yields: it rests after each step, and longer while clients are served."""
+"""Throttles background work by pausing between its steps while clients are being served."""
 
 from collections.abc import Callable
 
@@ -6,24 +6,27 @@ from placement.runtime.clock import Clock
 from placement.runtime.cpu_pressure import CpuPressure
 
 REST_FACTOR = 8.0
-"""Of the time that a step took: so it takes a ninth of the time."""
+"""Length of a pause as a multiple of the step's duration, so the work gets a ninth of the time."""
 REST_SECONDS_MAX = 0.05
-"""After a step that took long because the machine is busy, too."""
+"""Cap on a pause, because a step may be slow only because the machine is busy."""
 CALLS_A_SECOND = 20.0
-"""Fewer come from processes that have nothing to do."""
+"""A process is busy above this request rate. Idle processes send fewer requests than this."""
 LOOK_SECONDS = 0.1
 CPU_PRESSURE = 0.2
-"""Clients may be served by other processes of the machine."""
+"""Throttle above this CPU pressure too, because other processes on the machine may be serving
+clients.
+"""
 
 
 def nobody_calls() -> int:
-    """Of a node that nobody reaches from outside."""
+    """Return 0, the client request count of a node that has no RPC server."""
     return 0
 
 
 class Yielding:
-    """What background work of one process asks between its steps. `calls` counts what clients have
-    asked of the process so far."""
+    """Throttles one process's background work in favor of clients. `calls` returns the number of
+    client requests so far.
+    """
 
     def __init__(self, clock: Clock, cpu_pressure: CpuPressure) -> None:
         self.calls: Callable[[], int] = nobody_calls
@@ -34,7 +37,9 @@ class Yielding:
         self._busy = False
 
     async def rest(self, began: float) -> None:
-        """After a step that began then, by the clock."""
+        """Pause after a step that started at the monotonic time `began`, if clients are being
+        served.
+        """
         now = self._clock.monotonic()
         rest = min((now - began) * REST_FACTOR, REST_SECONDS_MAX)
         await self._clock.sleep(rest if self._clients_wait(now) else 0.0)

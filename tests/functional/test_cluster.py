@@ -201,7 +201,7 @@ def test_operators_see_the_cluster(cluster: LocalCluster, s3: Any) -> None:
     assert (shown["epoch"], shown["scheme"], shown["warnings"]) == (1, "4+2", [])
     assert shown["balanced"]
     assert max(shown["above_share"], shown["below_share"]) <= 0.05
-    with pytest.raises(ClusterFailed, match="balanced as it is"):
+    with pytest.raises(ClusterFailed, match="already balanced"):
         admin(cluster, "map", "balance", "--dry-run")
     assert fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 200
     with pytest.raises(ClusterFailed, match="has a map already"):
@@ -392,7 +392,7 @@ def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: 
     other_key.chmod(0o600)
     (tmp_path / "drive").mkdir()
     drive = ("--drive", str(tmp_path / "drive"))
-    assert "not the one of this cluster" in refused(*drive, key=other_key)
+    assert "does not match this cluster" in refused(*drive, key=other_key)
     other_key.chmod(0o644)
     assert "may be read by others" in refused(*drive, key=other_key)
     assert "none of the drives is there" in refused(

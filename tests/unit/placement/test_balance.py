@@ -163,7 +163,7 @@ def test_a_map_of_before_keeps_its_rule_until_an_operator_has_it_balanced() -> N
     assert (after.open_epochs, after.lineage[-1]) == ((quiet.epoch,), quiet.epoch)
     assert max(spread_of(after)) <= 0.03 < max(spread_of(quiet))
     assert moved_share(quiet, after) < 0.03
-    with pytest.raises(MapRefused, match="balanced as it is"):
+    with pytest.raises(MapRefused, match="already balanced"):
         balance(close_epochs(after))
 
 

@@ -53,14 +53,14 @@ def test_a_balanced_map_reads_back_with_its_pulls(value: ClusterMap, pull: float
 
 def test_what_a_balanced_map_says_is_checked() -> None:
     tuned = replace(MAP, balanced=True)
-    with pytest.raises(ValueError, match="one pull for each drive"):
+    with pytest.raises(ValueError, match="number of effective weights differs"):
         ClusterMap.decode(
             b"\2" + msgspec.msgpack.encode([[], msgspec.msgpack.decode(MAP.encode()[1:])])
         )
     for pull in (0.0, -1.0, float("nan"), float("inf")):
-        with pytest.raises(ValueError, match="pull"):
+        with pytest.raises(ValueError, match="effective weight"):
             replace(tuned, drives=(replace(DRIVE, tuned_pull=pull),))
-    with pytest.raises(ValueError, match="pull"):
+    with pytest.raises(ValueError, match="effective weight"):
         replace(MAP, drives=(replace(DRIVE, tuned_pull=1.0),))
 
 

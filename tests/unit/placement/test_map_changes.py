@@ -47,7 +47,7 @@ def test_the_first_map_gives_slots_in_a_stable_order() -> None:
     assert cluster().scheme == Scheme(4, 2)
     with pytest.raises(MapRefused, match="start the nodes first"):
         first_map([], None, 256)
-    with pytest.raises(MapRefused, match="needs 6 drives, there are 5"):
+    with pytest.raises(MapRefused, match="needs 6 drives, but only 5"):
         first_map(records[:5], Scheme(4, 2), 256)
 
 

@@ -186,13 +186,13 @@ def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        (b"", "without an answer"),
+        (b"", "without a complete response"),
         (b"\x00\xff all is well\n", "HttpParser"),
         (b"HTTP/1.1 101 Switching\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n", "protocol"),
         (b"HTTP/1.1 200 OK\r\nA: " + b"a" * 90_000, "no end"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", "closed"),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", "HttpParser"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 1048577\r\n\r\n" + b"a" * 1048577, "without an end"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 1048577\r\n\r\n" + b"a" * 1048577, "too large"),
     ],
 )
 def test_what_is_no_whole_answer_is_a_failure(answer: bytes, why: str) -> None:
@@ -436,7 +436,7 @@ def test_only_who_moves_nothing_is_given_up() -> None:
             client.close()
             for body, size_bytes in ((reused(64 << 20), 64 << 20), (pieces(b"1"), 1)):
                 began = time.monotonic()
-                with pytest.raises(RemoteFailed, match="nothing moved"):
+                with pytest.raises(RemoteFailed, match="no data was transferred"):
                     await client.ask("PUT", "b", "k", body=body, size_bytes=size_bytes)
                 assert time.monotonic() - began < 5
 

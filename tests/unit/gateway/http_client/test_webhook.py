@@ -105,7 +105,7 @@ def test_an_answer_of_success_says_that_it_was_taken(pieces: tuple[bytes, ...]) 
         ((b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n",), "500"),
         ((b"\x00\xff\n2026-12-20 INFO all is well\n",), "HttpParser"),
         ((b"HTTP/1.1 200 OK\r\nA: ", *(b"a" * 9000 for _ in range(10))), "no end"),
-        ((), "without an answer"),
+        ((), "without a complete response"),
     ],
 )
 def test_others_say_that_it_was_not(pieces: tuple[bytes, ...], why: str) -> None:
@@ -144,7 +144,7 @@ def test_webhooks_that_never_end_hold_up_no_other(monkeypatch: pytest.MonkeyPatc
                 each.cancel()
             await asyncio.wait(posts)
             monkeypatch.setattr(webhook, "TIMEOUT_SECONDS", 0.3)
-            with pytest.raises(DeliveryFailed, match="no answer within"):
+            with pytest.raises(DeliveryFailed, match="no response within"):
                 await post_slow()
 
     running(run())

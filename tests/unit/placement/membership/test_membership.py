@@ -74,7 +74,7 @@ def test_the_first_process_names_the_cluster_and_a_wrong_key_is_refused() -> Non
         assert isinstance(first, ClusterRecord)
         assert first == second
         assert len(first.cluster_id) == 16
-        with pytest.raises(MembershipRefused, match="not the one of this cluster"):
+        with pytest.raises(MembershipRefused, match="does not match this cluster"):
             await join_cluster(metastore, bytes(32), SystemRandomness())
 
     run(scene())
@@ -249,7 +249,7 @@ def test_two_drives_of_one_identity_are_not_both_registered(
         await second.close()
 
     run(scene())
-    assert "two drives have one identity" in caplog.text
+    assert "two drives have the same id" in caplog.text
 
 
 def test_one_leader_a_duty_and_another_when_it_goes() -> None:

@@ -152,7 +152,7 @@ def test_errors_arrive_with_their_code(folder: str, caplog: pytest.LogCaptureFix
                 assert caught.value.code == code
 
     run(scene())
-    assert "a handler failed" in caplog.text
+    assert "an RPC handler failed" in caplog.text
 
 
 def test_a_call_past_its_time_is_lost_and_cancelled_at_the_peer(folder: str) -> None:
@@ -293,7 +293,7 @@ def test_too_large_a_request_is_refused_and_too_large_an_answer_is_an_error(fold
         server = RpcServer({1: big}, name="server")
         await server.listen_unix(path)
         client = await RpcClient.connect(path, name="client")
-        with pytest.raises(ValueError, match="beyond"):
+        with pytest.raises(ValueError, match="exceeds the limit"):
             client.call(1, b"", (bytes(17 << 20),))
         with pytest.raises(RemoteError) as caught:
             await client.call(1, b"")

@@ -90,7 +90,7 @@ def test_peers_with_the_same_key_understand_each_other() -> None:
 def test_a_wrong_key_is_one_clear_error_on_both_ends(caplog: pytest.LogCaptureFixture) -> None:
     async def scene() -> None:
         async with listening() as (server, port):
-            with pytest.raises(PeerUnavailable, match="the peer has another cluster key"):
+            with pytest.raises(PeerUnavailable, match="the peer has a different cluster key"):
                 await RpcClient.connect(
                     TcpEndpoint("127.0.0.1", port, OTHER_KEY), name="x", timeout_seconds=0.3
                 )
@@ -99,13 +99,13 @@ def test_a_wrong_key_is_one_clear_error_on_both_ends(caplog: pytest.LogCaptureFi
     run(scene())
     said = [record.getMessage() for record in caplog.records]
     assert sum("cannot connect" in words for words in said) == 1
-    assert any("a stranger closed: the peer has another cluster key" in words for words in said)
+    assert any("an unauthenticated peer closed: the peer has a different cluster key" in words for words in said)
 
 
 def test_an_end_without_a_key_is_refused_by_both() -> None:
     with pytest.raises(ProtocolError, match="does not authenticate"):
         Handshake("a", Role.LISTENS, KEY).greeted(*encode_hello("b"))
-    with pytest.raises(ProtocolError, match="asks for a cluster key"):
+    with pytest.raises(ProtocolError, match="requires a cluster key"):
         Handshake("a").greeted(*Handshake("b", Role.LISTENS, KEY).hello)
     with pytest.raises(ProtocolError, match="does not authenticate"):
         Handshake("a", Role.LISTENS, KEY).greeted(*encode_hello("b", AUTHENTICATES, b"short"))
@@ -119,13 +119,13 @@ def test_a_proof_is_good_for_one_connection_and_one_direction() -> None:
     assert listeners_proof is not None
     assert dialer.proved(listeners_proof).name == "l"
     assert listener.proved(dialers_proof).name == "d"
-    with pytest.raises(ProtocolError, match="another cluster key"):
+    with pytest.raises(ProtocolError, match="a different cluster key"):
         dialer.proved(dialers_proof)  # reflected
     again = Handshake("l", Role.LISTENS, KEY)
     again.greeted(*dialer.hello)
-    with pytest.raises(ProtocolError, match="another cluster key"):
+    with pytest.raises(ProtocolError, match="a different cluster key"):
         again.proved(dialers_proof)  # replayed
-    with pytest.raises(ProtocolError, match="no hello"):
+    with pytest.raises(ProtocolError, match="not a hello"):
         Handshake("l", Role.LISTENS, KEY).proved(dialers_proof)
 
 
@@ -173,14 +173,14 @@ def _speak(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
             frame(Kind.HELLO, b"OSTRAKA\x00\x02\x00\x03\x00" + bytes(8)),
             "speaks versions 2 to 3 of this protocol, this end 1 to 1",
         ),
-        (frame(Kind.CALL, b"x"), "first frame is no hello"),
-        (frame(Kind.PING, b""), "first frame is no hello"),
-        (frame(Kind.PROOF, bytes(32)), "first frame is no hello"),
-        (frame(Kind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))) * 2, "hello twice"),
+        (frame(Kind.CALL, b"x"), "first frame is not a hello"),
+        (frame(Kind.PING, b""), "first frame is not a hello"),
+        (frame(Kind.PROOF, bytes(32)), "first frame is not a hello"),
+        (frame(Kind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))) * 2, "second hello"),
         (
             frame(Kind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32)))
             + frame(Kind.PROOF, bytes(32)),
-            "another cluster key",
+            "a different cluster key",
         ),
     ],
 )

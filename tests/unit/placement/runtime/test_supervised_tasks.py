@@ -52,7 +52,7 @@ def test_work_that_a_fault_ends_is_told_and_begins_anew(caplog: pytest.LogCaptur
 
     asyncio.run(scene())
     ((_, level, words),) = caplog.record_tuples
-    assert (level, words) == (logging.ERROR, "some work: a fault of ours; it begins anew")
+    assert (level, words) == (logging.ERROR, "some work: internal error; restarting the task")
 
 
 def test_what_follows_the_metadata_outlives_a_fault() -> None:

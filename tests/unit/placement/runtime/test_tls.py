@@ -113,7 +113,7 @@ def test_files_that_cannot_be_used_are_told_once(
         for _ in range(3):
             context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_side=True)
     assert len(caplog.records) == 1
-    assert "the former stay" in caplog.text
+    assert "keeping the previous contents" in caplog.text
     with pytest.raises(ssl.SSLError):
         server_context(str(tmp_path / "server.pem"), str(tmp_path / "server.key"))
 
