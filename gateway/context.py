@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from gateway.kms.port import KeyService
+from gateway.kms.interface import KeyService
 from gateway.metadata.store import Metadata
 from gateway.objects.interface import Objects
 from placement.runtime.clock import Clock, Randomness

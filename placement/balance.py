@@ -22,13 +22,13 @@ below the documented 5 %.
 """
 
 
-def balanced(cluster: ClusterMap) -> ClusterMap:
+def balance_map(cluster: ClusterMap) -> ClusterMap:
     """Return a copy of the map, in the newest format, with all effective weights tuned."""
-    tuned = _tuned(cluster, cluster.drives, TOLERANCE_NEW)
-    return dataclasses.replace(tuned, fragments_placed=True)
+    tuned = _tune_map(cluster, cluster.drives, TOLERANCE_NEW)
+    return dataclasses.replace(tuned, binds_fragments=True)
 
 
-def balanced_again(before: ClusterMap, drives: Iterable[MapDrive]) -> ClusterMap:
+def rebalance_with_drives(before: ClusterMap, drives: Iterable[MapDrive]) -> ClusterMap:
     """Return a copy of the map with a new set of drives.
 
     If the map is balanced, existing drives keep their effective weights unless they would deviate
@@ -36,42 +36,53 @@ def balanced_again(before: ClusterMap, drives: Iterable[MapDrive]) -> ClusterMap
     """
     if not before.balanced:
         return dataclasses.replace(before, drives=tuple(drives))
-    former = {drive.slot: drive for drive in before.drives if takes_writes(drive)}
-    scale = sum(d.pull for d in former.values()) / (sum(d.weight for d in former.values()) or 1.0)
-    placed = []
+    previous = {drive.slot: drive for drive in before.drives if takes_writes(drive)}
+    scale = sum(d.effective_weight for d in previous.values()) / (
+        sum(d.weight for d in previous.values()) or 1.0
+    )
+    new_drives = []
     for drive in drives:
-        old = former.get(drive.slot)
-        ratio = scale if old is None else old.pull / old.weight
-        placed.append(_pulling(drive, drive.weight * ratio))
-    return _tuned(before, placed, TOLERANCE_CHANGED)
+        old = previous.get(drive.slot)
+        ratio = scale if old is None else old.effective_weight / old.weight
+        new_drives.append(_with_effective_weight(drive, drive.weight * ratio))
+    return _tune_map(before, new_drives, TOLERANCE_CHANGED)
 
 
-def spread_of(cluster: ClusterMap) -> tuple[float, float]:
+def measure_imbalance(cluster: ClusterMap) -> tuple[float, float]:
     """Return how far the fullest drive is above its fair share and the emptiest drive below, as
     fractions of those shares.
     """
     drives = [drive for drive in cluster.drives if takes_writes(drive)]
     width, count = cluster.scheme.width, cluster.partition_count
-    placement, held = Placement(cluster), Counter[int]()
+    placement, counts = Placement(cluster), Counter[int]()
     for partition in map(Partition, range(count)):
-        held.update([drive.slot for drive in placement.write_order_of(partition)[:width]])
+        counts.update([drive.slot for drive in placement.write_order_of(partition)[:width]])
     shares = fair_shares(drives, width)
-    off = [held[d.slot] / (s * count) - 1 for d, s in zip(drives, shares, strict=True)]
-    return max(off, default=0.0), -min(off, default=0.0)
+    deviations = [counts[d.slot] / (s * count) - 1 for d, s in zip(drives, shares, strict=True)]
+    return max(deviations, default=0.0), -min(deviations, default=0.0)
 
 
-def _tuned(cluster: ClusterMap, drives: Iterable[MapDrive], tolerance: float) -> ClusterMap:
+def _tune_map(cluster: ClusterMap, drives: Iterable[MapDrive], tolerance: float) -> ClusterMap:
     drives = tuple(drives)
-    takers = [drive for drive in drives if takes_writes(drive)]
+    writable = [drive for drive in drives if takes_writes(drive)]
     width = cluster.scheme.width
-    pulls: dict[int, float] = {}
-    if len(takers) > width:  # otherwise every drive holds a shard of every blob
-        from placement.balance_tuning import tune  # Only processes that change maps load numpy.
+    effective_weights: dict[int, float] = {}
+    if len(writable) > width:  # otherwise every drive holds a shard of every blob
+        from placement.balance_tuning import (
+            tune_effective_weights,  # Only processes that change maps load numpy.
+        )
 
-        pulls = tune(takers, width, cluster.partition_count, tolerance)
-    placed = tuple(_pulling(drive, pulls.get(drive.slot, drive.pull)) for drive in drives)
-    return dataclasses.replace(cluster, drives=placed, balanced=True)
+        effective_weights = tune_effective_weights(
+            writable, width, cluster.partition_count, tolerance
+        )
+    new_drives = tuple(
+        _with_effective_weight(drive, effective_weights.get(drive.slot, drive.effective_weight))
+        for drive in drives
+    )
+    return dataclasses.replace(cluster, drives=new_drives, balanced=True)
 
 
-def _pulling(drive: MapDrive, pull: float) -> MapDrive:
-    return dataclasses.replace(drive, tuned_pull=None if pull == drive.weight else pull)
+def _with_effective_weight(drive: MapDrive, effective_weight: float) -> MapDrive:
+    return dataclasses.replace(
+        drive, tuned_weight=None if effective_weight == drive.weight else effective_weight
+    )

@@ -27,13 +27,13 @@ BALANCED_VERSION = 2
 """Format version of a balanced map. Releases without effective weights must reject it, because they
 would place shards differently.
 """
-PLACED_VERSION = 3
+BOUND_FRAGMENTS_VERSION = 3
 """Format version of a balanced map whose fragment checksums are bound to their position. Release
 0.1.0 must reject it, because it would treat those fragments as corrupt.
 """
 
 
-class _Stored(msgspec.Struct, frozen=True, array_like=True):
+class _StoredMap(msgspec.Struct, frozen=True, array_like=True):
     """The stored form of the map. New fields are appended with defaults; unknown fields are
     ignored.
     """
@@ -60,17 +60,17 @@ class _StoredDrive(msgspec.Struct, frozen=True, array_like=True):
     awaited: bool = False
 
 
-class _Balanced(msgspec.Struct, frozen=True, array_like=True):
+class _StoredBalancedMap(msgspec.Struct, frozen=True, array_like=True):
     """The stored form of a balanced map: effective weights in drive order, then the map. New fields
     are appended with defaults.
     """
 
-    pulls: list[float]
-    map: _Stored
+    effective_weights: list[float]
+    map: _StoredMap
 
 
-_decoder = msgspec.msgpack.Decoder(_Stored)
-_balanced_decoder = msgspec.msgpack.Decoder(_Balanced)
+_decoder = msgspec.msgpack.Decoder(_StoredMap)
+_balanced_decoder = msgspec.msgpack.Decoder(_StoredBalancedMap)
 
 
 class DriveState(Enum):
@@ -99,7 +99,7 @@ class MapDrive:
     zone: str
     weight: float = 1.0
     state: DriveState = DriveState.UP
-    tuned_pull: float | None = None
+    tuned_weight: float | None = None
     """The effective weight, if it differs from `weight`. Only balanced maps set it."""
     awaited: bool = False
     """Whether the drive was marked out automatically after a long absence. Such a drive is put back
@@ -107,9 +107,9 @@ class MapDrive:
     """
 
     @property
-    def pull(self) -> float:
+    def effective_weight(self) -> float:
         """The weight that placement uses: the tuned weight if there is one, otherwise `weight`."""
-        return self.weight if self.tuned_pull is None else self.tuned_pull
+        return self.weight if self.tuned_weight is None else self.tuned_weight
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class ClusterMap:
     """Whether changes to the map tune effective weights. New maps are balanced. Older maps use
     plain weights until an operator balances them.
     """
-    fragments_placed: bool = False
+    binds_fragments: bool = False
     """Whether the checksums of new fragments are bound to their position (see `fragment_binding`).
     It is set only in balanced maps, and never in maps written by release 0.1.0.
     """
@@ -152,11 +152,11 @@ class ClusterMap:
                 raise ValueError(f"slot {drive.slot} is out of range")
             if not (drive.weight >= 0 and math.isfinite(drive.weight)):
                 raise ValueError(f"slot {drive.slot} has the invalid weight {drive.weight}")
-            if drive.tuned_pull is not None and not (
-                self.balanced and drive.tuned_pull > 0 and math.isfinite(drive.tuned_pull)
+            if drive.tuned_weight is not None and not (
+                self.balanced and drive.tuned_weight > 0 and math.isfinite(drive.tuned_weight)
             ):
                 raise ValueError(
-                    f"slot {drive.slot} has the invalid effective weight {drive.tuned_pull}"
+                    f"slot {drive.slot} has the invalid effective weight {drive.tuned_weight}"
                 )
         names = [name for name, _ in self.classes]
         if len(names) > CLASSES_MAX or names != sorted(set(names)):
@@ -188,9 +188,9 @@ class ClusterMap:
         if self.classes:  # optional trailing field
             fields.append([(n, s.k, s.m, s.stripe_size_bytes) for n, s in self.classes])
         if self.balanced:
-            pulls = [drive.pull for drive in self.drives]
-            version = PLACED_VERSION if self.fragments_placed else BALANCED_VERSION
-            return bytes([version]) + msgspec.msgpack.encode([pulls, fields])
+            effective_weights = [drive.effective_weight for drive in self.drives]
+            version = BOUND_FRAGMENTS_VERSION if self.binds_fragments else BALANCED_VERSION
+            return bytes([version]) + msgspec.msgpack.encode([effective_weights, fields])
         return bytes([FORMAT_VERSION]) + msgspec.msgpack.encode(fields)
 
     @classmethod
@@ -200,21 +200,21 @@ class ClusterMap:
         """
         if not data or data[0] < FORMAT_VERSION:
             raise ValueError("malformed cluster map: the format version is missing")
-        if data[0] > PLACED_VERSION:
+        if data[0] > BOUND_FRAGMENTS_VERSION:
             raise NewerFormat(
                 "the cluster map was written by a newer version of Ostraka: update this program"
             )
         balanced = data[0] >= BALANCED_VERSION
-        pulls: list[float] = []
+        effective_weights: list[float] = []
         try:
             if balanced:
                 both = _balanced_decoder.decode(data[1:])
-                pulls, stored = both.pulls, both.map
+                effective_weights, stored = both.effective_weights, both.map
             else:
                 stored = _decoder.decode(data[1:])
         except msgspec.DecodeError as error:
             raise ValueError("malformed cluster map") from error
-        if balanced and len(pulls) != len(stored.drives):
+        if balanced and len(effective_weights) != len(stored.drives):
             raise ValueError(
                 "malformed cluster map: the number of effective weights differs from the number "
                 "of drives"
@@ -230,10 +230,12 @@ class ClusterMap:
                     drive.zone,
                     drive.weight,
                     DriveState(drive.state),
-                    None if pull in (None, drive.weight) else pull,
+                    None if effective_weight in (None, drive.weight) else effective_weight,
                     drive.awaited,
                 )
-                for drive, pull in itertools.zip_longest(stored.drives, pulls)
+                for drive, effective_weight in itertools.zip_longest(
+                    stored.drives, effective_weights
+                )
             ),
             scheme=Scheme(*stored.scheme),
             partition_count=stored.partition_count,
@@ -241,5 +243,5 @@ class ClusterMap:
             lineage=tuple(Epoch(epoch) for epoch in stored.lineage),
             classes=tuple((name, Scheme(*scheme)) for name, *scheme in stored.classes),
             balanced=balanced,
-            fragments_placed=data[0] == PLACED_VERSION,
+            binds_fragments=data[0] == BOUND_FRAGMENTS_VERSION,
         )

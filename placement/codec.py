@@ -21,11 +21,11 @@ __all__ = [
     "CHECKSUM_SIZE_BYTES",
     "Buffer",
     "Codec",
-    "checked",
     "checksum",
     "checksum_bytes",
     "codec_for",
     "fragment_size_bytes",
+    "verify_fragment",
 ]
 
 CHECKSUM_SIZE_BYTES = 8
@@ -43,7 +43,7 @@ def checksum_bytes(buffer: Buffer, seed: int = 0) -> bytes:
     return _PACK_CHECKSUM(checksum(buffer, seed))
 
 
-def checked(stored: Buffer) -> memoryview | None:
+def verify_fragment(stored: Buffer) -> memoryview | None:
     """Verify a stored checksum followed by its fragment. Return the fragment, or None on a
     mismatch. `stored` must contain at least the checksum.
     """
@@ -93,7 +93,7 @@ class Codec:
         Data fragments that need no padding are views of `stripe`, which must not change while they
         are in use. The others are zero-padded copies.
         """
-        view = _plain_view(stripe)
+        view = _contiguous_view(stripe)
         if self.k == 1:
             return [view] * self._width
         size = fragment_size_bytes(self.k, len(view))
@@ -120,14 +120,14 @@ class Codec:
         """
         size = fragment_size_bytes(self.k, stripe_bytes)
         padded = size * self.k
-        if stripe_bytes < 0 or stripe.nbytes < padded or not _is_plain(stripe):
+        if stripe_bytes < 0 or stripe.nbytes < padded or not _is_contiguous_bytes(stripe):
             raise CodingError(
                 f"a stripe of {stripe_bytes} bytes needs a contiguous buffer of {padded} bytes"
             )
         if len(parity_out) != self.m:
             raise CodingError(f"{self.m} parity buffers are needed, not {len(parity_out)}")
         for part in parity_out:
-            if part.nbytes != size or part.readonly or not _is_plain(part):
+            if part.nbytes != size or part.readonly or not _is_contiguous_bytes(part):
                 raise CodingError(f"a parity buffer must be writable and {size} bytes long")
         if size == 0:
             return
@@ -145,7 +145,7 @@ class Codec:
         """Reassemble a stripe of `stripe_bytes` bytes from any k verified fragments, keyed by
         index.
         """
-        size = self._check(fragments, stripe_bytes)
+        size = self._validate_fragments(fragments, stripe_bytes)
         if self.k == 1:
             return bytes(next(iter(fragments.values())))
         missing = tuple(i for i in range(self.k) if i not in fragments)
@@ -164,18 +164,18 @@ class Codec:
         self, fragments: Mapping[int, Buffer], wanted: Sequence[int], stripe_bytes: int
     ) -> dict[int, bytes]:
         """Compute the `wanted` data or parity fragments from any k verified fragments."""
-        size = self._check(fragments, stripe_bytes)
+        size = self._validate_fragments(fragments, stripe_bytes)
         for index in wanted:
             if not 0 <= index < self._width:
                 raise CodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
         if self.k == 1:
             copy = bytes(next(iter(fragments.values())))
             return dict.fromkeys(wanted, copy)
-        lacking = tuple(sorted({i for i in wanted if i not in fragments}))
-        rebuilt = self._rebuild(fragments, lacking, size) if lacking else {}
+        missing = tuple(sorted({i for i in wanted if i not in fragments}))
+        rebuilt = self._rebuild(fragments, missing, size) if missing else {}
         return {i: bytes(rebuilt[i] if i in rebuilt else fragments[i]) for i in wanted}
 
-    def _check(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> int:
+    def _validate_fragments(self, fragments: Mapping[int, Buffer], stripe_bytes: int) -> int:
         """Check that the fragments are safe to pass to C, and return the fragment size."""
         if stripe_bytes < 0:
             raise CodingError("the stripe size must not be negative")
@@ -188,7 +188,7 @@ class Codec:
             if not 0 <= index < self._width:
                 raise CodingError(f"scheme {self.k}+{self.m} has no fragment {index}")
             if isinstance(part, memoryview):
-                if part.nbytes != size or not _is_plain(part):
+                if part.nbytes != size or not _is_contiguous_bytes(part):
                     raise CodingError(f"fragment {index} is not {size} contiguous bytes")
             elif not isinstance(part, bytes | bytearray) or len(part) != size:
                 raise CodingError(f"fragment {index} is not {size} contiguous bytes")
@@ -214,14 +214,14 @@ def codec_for(k: int, m: int) -> Codec:
     return Codec(k, m)
 
 
-def _is_plain(view: memoryview) -> bool:
+def _is_contiguous_bytes(view: memoryview) -> bool:
     """Return whether the view is a contiguous run of bytes, so that indexes are byte offsets."""
     return view.contiguous and view.itemsize == 1 and view.ndim == 1
 
 
-def _plain_view(buffer: Buffer) -> memoryview:
+def _contiguous_view(buffer: Buffer) -> memoryview:
     view = memoryview(buffer)
-    if not _is_plain(view):
+    if not _is_contiguous_bytes(view):
         raise CodingError("a stripe must be contiguous bytes")
     return view
 
@@ -264,10 +264,10 @@ class _ReferenceCoder:
     ) -> None:
         wrapped = [self._wrap(i, part) for i, part in zip(survivors, fragments, strict=True)]
         try:
-            found = self._driver.reconstruct(wrapped, list(wanted))
+            results = self._driver.reconstruct(wrapped, list(wanted))
         except ECDriverError as error:
             raise CodingError(f"pyeclib cannot rebuild fragments {wanted}") from error
-        for target, fragment in zip(rebuilt, found, strict=True):
+        for target, fragment in zip(rebuilt, results, strict=True):
             target[:] = fragment[self._HEADER_SIZE_BYTES :]
 
     def _write(self, fragments: list[bytes], parity: Sequence[bytearray | memoryview]) -> None:

@@ -2,7 +2,7 @@
 
 import errno
 
-NO_SPACE = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errno values of a write that hits a full disk, a quota or the file size limit."""
 
 

@@ -6,7 +6,7 @@ from typing import TypeVar
 
 from placement.cluster_map import MapDrive
 
-_HALVINGS = 60
+_BISECTION_STEPS = 60
 _Counts = tuple[tuple[float, int], ...]
 """A distribution of shard counts, as pairs of (fraction of partitions, shards in the domain)."""
 K = TypeVar("K", bound=Hashable)
@@ -22,16 +22,20 @@ def fair_shares(drives: Sequence[MapDrive], width: int) -> list[float]:
     shares = [0.0] * len(drives)
     whole: _Counts = ((1.0, min(width, len(drives))),)
     every = range(len(drives))
-    for zone, of_zone in _split(whole, every, drives, lambda drive: drive.zone):
-        for host, of_host in _split(of_zone, zone, drives, lambda drive: drive.host):
-            for (place,), share in _split(of_host, host, drives, lambda drive: drive.slot):
-                shares[place] = sum(part * count for part, count in share)
+    for zone, zone_counts in _split_by_domain(whole, every, drives, lambda drive: drive.zone):
+        for host, host_counts in _split_by_domain(
+            zone_counts, zone, drives, lambda drive: drive.host
+        ):
+            for (index,), share in _split_by_domain(
+                host_counts, host, drives, lambda drive: drive.slot
+            ):
+                shares[index] = sum(part * count for part, count in share)
     return shares
 
 
-def _split(
+def _split_by_domain(
     counts: _Counts,
-    places: Sequence[int],
+    indexes: Sequence[int],
     drives: Sequence[MapDrive],
     domain_of: Callable[[MapDrive], K],
 ) -> list[tuple[list[int], _Counts]]:
@@ -39,23 +43,26 @@ def _split(
     counts.
     """
     domains: dict[K, list[int]] = {}
-    for place in places:
-        domains.setdefault(domain_of(drives[place]), []).append(place)
+    for index in indexes:
+        domains.setdefault(domain_of(drives[index]), []).append(index)
     members = list(domains.values())
     sizes = [len(each) for each in members]
-    weights = [sum(drives[place].weight for place in each) for each in members]
+    weights = [sum(drives[index].weight for index in each) for each in members]
     least, most = [0.0] * len(sizes), [0.0] * len(sizes)
     for part, count in counts:
-        cap = _cap(sizes, count)
+        cap = _domain_cap(sizes, count)
         for number, size in enumerate(sizes):
             least[number] += part * min(size, max(cap - 1, 0))
             most[number] += part * min(size, cap)
     total = sum(part * count for part, count in counts)
-    amounts = _within(weights, least, most, total)
-    return [(each, _around(amount)) for each, amount in zip(members, amounts, strict=True)]
+    amounts = _divide_within_bounds(weights, least, most, total)
+    return [
+        (each, _distribution_with_mean(amount))
+        for each, amount in zip(members, amounts, strict=True)
+    ]
 
 
-def _cap(sizes: Sequence[int], count: int) -> int:
+def _domain_cap(sizes: Sequence[int], count: int) -> int:
     """Return the most shards that one domain holds when `count` are spread as evenly as
     possible.
     """
@@ -65,26 +72,26 @@ def _cap(sizes: Sequence[int], count: int) -> int:
     return cap
 
 
-def _within(
+def _divide_within_bounds(
     weights: Sequence[float], least: Sequence[float], most: Sequence[float], total: float
 ) -> list[float]:
     """Divide `total` in proportion to `weights`, keeping each amount between its bounds."""
 
-    def at(factor: float) -> list[float]:
+    def amounts_at(factor: float) -> list[float]:
         bounds = zip(weights, least, most, strict=True)
         return [min(max(factor * weight, low), high) for weight, low, high in bounds]
 
     low, high = 0.0, total / min(weights) + 1.0
-    for _ in range(_HALVINGS):
+    for _ in range(_BISECTION_STEPS):
         middle = (low + high) / 2
-        if sum(at(middle)) < total:
+        if sum(amounts_at(middle)) < total:
             low = middle
         else:
             high = middle
-    return at(high)
+    return amounts_at(high)
 
 
-def _around(amount: float) -> _Counts:
+def _distribution_with_mean(amount: float) -> _Counts:
     below = math.floor(amount + 1e-9)
     part = max(amount - below, 0.0)
     return ((1.0 - part, below), (part, below + 1)) if part > 1e-9 else ((1.0, below),)

@@ -14,25 +14,34 @@ _checksum: Final = xxhash.xxh3_64_intdigest
 _SEED_MAX: Final = (1 << 64) - 1
 
 
-def place_of(blob: bytes, index: int, k: int) -> int:
+def shard_seed(blob: bytes, index: int, k: int) -> int:
     """Return the checksum seed of a shard's first fragment. All full copies (k = 1) share a
     seed.
     """
     return _checksum(blob + bytes((index if k > 1 else 0,)))
 
 
-def seed_at(place: int | None, stripe: int) -> int:
+def stripe_seed(first_seed: int | None, stripe: int) -> int:
     """Return the checksum seed of a shard's fragment in the given stripe, or 0 if the shard's
-    checksums are not bound to a position (`place` is None).
+    checksums are not bound to a position (`first_seed` is None).
     """
-    return 0 if place is None else (place + stripe) & _SEED_MAX
+    return 0 if first_seed is None else (first_seed + stripe) & _SEED_MAX
 
 
-def belongs(
-    fragment: bytes | memoryview, stored: int, place: int, stripe: int, *, of_many: bool
+def matches_checksum(
+    fragment: bytes | memoryview,
+    stored: int,
+    first_seed: int,
+    stripe: int,
+    *,
+    is_multi_stripe: bool,
 ) -> bool:
     """Return whether a fragment matches its stored checksum under the position's seed or seed 0.
-    `of_many` only decides which seed is tried first.
+    `is_multi_stripe` only decides which seed is tried first.
     """
-    seeds = (seed_at(place, stripe), 0) if of_many else (0, seed_at(place, stripe))
+    seeds = (
+        (stripe_seed(first_seed, stripe), 0)
+        if is_multi_stripe
+        else (0, stripe_seed(first_seed, stripe))
+    )
     return any(_checksum(fragment, seed) == stored for seed in seeds)

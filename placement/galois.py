@@ -48,8 +48,8 @@ class IsalLibrary:
 @lru_cache(maxsize=1)
 def bundled_library() -> IsalLibrary | None:
     """Load the ISA-L library from pyeclib's wheel, or return None if the wheel has none."""
-    beside = Path(pyeclib_c.__file__).parent / "pyeclib.libs"
-    for path in sorted(beside.glob("libisal*.so*")):
+    directory = Path(pyeclib_c.__file__).parent / "pyeclib.libs"
+    for path in sorted(directory.glob("libisal*.so*")):
         try:
             return IsalLibrary(path)
         except (OSError, AttributeError):

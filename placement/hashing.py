@@ -55,8 +55,8 @@ def order_of(cluster: ClusterMap, partition: Partition) -> tuple[Slot, ...]:
     Every prefix of the order spans as many zones, and as many hosts per zone, as possible. Drives
     that are draining, out or of weight 0 are omitted.
     """
-    takers = Field([drive for drive in cluster.drives if takes_writes(drive)])
-    return tuple(drive.slot for drive in takers.order(partition))
+    writable = DriveRanking([drive for drive in cluster.drives if takes_writes(drive)])
+    return tuple(drive.slot for drive in writable.order(partition))
 
 
 class Placement:
@@ -76,10 +76,12 @@ class Placement:
     ) -> None:
         self.map = cluster
         self._chain = tuple([ancestor.epoch for ancestor in ancestors])
-        self._previous = _previous_of(ancestors, known)
+        self._previous = _previous_placement(ancestors, known)
         self._count = cluster.partition_count
-        self._takers = Field([drive for drive in cluster.drives if takes_writes(drive)], known)
-        self._leavers = Field([drive for drive in cluster.drives if _only_reads(drive)])
+        self._writable = DriveRanking(
+            [drive for drive in cluster.drives if takes_writes(drive)], known
+        )
+        self._draining = DriveRanking([drive for drive in cluster.drives if _is_draining(drive)])
         # Keyed by width, then by the first two bytes of a blob id, so a lookup costs one slice and
         # two dictionary accesses. Each width has at most 2^16 entries, which share their
         # partition's tuple.
@@ -87,7 +89,7 @@ class Placement:
         self._read_by_head: dict[int, dict[bytes, tuple[MapDrive, ...]]] = {0: {}}
         self._write_by_partition: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
         self._read_by_partition: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
-        self._homes: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
+        self._preferred: dict[tuple[Partition, int], tuple[MapDrive, ...]] = {}
 
     def partition(self, blob: BlobId) -> Partition:
         return partition_of(blob, self._count)
@@ -101,7 +103,7 @@ class Placement:
         try:
             return self._write_by_head[width][blob[:2]]
         except KeyError:
-            order = self.homes_first(self.partition(blob), width)
+            order = self.write_order_for_width(self.partition(blob), width)
             self._write_by_head.setdefault(width, {})[blob[:2]] = order
             return order
 
@@ -120,7 +122,7 @@ class Placement:
 
     def write_order_of(self, partition: Partition) -> tuple[MapDrive, ...]:
         """Return a partition's writable drives by rank, ignoring the lineage."""
-        return self.homes_first(partition, 0)
+        return self.write_order_for_width(partition, 0)
 
     def read_order_of(self, partition: Partition, width: int = 0) -> tuple[MapDrive, ...]:
         """Return the drives that may hold a partition's shards: writable ones, then draining
@@ -129,38 +131,40 @@ class Placement:
         key = (partition, width)
         order = self._read_by_partition.get(key)
         if order is None:
-            order = self.homes_first(partition, width)
-            if self._leavers.drives:
-                order += self._leavers.order(partition)
+            order = self.write_order_for_width(partition, width)
+            if self._draining.drives:
+                order += self._draining.order(partition)
             self._read_by_partition[key] = order
         return order
 
-    def homes_first(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
+    def write_order_for_width(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
         """Return a partition's writable drives: the `width` preferred drives by shard index, then
         the spares.
         """
         key = (partition, width)
         order = self._write_by_partition.get(key)
         if order is None:
-            order = self._takers.order(partition)
+            order = self._writable.order(partition)
             if width and self._previous is not None:
-                order = self.homes(partition, width) + order[width:]
+                order = self.preferred_drives(partition, width) + order[width:]
             self._write_by_partition[key] = order
         return order
 
-    def homes(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
+    def preferred_drives(self, partition: Partition, width: int) -> tuple[MapDrive, ...]:
         """Return the preferred drive of each of a partition's `width` shards, by shard index."""
         key = (partition, width)
-        seats = self._homes.get(key)
-        if seats is None:
-            seats = self._takers.order(partition, width)
+        preferred = self._preferred.get(key)
+        if preferred is None:
+            preferred = self._writable.order(partition, width)
             if self._previous is not None:
-                former = self._previous.homes(partition, width)
-                seats = _keeping_indexes(seats, [drive.slot for drive in former], width)
-            self._homes[key] = seats
-        return seats
+                previous = self._previous.homes(partition, width)
+                preferred = _preserve_shard_indexes(
+                    preferred, [drive.slot for drive in previous], width
+                )
+            self._preferred[key] = preferred
+        return preferred
 
-    def homes_by_map(self, blob: BlobId, width: int) -> Iterator[tuple[MapDrive, ...]]:
+    def preferred_drives_by_epoch(self, blob: BlobId, width: int) -> Iterator[tuple[MapDrive, ...]]:
         """Yield a blob's preferred drives under this map and then under each ancestor, newest
         first. The results can include drives that have since been marked out or removed.
         """
@@ -169,11 +173,11 @@ class Placement:
             yield placement.homes(self.partition(blob), width)
             placement = placement._previous  # noqa: SLF001 - same class
 
-    def same_field(self, drives: Sequence[MapDrive]) -> "Field | None":
+    def reusable_ranking(self, drives: Sequence[MapDrive]) -> "DriveRanking | None":
         """Return this map's ranking if it would rank `drives` identically, otherwise None."""
-        return self._takers if self._takers.draws_as(drives) else None
+        return self._writable if self._writable.ranks_like(drives) else None
 
-    def end_of(self, chain: tuple[Epoch, ...]) -> "Placement | None":
+    def find_by_lineage(self, chain: tuple[Epoch, ...]) -> "Placement | None":
         """Return this placement or its predecessor if its ancestors plus itself are exactly
         `chain`.
 
@@ -185,27 +189,31 @@ class Placement:
         return self if (*self._chain, self.map.epoch) == chain else None
 
 
-def _previous_of(ancestors: Sequence[ClusterMap], known: Placement | None) -> Placement | None:
+def _previous_placement(
+    ancestors: Sequence[ClusterMap], known: Placement | None
+) -> Placement | None:
     if not ancestors:
         return None
     chain = tuple([ancestor.epoch for ancestor in ancestors])
-    found = known.end_of(chain) if known is not None else None
-    return found or Placement(ancestors[-1], ancestors[:-1], known)
+    reusable = known.find_by_lineage(chain) if known is not None else None
+    return reusable or Placement(ancestors[-1], ancestors[:-1], known)
 
 
-def _keeping_indexes(
-    order: tuple[MapDrive, ...], former: Sequence[Slot], width: int
+def _preserve_shard_indexes(
+    order: tuple[MapDrive, ...], previous: Sequence[Slot], width: int
 ) -> tuple[MapDrive, ...]:
-    """Arrange the drives of `order` so that each keeps the index it had in `former`. New drives
+    """Arrange the drives of `order` so that each keeps the index it had in `previous`. New drives
     take the free indexes in order.
     """
     first = {drive.slot: drive for drive in order}
-    kept = {index: slot for index, slot in enumerate(former) if slot in first}
-    stay = set(kept.values())
+    retained = {index: slot for index, slot in enumerate(previous) if slot in first}
+    stay = set(retained.values())
     newcomers = iter([drive for slot, drive in first.items() if slot not in stay])
-    seats = [first[kept[i]] if i in kept else next(newcomers, None) for i in range(width)]
+    preferred = [
+        first[retained[i]] if i in retained else next(newcomers, None) for i in range(width)
+    ]
     # With fewer drives than shards, the last indexes stay empty, as they do without a lineage.
-    return tuple([drive for drive in seats if drive is not None])
+    return tuple([drive for drive in preferred if drive is not None])
 
 
 def takes_writes(drive: MapDrive) -> bool:
@@ -213,18 +221,20 @@ def takes_writes(drive: MapDrive) -> bool:
     return drive.state is DriveState.UP and drive.weight > 0
 
 
-def _only_reads(drive: MapDrive) -> bool:
+def _is_draining(drive: MapDrive) -> bool:
     return drive.state is DriveState.DRAINING and drive.weight > 0
 
 
-class Field:
+class DriveRanking:
     """Ranks a fixed set of drives for any partition."""
 
     def __init__(self, drives: Sequence[MapDrive], known: Placement | None = None) -> None:
         self.drives = tuple(sorted(drives, key=lambda drive: drive.slot))
-        self._draws = [(drive.slot.to_bytes(4, "little"), drive.pull) for drive in self.drives]
-        zones = _numbered(drive.zone for drive in self.drives)
-        hosts = _numbered((drive.zone, drive.host) for drive in self.drives)
+        self._draws = [
+            (drive.slot.to_bytes(4, "little"), drive.effective_weight) for drive in self.drives
+        ]
+        zones = _assign_numbers(drive.zone for drive in self.drives)
+        hosts = _assign_numbers((drive.zone, drive.host) for drive in self.drives)
         self.zones = [zones[drive.zone] for drive in self.drives]
         """The zone number of each drive."""
         self.hosts = [hosts[drive.zone, drive.host] for drive in self.drives]
@@ -232,34 +242,36 @@ class Field:
         count = len(self.drives)
         self.is_flat = len(hosts) in (1, count) and len(zones) in (1, count)
         """Whether the failure domains have no effect on the order."""
-        same = known.same_field(self.drives) if known is not None else None
+        same = known.reusable_ranking(self.drives) if known is not None else None
         self.blocks: dict[int, Block] = same.blocks if same is not None else {}
         """Cached orders by block number."""
         self._block_rows = 1 << max(BLOCK_DRAWS // max(count, 1), 8).bit_length()
 
-    def draws_as(self, drives: Sequence[MapDrive]) -> bool:
+    def ranks_like(self, drives: Sequence[MapDrive]) -> bool:
         """Return whether `drives`, sorted by slot, would be ranked exactly like this object's
         drives.
         """
-        return [_drawing(drive) for drive in drives] == [_drawing(drive) for drive in self.drives]
+        return [_ranking_inputs(drive) for drive in drives] == [
+            _ranking_inputs(drive) for drive in self.drives
+        ]
 
     def order(self, partition: Partition, width: int | None = None) -> tuple[MapDrive, ...]:
         """Return the drives in the partition's order of preference, optionally only the first
         `width`.
         """
         drives = self.drives
-        return tuple([drives[place] for place in self._places(partition)[:width]])
+        return tuple([drives[index] for index in self._drive_indexes(partition)[:width]])
 
-    def _places(self, partition: Partition) -> Sequence[int]:
+    def _drive_indexes(self, partition: Partition) -> Sequence[int]:
         if len(self.drives) < BULK_DRIVES:
-            return self._spread(self._ranked(partition))
+            return self._spread(self._rank(partition))
         number, row = divmod(partition, self._block_rows)
         block = self.blocks.get(number)
         if block is None:
-            block = self.blocks[number] = self._block(number)
+            block = self.blocks[number] = self._compute_block(number)
         return block[row]
 
-    def _block(self, number: int) -> "Block":
+    def _compute_block(self, number: int) -> "Block":
         """Compute the orders of a block of partitions at once, which is ten times cheaper per
         partition.
         """
@@ -267,20 +279,20 @@ class Field:
 
         first = number * self._block_rows
         rows = range(first, first + self._block_rows)
-        pulls = [pull for _, pull in self._draws]
-        draws = partition_tables.exponentials(
+        weights = [weight for _, weight in self._draws]
+        draws = partition_tables.exponential_draws(
             HASH_DOMAIN, rows, [drive.slot for drive in self.drives]
         )
-        order, unsure = partition_tables.ranked(draws / pulls)
+        order, near_ties = partition_tables.rank_draws(draws / weights)
         if not self.is_flat:
-            order = partition_tables.spread(order, self.zones, self.hosts, SPREAD_MAX)
-        block = partition_tables.stored(order)
-        for row in unsure:
-            places = self._spread(self._ranked(Partition(first + row)))
-            block[row] = array(block[row].typecode, places)
+            order = partition_tables.spread_over_domains(order, self.zones, self.hosts, SPREAD_MAX)
+        block = partition_tables.to_arrays(order)
+        for row in near_ties:
+            indexes = self._spread(self._rank(Partition(first + row)))
+            block[row] = array(block[row].typecode, indexes)
         return block
 
-    def _ranked(self, partition: Partition) -> list[int]:
+    def _rank(self, partition: Partition) -> list[int]:
         """Return the drive indexes sorted by their draws for the partition.
 
         A draw is exponentially distributed with the effective weight as its rate, so a drive has
@@ -288,8 +300,8 @@ class Field:
         """
         head, log, digest = _HASH_HEAD.pack(HASH_DOMAIN, partition), math.log, _digest
         draws = [
-            -log(((digest(head + slot) >> 11) + 0.5) / _UNIFORM) / pull
-            for slot, pull in self._draws
+            -log(((digest(head + slot) >> 11) + 0.5) / _UNIFORM) / weight
+            for slot, weight in self._draws
         ]
         return sorted(range(len(draws)), key=draws.__getitem__)
 
@@ -304,30 +316,30 @@ class Field:
         if self.is_flat:
             return ranked
         zones, hosts = self.zones, self.hosts
-        of_zone, of_host = [0] * self._zone_count, [0] * self._host_count
+        zone_counts, host_counts = [0] * self._zone_count, [0] * self._host_count
         # A single zone needs no cap.
         zone_cap = 1 if self._zone_count > 1 else len(ranked)
         host_cap = 1
         chosen: list[int] = []
         while ranked and len(chosen) < SPREAD_MAX:
-            passed_over: list[int] = []
-            open_zones = sum([count < zone_cap for count in of_zone])
-            seen = 0
-            for place in ranked:
-                seen += 1
-                zone, host = zones[place], hosts[place]
-                if of_zone[zone] >= zone_cap or of_host[host] >= host_cap:
-                    passed_over.append(place)
+            skipped: list[int] = []
+            open_zones = sum([count < zone_cap for count in zone_counts])
+            visited = 0
+            for index in ranked:
+                visited += 1
+                zone, host = zones[index], hosts[index]
+                if zone_counts[zone] >= zone_cap or host_counts[host] >= host_cap:
+                    skipped.append(index)
                     continue
-                of_host[host] += 1
-                of_zone[zone] += 1
-                chosen.append(place)
-                if of_zone[zone] == zone_cap:
+                host_counts[host] += 1
+                zone_counts[zone] += 1
+                chosen.append(index)
+                if zone_counts[zone] == zone_cap:
                     open_zones -= 1
                     if not open_zones:
                         break  # All zones are full.
-            ranked = passed_over + ranked[seen:]
-            if open_zones and any(of_zone[zones[place]] < zone_cap for place in ranked):
+            ranked = skipped + ranked[visited:]
+            if open_zones and any(zone_counts[zones[index]] < zone_cap for index in ranked):
                 host_cap += 1
             else:
                 zone_cap += 1
@@ -335,12 +347,12 @@ class Field:
         return chosen + ranked
 
 
-def _drawing(drive: MapDrive) -> tuple[Slot, float, str, str]:
-    return drive.slot, drive.pull, drive.zone, drive.host
+def _ranking_inputs(drive: MapDrive) -> tuple[Slot, float, str, str]:
+    return drive.slot, drive.effective_weight, drive.zone, drive.host
 
 
 K = TypeVar("K", bound=Hashable)
 
 
-def _numbered(names: Iterable[K]) -> dict[K, int]:
+def _assign_numbers(names: Iterable[K]) -> dict[K, int]:
     return {name: number for number, name in enumerate(dict.fromkeys(names))}

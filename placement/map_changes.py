@@ -1,4 +1,4 @@
-"""Changes to the cluster map. Each function returns a new map or raises `MapRefused`.
+"""Changes to the cluster map. Each function returns a new map or raises `MapChangeError`.
 
 A change that moves shards leaves the previous epoch open, so that readers also search it until the
 moves finish. Only one planned change runs at a time. Urgent changes, such as marking a lost drive
@@ -8,7 +8,7 @@ out, do not wait.
 import dataclasses
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
-from placement.balance import balanced, balanced_again
+from placement.balance import balance_map, rebalance_with_drives
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
@@ -19,7 +19,7 @@ WEIGHT_UNIT_BYTES = 1 << 40
 REWEIGHT_RATIO_MIN = 1.01
 """Weights that are this close to the drives' sizes are not worth moving shards for."""
 OPEN_EPOCHS_MAX = 8
-DOMAIN_OF_DRIVE = 3
+DRIVE_DOMAIN_LENGTH = 3
 """Length of the tuple from `domain_of` when the failure domain is a single drive."""
 LINEAGE_MAX = 16
 """Number of earlier maps that shard indexes are carried over from. Truncating the lineage causes
@@ -27,7 +27,7 @@ extra moves but is safe.
 """
 
 
-class MapRefused(Exception):
+class MapChangeError(Exception):
     """The requested change to the cluster map is not possible. The message is for the operator."""
 
 
@@ -36,7 +36,7 @@ def weight_of(capacity_bytes: int) -> float:
     return max(round(capacity_bytes / WEIGHT_UNIT_BYTES, 6), 1e-6)
 
 
-def weighed_by_size(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
+def scale_weights_to_capacity(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterMap:
     """Scale all weights to the unit of `weight_of`, so that drives added later get a fitting share.
     The proportions stay the same, so no shard moves.
     """
@@ -48,7 +48,7 @@ def weighed_by_size(cluster: ClusterMap, mean_capacity_bytes: float) -> ClusterM
         dataclasses.replace(
             drive,
             weight=drive.weight * factor,
-            tuned_pull=None if drive.tuned_pull is None else drive.tuned_pull * factor,
+            tuned_weight=None if drive.tuned_weight is None else drive.tuned_weight * factor,
         )
         for drive in cluster.drives
     )
@@ -60,192 +60,202 @@ def first_map(
 ) -> ClusterMap:
     """Build the balanced map of a new cluster from its registered drives."""
     if not records:
-        raise MapRefused("no drive is registered: start the nodes first")
+        raise MapChangeError("no drive is registered: start the nodes first")
     scheme = scheme or default_scheme(len(records))
     if scheme.width > len(records):
-        raise MapRefused(
+        raise MapChangeError(
             f"scheme {scheme} needs {scheme.width} drives, but only {len(records)} are registered"
         )
-    places = [_place(Slot(slot), record) for slot, record in enumerate(_sorted(records))]
-    return balanced(ClusterMap(Epoch(1), tuple(places), scheme, partition_count))
+    drives = [
+        _new_map_drive(Slot(slot), record) for slot, record in enumerate(_sort_by_location(records))
+    ]
+    return balance_map(ClusterMap(Epoch(1), tuple(drives), scheme, partition_count))
 
 
-def add_drives(now: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMap:
+def add_drives(current: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMap:
     """Return a map that adds new drives and puts drained or out drives back into service."""
-    known = {drive.drive_id: drive for drive in now.drives}
-    drives = list(now.drives)
-    free = iter(_free_slots(now))
+    known = {drive.drive_id: drive for drive in current.drives}
+    drives = list(current.drives)
+    free = iter(_free_slots(current))
     changed = False
-    for record in _sorted(records):
+    for record in _sort_by_location(records):
         before = known.get(DriveId(record.drive))
         if before is None:
-            drives.append(_place(next(free), record))
+            drives.append(_new_map_drive(next(free), record))
         elif before.state is DriveState.UP:
             continue
         else:
-            drives[drives.index(before)] = _place(before.slot, record)
+            drives[drives.index(before)] = _new_map_drive(before.slot, record)
         changed = True
     if not changed:
-        raise MapRefused("these drives are in use already")
-    return _moved(now, drives)
+        raise MapChangeError("these drives are in use already")
+    return _with_drives(current, drives)
 
 
-def drain(now: ClusterMap, wanted: Collection[DriveId]) -> ClusterMap:
+def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
     """Return a map in which the given drives are draining: they serve reads but get no new
     shards.
     """
-    _demand_known(now, wanted)
-    after = _with_state(now, wanted, DriveState.DRAINING)
+    _require_in_map(current, drive_ids)
+    after = _with_state(current, drive_ids, DriveState.DRAINING)
     left = sum(drive.state is DriveState.UP for drive in after)
-    widest = max((now.scheme, *(scheme for _, scheme in now.classes)), key=lambda s: s.width)
+    widest = max(
+        (current.scheme, *(scheme for _, scheme in current.classes)), key=lambda s: s.width
+    )
     if left < widest.width:
-        raise MapRefused(
+        raise MapChangeError(
             f"{left} drives would be left, fewer than the {widest.width} of scheme {widest}: add drives first,"
             " or put a new one in the old one's place (`ostraka admin drive adopt`)"
         )
-    return _moved(now, after)
+    return _with_drives(current, after)
 
 
-def put_out(
-    now: ClusterMap, lost: Collection[DriveId], *, awaited: Collection[DriveId] = ()
+def mark_out(
+    current: ClusterMap, lost: Collection[DriveId], *, awaited: Collection[DriveId] = ()
 ) -> ClusterMap:
     """Return a map that marks lost drives out, so that their shards are rebuilt elsewhere.
 
     This change does not wait for earlier moves. The drives in `awaited` are put back into service
     automatically if they return.
     """
-    _demand_known(now, lost)
-    return _moved(now, _with_state(now, lost, DriveState.OUT, awaited=awaited), waits=False)
+    _require_in_map(current, lost)
+    return _with_drives(
+        current, _with_state(current, lost, DriveState.OUT, awaited=awaited), waits=False
+    )
 
 
-def take_back(now: ClusterMap, back: Collection[DriveId]) -> ClusterMap:
+def return_to_service(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
     """Return a map that puts drives that were marked out back into service in their old slots.
 
     This change normally does not wait for earlier moves, because it saves rebuilding their shards.
     """
-    _demand_known(now, back)
-    if len(now.open_epochs) > OPEN_EPOCHS_MAX // 2:
-        _demand_quiet(now)  # A flapping drive must not push an open epoch off the list.
-    return _moved(now, _with_state(now, back, DriveState.UP), waits=False)
+    _require_in_map(current, drive_ids)
+    if len(current.open_epochs) > OPEN_EPOCHS_MAX // 2:
+        _require_no_open_epochs(
+            current
+        )  # A flapping drive must not push an open epoch off the list.
+    return _with_drives(current, _with_state(current, drive_ids, DriveState.UP), waits=False)
 
 
-def remove(now: ClusterMap, wanted: Collection[DriveId]) -> ClusterMap:
+def remove(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
     """Return a map without the given drives, which must already be drained or out."""
-    _demand_known(now, wanted)
-    for drive in now.drives:
-        if drive.drive_id in wanted and drive.state is DriveState.UP:
-            raise MapRefused(f"drive {drive.drive_id.hex()} is in use: drain it first")
-    _demand_quiet(now)
-    left = tuple(drive for drive in now.drives if drive.drive_id not in wanted)
-    return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), drives=left)
+    _require_in_map(current, drive_ids)
+    for drive in current.drives:
+        if drive.drive_id in drive_ids and drive.state is DriveState.UP:
+            raise MapChangeError(f"drive {drive.drive_id.hex()} is in use: drain it first")
+    _require_no_open_epochs(current)
+    left = tuple(drive for drive in current.drives if drive.drive_id not in drive_ids)
+    return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), drives=left)
 
 
-def replace(now: ClusterMap, old: DriveId, record: DriveRecord) -> ClusterMap:
+def replace(current: ClusterMap, old: DriveId, record: DriveRecord) -> ClusterMap:
     """Return a map in which a new drive takes over an old drive's slot and exactly its shards."""
-    _demand_known(now, [old])
-    if any(drive.drive_id == record.drive for drive in now.drives):
-        raise MapRefused(f"drive {record.drive.hex()} is in use already")
+    _require_in_map(current, [old])
+    if any(drive.drive_id == record.drive for drive in current.drives):
+        raise MapChangeError(f"drive {record.drive.hex()} is in use already")
     drives = []
-    for drive in now.drives:
+    for drive in current.drives:
         if drive.drive_id == old:
             # Keep both weights. Otherwise the slot's share would change and shards would move.
             drives.append(
                 dataclasses.replace(
-                    _place(drive.slot, record), weight=drive.weight, tuned_pull=drive.tuned_pull
+                    _new_map_drive(drive.slot, record),
+                    weight=drive.weight,
+                    tuned_weight=drive.tuned_weight,
                 )
             )
         else:
             drives.append(drive)
-    return _moved(now, drives, waits=False)
+    return _with_drives(current, drives, waits=False)
 
 
-def succeeded(now: ClusterMap, slot: Slot, new: DriveId) -> ClusterMap:
+def replace_in_slot(current: ClusterMap, slot: Slot, new: DriveId) -> ClusterMap:
     """Return a map in which the drive `new` takes over `slot` at the same location, for a
     single-machine store. The new drive is up even if its predecessor was draining or out.
     """
-    before = next((drive for drive in now.drives if drive.slot == slot), None)
+    before = next((drive for drive in current.drives if drive.slot == slot), None)
     if before is None:
-        return now
-    own = dataclasses.replace(before, drive_id=new, state=DriveState.UP, awaited=False)
-    drives = tuple(own if drive.slot == slot else drive for drive in now.drives)
-    after = dataclasses.replace(now, drives=drives)
+        return current
+    replacement = dataclasses.replace(before, drive_id=new, state=DriveState.UP, awaited=False)
+    drives = tuple(replacement if drive.slot == slot else drive for drive in current.drives)
+    after = dataclasses.replace(current, drives=drives)
     if before.state is DriveState.UP:
-        return dataclasses.replace(after, epoch=Epoch(now.epoch + 1))
-    return _opened(now, after)
+        return dataclasses.replace(after, epoch=Epoch(current.epoch + 1))
+    return _advance_epoch(current, after)
 
 
-def balance(now: ClusterMap) -> ClusterMap:
+def balance(current: ClusterMap) -> ClusterMap:
     """Return a map with all effective weights tuned again.
 
     This upgrades older maps, and corrects imbalance left by scheme changes or lost drives.
     """
-    _demand_quiet(now)
-    after = balanced(now)
-    if after == now:
-        raise MapRefused("the map is already balanced")
-    return _opened(now, after)
+    _require_no_open_epochs(current)
+    after = balance_map(current)
+    if after == current:
+        raise MapChangeError("the map is already balanced")
+    return _advance_epoch(current, after)
 
 
-def reweight(now: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
+def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterMap:
     """Return a map whose weights match the drives' sizes in bytes. `capacities` must include every
     drive that is up.
     """
-    _demand_quiet(now)
-    used = [drive for drive in now.drives if drive.state is DriveState.UP]
+    _require_no_open_epochs(current)
+    used = [drive for drive in current.drives if drive.state is DriveState.UP]
     for drive in used:
         if not capacities.get(drive.drive_id):
-            raise MapRefused(
+            raise MapChangeError(
                 f"the size of drive {drive.drive_id.hex()} is unknown because it is offline: bring it back,"
                 " or declare it lost with `ostraka admin drive out`"
             )
     factors = {d.slot: weight_of(capacities[d.drive_id]) / d.weight for d in used if d.weight}
     if not factors or max(factors.values()) <= min(factors.values()) * REWEIGHT_RATIO_MIN:
-        raise MapRefused("the drives are already weighted by size")
+        raise MapChangeError("the drives are already weighted by size")
     # Drives that are not in use keep their proportion, in case they return to service.
     mean = sum(factors.values()) / len(factors)
     drives = [
-        dataclasses.replace(d, weight=d.weight * factors.get(d.slot, mean)) for d in now.drives
+        dataclasses.replace(d, weight=d.weight * factors.get(d.slot, mean)) for d in current.drives
     ]
-    return _moved(now, drives)
+    return _with_drives(current, drives)
 
 
-def close_epochs(now: ClusterMap) -> ClusterMap:
+def close_epochs(current: ClusterMap) -> ClusterMap:
     """Return a map without open epochs. Call this once all shard moves have been verified."""
-    return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), open_epochs=())
+    return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), open_epochs=())
 
 
-def with_scheme(now: ClusterMap, scheme: Scheme) -> ClusterMap:
+def with_scheme(current: ClusterMap, scheme: Scheme) -> ClusterMap:
     """Return a map with a new default scheme. Existing objects keep their scheme."""
-    demand_fits(now, scheme)
-    return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), scheme=scheme)
+    require_scheme_fits(current, scheme)
+    return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), scheme=scheme)
 
 
-def with_class(now: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
+def with_class(current: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
     """Return a map that sets a storage class's scheme. Existing objects keep their scheme."""
-    demand_fits(now, scheme)
-    classes = {**dict(now.classes), name: scheme}
+    require_scheme_fits(current, scheme)
+    classes = {**dict(current.classes), name: scheme}
     if len(classes) > CLASSES_MAX:
-        raise MapRefused(f"at most {CLASSES_MAX} storage classes can have a scheme")
+        raise MapChangeError(f"at most {CLASSES_MAX} storage classes can have a scheme")
     return dataclasses.replace(
-        now, epoch=Epoch(now.epoch + 1), classes=tuple(sorted(classes.items()))
+        current, epoch=Epoch(current.epoch + 1), classes=tuple(sorted(classes.items()))
     )
 
 
-def without_class(now: ClusterMap, name: str) -> ClusterMap:
+def without_class(current: ClusterMap, name: str) -> ClusterMap:
     """Return a map in which a storage class accepts no new objects. Existing objects are
     unaffected.
     """
-    left = tuple(item for item in now.classes if item[0] != name)
-    if left == now.classes:
-        raise MapRefused(f"storage class {name} has no scheme")
-    return dataclasses.replace(now, epoch=Epoch(now.epoch + 1), classes=left)
+    left = tuple(item for item in current.classes if item[0] != name)
+    if left == current.classes:
+        raise MapChangeError(f"storage class {name} has no scheme")
+    return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), classes=left)
 
 
-def demand_fits(now: ClusterMap, scheme: Scheme) -> None:
+def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
     """Raise MapRefused if the scheme needs more drives than are up."""
-    up = sum(drive.state is DriveState.UP for drive in now.drives)
+    up = sum(drive.state is DriveState.UP for drive in current.drives)
     if scheme.width > up:
-        raise MapRefused(f"scheme {scheme} needs {scheme.width} drives, but only {up} are up")
+        raise MapChangeError(f"scheme {scheme} needs {scheme.width} drives, but only {up} are up")
 
 
 def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
@@ -259,75 +269,79 @@ def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
     return (drive.zone, drive.host, drive.drive_id.hex())
 
 
-def may_put_out(now: ClusterMap, lost: Collection[DriveId]) -> str | None:
+def auto_out_blocker(current: ClusterMap, lost: Collection[DriveId]) -> str | None:
     """Return the reason why the lost drives cannot be marked out automatically, or None if they
     can.
     """
-    gone = [drive for drive in now.drives if drive.drive_id in lost]
-    if len({domain_of(now, drive) for drive in gone}) > 1:
+    lost_drives = [drive for drive in current.drives if drive.drive_id in lost]
+    if len({domain_of(current, drive) for drive in lost_drives}) > 1:
         return "more than one failure domain is missing"
-    left = sum(d.state is DriveState.UP and d.drive_id not in lost for d in now.drives)
-    if left < now.scheme.width:
-        return f"{left} drives are left, fewer than the {now.scheme.width} of scheme {now.scheme}"
+    left = sum(d.state is DriveState.UP and d.drive_id not in lost for d in current.drives)
+    if left < current.scheme.width:
+        return f"{left} drives are left, fewer than the {current.scheme.width} of scheme {current.scheme}"
     return None
 
 
-def _moved(now: ClusterMap, drives: Iterable[MapDrive], *, waits: bool = True) -> ClusterMap:
+def _with_drives(
+    current: ClusterMap, drives: Iterable[MapDrive], *, waits: bool = True
+) -> ClusterMap:
     """Return the next map with new drives. With `waits=False` the change is urgent: it neither
     waits for earlier moves nor rebalances.
     """
     if not waits:
-        return _opened(now, dataclasses.replace(now, drives=tuple(drives)))
-    _demand_quiet(now)
-    return _opened(now, balanced_again(now, drives))
+        return _advance_epoch(current, dataclasses.replace(current, drives=tuple(drives)))
+    _require_no_open_epochs(current)
+    return _advance_epoch(current, rebalance_with_drives(current, drives))
 
 
-def _opened(now: ClusterMap, after: ClusterMap) -> ClusterMap:
+def _advance_epoch(current: ClusterMap, after: ClusterMap) -> ClusterMap:
     return dataclasses.replace(
         after,
-        epoch=Epoch(now.epoch + 1),
-        open_epochs=(now.epoch, *now.open_epochs)[:OPEN_EPOCHS_MAX],
-        lineage=(*now.lineage, now.epoch)[-LINEAGE_MAX:],
+        epoch=Epoch(current.epoch + 1),
+        open_epochs=(current.epoch, *current.open_epochs)[:OPEN_EPOCHS_MAX],
+        lineage=(*current.lineage, current.epoch)[-LINEAGE_MAX:],
     )
 
 
-def _demand_quiet(now: ClusterMap) -> None:
-    if now.open_epochs:
-        raise MapRefused("shards are still being moved after the last change: wait for it to end")
+def _require_no_open_epochs(current: ClusterMap) -> None:
+    if current.open_epochs:
+        raise MapChangeError(
+            "shards are still being moved after the last change: wait for it to end"
+        )
 
 
-def _demand_known(now: ClusterMap, wanted: Collection[DriveId]) -> None:
-    known = {drive.drive_id for drive in now.drives}
-    for drive in wanted:
+def _require_in_map(current: ClusterMap, drive_ids: Collection[DriveId]) -> None:
+    known = {drive.drive_id for drive in current.drives}
+    for drive in drive_ids:
         if drive not in known:
-            raise MapRefused(f"drive {drive.hex()} is not in the map")
+            raise MapChangeError(f"drive {drive.hex()} is not in the map")
 
 
 def _with_state(
-    now: ClusterMap,
-    wanted: Collection[DriveId],
+    current: ClusterMap,
+    drive_ids: Collection[DriveId],
     state: DriveState,
     *,
     awaited: Collection[DriveId] = (),
 ) -> tuple[MapDrive, ...]:
     return tuple(
         dataclasses.replace(drive, state=state, awaited=drive.drive_id in awaited)
-        if drive.drive_id in wanted
+        if drive.drive_id in drive_ids
         else drive
-        for drive in now.drives
+        for drive in current.drives
     )
 
 
-def _free_slots(now: ClusterMap) -> Iterable[Slot]:
+def _free_slots(current: ClusterMap) -> Iterable[Slot]:
     # Count up from the highest slot instead of filling gaps, because damage marks may still refer
     # to the slots of removed drives.
-    slot = max((drive.slot for drive in now.drives), default=-1)
+    slot = max((drive.slot for drive in current.drives), default=-1)
     while True:
         slot += 1
         yield Slot(slot)
 
 
-def _place(slot: Slot, record: DriveRecord) -> MapDrive:
+def _new_map_drive(slot: Slot, record: DriveRecord) -> MapDrive:
     return MapDrive(
         slot,
         DriveId(record.drive),
@@ -338,5 +352,5 @@ def _place(slot: Slot, record: DriveRecord) -> MapDrive:
     )
 
 
-def _sorted(records: Sequence[DriveRecord]) -> list[DriveRecord]:
+def _sort_by_location(records: Sequence[DriveRecord]) -> list[DriveRecord]:
     return sorted(records, key=lambda record: (record.zone, record.host, record.node, record.path))

@@ -13,8 +13,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 Floats = NDArray[np.float64]
-Places = NDArray[np.int32]
-_Words = NDArray[np.uint64]
+DriveIndexes = NDArray[np.int32]
+_Uint64s = NDArray[np.uint64]
 
 # Constants of 64-bit XXH3 for inputs of 9 to 16 bytes: the parts of the default secret that this
 # length uses, and the final multiplier (xxHash specification, "XXH3 algorithm").
@@ -24,13 +24,13 @@ _AVALANCHE = np.uint64(0x165667919E3779F9)
 _HASHED_BYTES = 12
 _LOW = np.uint64(0xFFFFFFFF)
 _HALF = np.uint64(32)
-NEAR = 1e-12
+NEAR_TIE = 1e-12
 """Draws within this relative distance could be ordered differently by another implementation of the
 logarithm.
 """
 
 
-def exponentials(domain: bytes, partitions: Sequence[int], slots: Sequence[int]) -> Floats:
+def exponential_draws(domain: bytes, partitions: Sequence[int], slots: Sequence[int]) -> Floats:
     """Return the unweighted draws, with one row per partition and one column per slot."""
     hashed = _hashes(
         domain, np.asarray(partitions, dtype=np.uint64), np.asarray(slots, dtype=np.uint64)
@@ -42,7 +42,7 @@ def exponentials(domain: bytes, partitions: Sequence[int], slots: Sequence[int])
     return np.negative(uniform, out=uniform)
 
 
-def _hashes(domain: bytes, partitions: _Words, slots: _Words) -> _Words:
+def _hashes(domain: bytes, partitions: _Uint64s, slots: _Uint64s) -> _Uint64s:
     """Return xxh3_64 of (domain, partition, slot), each four little-endian bytes, for every
     pair.
     """
@@ -71,15 +71,17 @@ def _hashes(domain: bytes, partitions: _Words, slots: _Words) -> _Words:
     return mixed
 
 
-def ranked(draws: Floats) -> tuple[Places, list[int]]:
+def rank_draws(draws: Floats) -> tuple[DriveIndexes, list[int]]:
     """Return each row's columns sorted by draw, and the rows that contain a near tie."""
     order = np.argsort(draws, axis=1)
     in_order = np.take_along_axis(draws, order, axis=1)
-    near = (np.diff(in_order, axis=1) <= NEAR * in_order[:, 1:]).any(axis=1)
+    near = (np.diff(in_order, axis=1) <= NEAR_TIE * in_order[:, 1:]).any(axis=1)
     return order.astype(np.int32), np.flatnonzero(near).tolist()
 
 
-def spread(order: Places, zones: Sequence[int], hosts: Sequence[int], spread_max: int) -> Places:
+def spread_over_domains(
+    order: DriveIndexes, zones: Sequence[int], hosts: Sequence[int], spread_max: int
+) -> DriveIndexes:
     """Spread the first `spread_max` ranked columns over zones and hosts, as `hashing` does.
 
     Let a drive be the r-th of its host by draw, and the z-th of its zone by (r, draw). The result
@@ -93,31 +95,31 @@ def spread(order: Places, zones: Sequence[int], hosts: Sequence[int], spread_max
     # Each sort key packs the primary criterion and the rank by draw into one integer.
     keys = np.sort(host_of[order] * count + position, axis=1)
     by_host = np.argsort(host_of, kind="stable")
-    of_host = _places_in_group(host_of[by_host])
+    rank_in_host = _positions_in_group(host_of[by_host])
     if len(set(zones)) == 1:
-        keys = np.sort(of_host * count + keys % count, axis=1)
+        keys = np.sort(rank_in_host * count + keys % count, axis=1)
     else:
         zone = zone_of[by_host]
-        keys = np.sort((zone * levels + of_host) * count + keys % count, axis=1)
-        of_zone = _places_in_group(np.sort(zone))
+        keys = np.sort((zone * levels + rank_in_host) * count + keys % count, axis=1)
+        rank_in_zone = _positions_in_group(np.sort(zone))
         level = keys // count % levels
-        keys = np.sort((of_zone * levels + level) * count + keys % count, axis=1)
-    places = keys % count
+        keys = np.sort((rank_in_zone * levels + level) * count + keys % count, axis=1)
+    positions = keys % count
     if count > spread_max:
         passes = keys // count
         last = passes[:, spread_max - 1 : spread_max]
-        tail = np.where(passes <= last, position, count + places)
-        places = np.sort(tail * count + places, axis=1) % count
-    return np.take_along_axis(order, places, axis=1)
+        tail = np.where(passes <= last, position, count + positions)
+        positions = np.sort(tail * count + positions, axis=1) % count
+    return np.take_along_axis(order, positions, axis=1)
 
 
-def stored(order: Places) -> list["array[int]"]:
+def to_arrays(order: DriveIndexes) -> list["array[int]"]:
     """Convert the rows to compact arrays with two bytes per index, or four if needed."""
     code, kind = ("H", np.uint16) if order.shape[1] <= 1 << 16 else ("I", np.uint32)
     return [array(code, row.tobytes()) for row in order.astype(kind)]
 
 
-def _places_in_group(groups: NDArray[np.int64]) -> NDArray[np.int64]:
+def _positions_in_group(groups: NDArray[np.int64]) -> NDArray[np.int64]:
     """Number the elements 0, 1, 2, … within each run of equal values."""
     starts = np.flatnonzero(np.r_[True, groups[1:] != groups[:-1]])
     return np.arange(len(groups)) - np.repeat(starts, np.diff(np.r_[starts, len(groups)]))

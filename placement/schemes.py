@@ -6,7 +6,7 @@ from dataclasses import dataclass
 STRIPE_SIZE_BYTES = 1 << 20
 """Bytes of object data in a full stripe."""
 
-_FORM = re.compile(r"([0-9]{1,2})\+([0-9]{1,2})")
+_SCHEME_PATTERN = re.compile(r"([0-9]{1,2})\+([0-9]{1,2})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class Scheme:
     @classmethod
     def parse(cls, text: str) -> "Scheme":
         """Parse a scheme such as "4+2", or raise ValueError."""
-        match = _FORM.fullmatch(text)
+        match = _SCHEME_PATTERN.fullmatch(text)
         if match is None:
             raise ValueError(f"a scheme must have the form K+M, such as 4+2, not {text!r}")
         return cls(int(match[1]), int(match[2]))
@@ -53,7 +53,7 @@ class Schemes:
     default: Scheme
     classes: tuple[tuple[str, Scheme], ...] = ()
 
-    def of_class(self, name: str) -> Scheme | None:
+    def for_class(self, name: str) -> Scheme | None:
         """Return a storage class's own scheme, or None if it has none."""
         return next((scheme for known, scheme in self.classes if known == name), None)
 

@@ -11,9 +11,9 @@ from typing import Any, TypeVar
 import xxhash
 
 from placement.ids import BlobId, DriveId, Slot
+from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.cpu_pressure import CpuPressure, RunQueueDelay
-from placement.runtime.yielding import Yielding
 from storage_node.drive.committer import (
     Committer,
     PendingRecord,
@@ -119,7 +119,7 @@ class Node:
         self._drives: dict[DriveId, Drive] = self._supervisor.drives
         self.leaving: frozenset[DriveId] = frozenset()
         """Drives that are being emptied: the log of the metadata does without them."""
-        self.yielding = Yielding(clock, cpu_pressure)
+        self.yielding = BackgroundThrottle(clock, cpu_pressure)
         self._tasks: set[asyncio.Task[Any]] = set()
 
     @classmethod

@@ -17,7 +17,7 @@ from gateway.domain.bucket_logging import EVENT_TIME, log_key
 from gateway.domain.encryption import EncryptionRefused
 from gateway.domain.versions import version_text
 from gateway.http.message import HttpRequest
-from gateway.kms.port import KeyServiceError
+from gateway.kms.interface import KeyServiceError
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.objects.errors import ObjectsError

@@ -72,7 +72,7 @@ def why_not_mapped(name: str) -> str | None:
 
 def kept_as(storage_class: str, bucket_scheme: SchemeOf | None, schemes: Schemes) -> Kept:
     """How a new object is kept in a bucket. `storage_class` "" is STANDARD. Raises ClassNotMapped."""
-    scheme = schemes.of_class(storage_class) if storage_class else None
+    scheme = schemes.for_class(storage_class) if storage_class else None
     if scheme is not None:
         return Kept(storage_class, scheme)
     if storage_class and storage_class not in LIKE_STANDARD:

@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Any, Final, Protocol
 
 from gateway.http.message import HttpRequest
-from gateway.http_client.webhook import DeliveryFailed, Webhook, Webhooks
+from gateway.http_client.webhook import DeliveryFailed, Webhook, WebhookClient
 from gateway.s3.message import ObjectAccess
 from placement.runtime.clock import Clock
 
@@ -165,7 +165,7 @@ class WebhookLines:
         self.lost_total = 0
         self._webhook = webhook
         self._clock = clock
-        self._webhooks = Webhooks()
+        self._webhooks = WebhookClient()
         self._waiting: deque[str] = deque()
         self._waiting_bytes = 0
         self._sending: asyncio.Task[None] | None = None

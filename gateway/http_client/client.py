@@ -33,7 +33,7 @@ _IDLE_SECONDS: Final = 30.0
 silently.
 """
 
-FAILURES: Final = (OSError, ValueError, httptools.HttpParserError)
+REQUEST_ERRORS: Final = (OSError, ValueError, httptools.HttpParserError)
 """The exceptions of a failed request: network errors, invalid host names and malformed
 responses.
 """
@@ -41,7 +41,7 @@ CONNECTION_CLOSED: Final = (ConnectionError, ssl.SSLError)
 """A request on an idle connection raises one of these if the server has closed the connection."""
 
 
-class Place(NamedTuple):
+class Origin(NamedTuple):
     """The scheme, host and port of a server."""
 
     scheme: str
@@ -49,32 +49,32 @@ class Place(NamedTuple):
     port: int
 
     @classmethod
-    def of(cls, url: str) -> "Place":
+    def from_url(cls, url: str) -> "Origin":
         """Return the origin of a URL. Raise ValueError if its port or host is invalid."""
         parts = urlsplit(url)
         default = 443 if parts.scheme == "https" else 80
         return cls(parts.scheme, parts.hostname or "", parts.port or default)
 
 
-class Answer:
+class Response:
     """An HTTP response that is parsed incrementally. The `on_*` methods are httptools callbacks.
 
     Interim responses are skipped, except that 100 Continue sets `may_continue`. Set `to_head` for
     the response to a HEAD request, which has no body. Body bytes beyond `body_size_bytes_max` are
-    discarded, and `is_cut` is set.
+    discarded, and `is_truncated` is set.
     """
 
-    def __init__(self, *, body_size_bytes_max: int = 0, to_head: bool = False) -> None:
+    def __init__(self, *, body_size_bytes_max: int = 0, is_head: bool = False) -> None:
         self.status = 0
         self.headers: dict[str, str] = {}
         self.body = bytearray()
         self.size_bytes = 0
         self.may_continue = False
         self.is_complete = False
-        self.is_cut = False
-        self.keeps_alive = False
+        self.is_truncated = False
+        self.keep_alive = False
         self._body_size_bytes_max = body_size_bytes_max
-        self._to_head = to_head
+        self._is_head = is_head
         self._parser = httptools.HttpResponseParser(self)
 
     def feed(self, data: bytes) -> None:
@@ -87,28 +87,28 @@ class Answer:
         except httptools.HttpParserUpgrade:
             raise httptools.HttpParserError("the server tried to switch protocols") from None
         except httptools.HttpParserError:
-            self.keeps_alive = False
+            self.keep_alive = False
             if not self.is_complete:
                 raise
         if not self.status and self.size_bytes > _HEAD_SIZE_BYTES_MAX:
             raise ValueError("the response headers are too long")
 
-    def end(self) -> None:
+    def feed_eof(self) -> None:
         """Handle the server closing the connection, which completes a body of unspecified
         length.
         """
-        self.keeps_alive = False
+        self.keep_alive = False
         if self.status and not self.headers.keys() & {"content-length", "transfer-encoding"}:
             self.is_complete = True
 
     def on_message_begin(self) -> None:
         if self.status:  # an unsolicited second response
-            self.keeps_alive = False
+            self.keep_alive = False
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if not self.status:  # Trailers are ignored.
-            word, text = name.decode("latin-1").lower(), value.decode("latin-1")
-            self.headers[word] = f"{self.headers[word]}, {text}" if word in self.headers else text
+            key, text = name.decode("latin-1").lower(), value.decode("latin-1")
+            self.headers[key] = f"{self.headers[key]}, {text}" if key in self.headers else text
 
     def on_headers_complete(self) -> None:
         status = self._parser.get_status_code()
@@ -117,16 +117,16 @@ class Answer:
             self.headers.clear()
         elif not self.status:
             self.status = status
-            self.keeps_alive = self._parser.should_keep_alive()
-            self.is_complete = self._to_head
+            self.keep_alive = self._parser.should_keep_alive()
+            self.is_complete = self._is_head
 
     def on_body(self, data: bytes) -> None:
-        if self._to_head:
-            self.keeps_alive = False
+        if self._is_head:
+            self.keep_alive = False
             return
         room = self._body_size_bytes_max - len(self.body)
         self.body += data[:room]
-        self.is_cut = self.is_cut or len(data) > room
+        self.is_truncated = self.is_truncated or len(data) > room
 
     def on_message_complete(self) -> None:
         self.is_complete = self.status > 0
@@ -135,7 +135,7 @@ class Answer:
 class Connection(asyncio.Protocol):
     """A client connection that carries one request at a time.
 
-    One task calls `begin`, then `send`, then `until`.
+    One task calls `begin`, then `send`, then `wait_until`.
     """
 
     def __init__(self) -> None:
@@ -143,51 +143,53 @@ class Connection(asyncio.Protocol):
         self.is_writable = True
         self.idle_since = 0.0
         self._transport: asyncio.Transport
-        self._answer: Answer | None = None
+        self._response: Response | None = None
         self._failure: Exception | None = None
-        self._news = asyncio.Event()
+        self._activity = asyncio.Event()
 
-    def begin(self, answer: Answer) -> None:
-        """Start a request. Bytes received from now on are parsed into `answer`."""
-        self._answer = answer
+    def begin(self, response: Response) -> None:
+        """Start a request. Bytes received from now on are parsed into `response`."""
+        self._response = response
 
     async def send(self, data: Buffer, stall_seconds: float | None = None) -> None:
         """Write data, and wait until its buffer can be reused or the server has responded. Errors
-        are those of `until`.
+        are those of `wait_until`.
         """
-        answer = self._answer
-        assert answer is not None, "no request is in progress"
-        if self.is_open and not answer.status:
+        response = self._response
+        assert response is not None, "no request is in progress"
+        if self.is_open and not response.status:
             self._transport.write(data)
         # Yield, or a fast sender would starve other tasks and never see an early response.
         await asyncio.sleep(0)
-        await self.until(
-            lambda: answer.status or (self.is_open and self.is_writable), stall_seconds
+        await self.wait_until(
+            lambda: response.status or (self.is_open and self.is_writable), stall_seconds
         )
 
-    async def until(self, is_so: Callable[[], object], stall_seconds: float | None = None) -> None:
-        """Wait until `is_so` returns true.
+    async def wait_until(
+        self, condition: Callable[[], object], stall_seconds: float | None = None
+    ) -> None:
+        """Wait until `condition` returns true.
 
         Raise one of FAILURES if the connection fails first, including TimeoutError if no byte is
         sent or received for `stall_seconds`.
         """
-        while not is_so():
+        while not condition():
             if self._failure is not None:
                 raise self._failure
-            self._news.clear()
+            self._activity.clear()
             unsent = 0 if stall_seconds is None else self._unsent_size_bytes()
             try:
                 async with asyncio.timeout(stall_seconds):
-                    await self._news.wait()
+                    await self._activity.wait()
             except TimeoutError:
                 if self._unsent_size_bytes() >= unsent:
                     raise TimeoutError(
                         f"no data was transferred for {stall_seconds:.0f} s"
                     ) from None
 
-    def rest(self) -> None:
+    def mark_idle(self) -> None:
         """Mark the connection as idle and ready for the next request."""
-        self._answer = None
+        self._response = None
         self.idle_since = asyncio.get_running_loop().time()
 
     def close(self) -> None:
@@ -211,33 +213,33 @@ class Connection(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.is_writable = True
-        self._news.set()
+        self._activity.set()
 
     def data_received(self, data: bytes) -> None:
         """Parse response bytes. Data on an idle connection announces that the server is closing
         it.
         """
-        if self._answer is None:
+        if self._response is None:
             self.close()
             return
         try:
-            self._answer.feed(data)
+            self._response.feed(data)
         except (ValueError, httptools.HttpParserError) as error:
-            self._end(error)
+            self._fail(error)
             self._transport.abort()
-        self._news.set()
+        self._activity.set()
 
     def eof_received(self) -> None:
-        if self._answer is not None:
-            self._answer.end()
-        self._end(ConnectionError("the server closed the connection without a complete response"))
+        if self._response is not None:
+            self._response.end()
+        self._fail(ConnectionError("the server closed the connection without a complete response"))
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if isinstance(exc, OSError) and self._answer is not None and self._failure is None:
-            self._read_last_words(self._answer)
-        self._end(exc or ConnectionError("the connection was closed"))
+        if isinstance(exc, OSError) and self._response is not None and self._failure is None:
+            self._read_early_response(self._response)
+        self._fail(exc or ConnectionError("the connection was closed"))
 
-    def _read_last_words(self, answer: Answer) -> None:
+    def _read_early_response(self, response: Response) -> None:
         """Read a response that is still in the socket after a write error.
 
         A server that responds early and closes makes the next write fail, and the transport then
@@ -245,15 +247,15 @@ class Connection(asyncio.Protocol):
         """
         if self._transport.get_extra_info("sslcontext") is None:
             descriptor = self._transport.get_extra_info("socket").fileno()
-            with contextlib.suppress(*FAILURES):
+            with contextlib.suppress(*REQUEST_ERRORS):
                 while data := os.read(descriptor, _READ_SIZE_BYTES):
-                    answer.feed(data)
-                answer.end()
+                    response.feed(data)
+                response.end()
 
-    def _end(self, failure: Exception) -> None:
+    def _fail(self, failure: Exception) -> None:
         self.is_open = False
         self._failure = self._failure or failure
-        self._news.set()
+        self._activity.set()
 
     def _unsent_size_bytes(self) -> int:
         """Return the bytes that the server has not acknowledged, in the transport and in the
@@ -266,35 +268,35 @@ class Connection(asyncio.Protocol):
         return self._transport.get_write_buffer_size() + in_kernel
 
 
-class Connections:
+class ConnectionPool:
     """A pool of idle connections."""
 
     def __init__(self) -> None:
-        self._idle: deque[tuple[Place, Connection]] = deque()
+        self._idle: deque[tuple[Origin, Connection]] = deque()
         self._is_closed = False
 
-    def kept(self, place: Place) -> Connection | None:
+    def take_idle(self, origin: Origin) -> Connection | None:
         """Remove and return an idle connection to the origin, or None. Close expired
         connections.
         """
         self._is_closed = False
         oldest = asyncio.get_running_loop().time() - _IDLE_SECONDS
-        for found in reversed(tuple(self._idle)):
-            there, connection = found
+        for entry in reversed(tuple(self._idle)):
+            idle_origin, connection = entry
             if not connection.is_open or connection.idle_since < oldest:
-                self._idle.remove(found)
+                self._idle.remove(entry)
                 connection.close()
-            elif there == place:
-                self._idle.remove(found)
+            elif idle_origin == origin:
+                self._idle.remove(entry)
                 return connection
         return None
 
-    def give_back(self, place: Place, connection: Connection, answer: Answer) -> None:
+    def release(self, origin: Origin, connection: Connection, response: Response) -> None:
         """Return a connection to the pool after a request, or close it if it cannot be reused."""
         is_quiet = connection.is_open and connection.is_writable
-        if answer.is_complete and answer.keeps_alive and is_quiet and not self._is_closed:
+        if response.is_complete and response.keep_alive and is_quiet and not self._is_closed:
             connection.rest()
-            self._idle.append((place, connection))
+            self._idle.append((origin, connection))
             if len(self._idle) > _IDLE_MAX:
                 self._idle.popleft()[1].close()
         else:
@@ -307,7 +309,7 @@ class Connections:
             self._idle.pop()[1].close()
 
 
-def is_own_host(url: SplitResult) -> bool:
+def is_loopback_http(url: SplitResult) -> bool:
     """Return whether a URL is plain HTTP to a loopback address. Secrets may be sent to other hosts
     only over HTTPS.
     """
@@ -318,13 +320,13 @@ def is_own_host(url: SplitResult) -> bool:
         return url.scheme == "http" and host == "localhost"
 
 
-async def connect(place: Place, trusted: str = "") -> Connection:
+async def connect(origin: Origin, trusted: str = "") -> Connection:
     """A new connection; the certificate of a server is held to the system's authorities, or must be the
     one in the file `trusted`, whatever its name. Raises one of FAILURES."""
     context = None
-    if place.scheme == "https":  # Loading the CA certificates blocks.
+    if origin.scheme == "https":  # Loading the CA certificates blocks.
         files = TlsFiles(trusted)
         context = await asyncio.to_thread(client_context, files, pinned=bool(trusted))
     loop = asyncio.get_running_loop()
-    _, connection = await loop.create_connection(Connection, place.host, place.port, ssl=context)
+    _, connection = await loop.create_connection(Connection, origin.host, origin.port, ssl=context)
     return connection

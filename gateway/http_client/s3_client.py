@@ -11,12 +11,12 @@ from urllib.parse import quote
 
 from gateway.http_client.client import (
     CONNECTION_CLOSED,
-    FAILURES,
+    REQUEST_ERRORS,
     USER_AGENT,
-    Answer,
     Connection,
-    Connections,
-    Place,
+    ConnectionPool,
+    Origin,
+    Response,
     connect,
 )
 from gateway.s3.headers import is_header_name, is_header_value
@@ -28,16 +28,16 @@ from placement.runtime.clock import Clock
 CONNECT_SECONDS: Final = 10.0
 STALL_SECONDS: Final = 60.0
 """A request fails if no byte is sent or received for this long."""
-ANSWER_SIZE_BYTES_MAX: Final = 1 << 20
+RESPONSE_SIZE_BYTES_MAX: Final = 1 << 20
 _CONTINUE_SECONDS: Final = 1.0
 """How long to wait for 100 Continue before sending the body. Some stores never send it."""
 
 
-class RemoteFailed(Exception):
+class RemoteRequestError(Exception):
     """A request to a remote store got no complete response. It may still have been executed."""
 
 
-class RemoteAnswer(NamedTuple):
+class RemoteResponse(NamedTuple):
     """A remote store's response. Header names are lowercase, and values are decoded as Latin-1."""
 
     status: int
@@ -47,7 +47,7 @@ class RemoteAnswer(NamedTuple):
 
 def presigned_url(
     url: str,
-    signatory: SigningCredentials,
+    credentials: SigningCredentials,
     clock: Clock,
     bucket: str,
     key: str,
@@ -58,8 +58,8 @@ def presigned_url(
     """Return a presigned URL that lets anyone GET the object from the store at `url` for
     `seconds`.
     """
-    target, host = _target(bucket, key, query), _authority(Place.of(url))
-    return url + presign_target(signatory, "GET", target, host, _timestamp(clock), seconds)
+    target, host = _target(bucket, key, query), _authority(Origin.from_url(url))
+    return url + presign_target(credentials, "GET", target, host, _timestamp(clock), seconds)
 
 
 @dataclass(slots=True)
@@ -69,10 +69,10 @@ class _Request:
     """
 
     head: bytes
-    is_for_head: bool
+    is_head: bool
     pieces: AsyncIterator[Buffer] | None
     size_bytes: int
-    is_begun: bool = False
+    body_started: bool = False
 
 
 class S3Client:
@@ -81,27 +81,27 @@ class S3Client:
     def __init__(
         self,
         url: str,
-        signatory: SigningCredentials,
+        credentials: SigningCredentials,
         clock: Clock,
         *,
-        trusted: str = "",
+        pinned_certificate: str = "",
         connect_seconds: float = CONNECT_SECONDS,
         stall_seconds: float = STALL_SECONDS,
-        answer_size_bytes_max: int = ANSWER_SIZE_BYTES_MAX,
+        response_size_bytes_max: int = RESPONSE_SIZE_BYTES_MAX,
     ) -> None:
-        """`trusted` is the file of a pinned server certificate. A successful response larger than
-        `answer_size_bytes_max` is an error.
+        """`pinned_certificate` is the file of a pinned server certificate. A successful response larger than
+        `response_size_bytes_max` is an error.
         """
-        self._place = Place.of(url)
-        self._signatory = signatory
+        self._origin = Origin.from_url(url)
+        self._credentials = credentials
         self._clock = clock
-        self._trusted = trusted
+        self._pinned_certificate = pinned_certificate
         self._connect_seconds = connect_seconds
         self._stall_seconds = stall_seconds
-        self._answer_size_bytes_max = answer_size_bytes_max
-        self._connections = Connections()
+        self._response_size_bytes_max = response_size_bytes_max
+        self._pool = ConnectionPool()
 
-    async def ask(
+    async def request(
         self,
         method: str,
         bucket: str,
@@ -110,7 +110,7 @@ class S3Client:
         headers: Mapping[str, str] | None = None,
         body: AsyncIterator[Buffer] | bytes = b"",
         size_bytes: int = 0,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         """Sign and send a request, and return the response. Raise RemoteFailed if there is none.
 
         Header names must be lowercase and values Latin-1. Redirects are returned, not followed.
@@ -122,21 +122,21 @@ class S3Client:
         try:
             if not isinstance(body, bytes) and size_bytes == 0:
                 async for piece in body:
-                    _demand_size(len(piece), 0)
+                    _require_size(len(piece), 0)
                 body = b""
             target = _target(bucket, key, query)
-            with _failing():
-                request = self._request(method, target, headers or {}, body, size_bytes)
-            return await self._ask(request)
+            with _translate_errors():
+                request = self._build_request(method, target, headers or {}, body, size_bytes)
+            return await self._send(request)
         finally:
             if isinstance(body, AsyncGenerator):
                 await body.aclose()
 
     def close(self) -> None:
         """Close the idle connections."""
-        self._connections.close()
+        self._pool.close()
 
-    def _request(
+    def _build_request(
         self,
         method: str,
         target: str,
@@ -145,20 +145,20 @@ class S3Client:
         size_bytes: int,
     ) -> _Request:
         """Sign and serialize a request. Raise ValueError if a header is invalid."""
-        at_once = body if isinstance(body, bytes) else None
+        inline_body = body if isinstance(body, bytes) else None
         signed = {
             **headers,
-            "host": _authority(self._place),
+            "host": _authority(self._origin),
             "x-amz-date": _timestamp(self._clock),
             "x-amz-content-sha256": (
-                UNSIGNED_PAYLOAD if at_once is None else hashlib.sha256(at_once).hexdigest()
+                UNSIGNED_PAYLOAD if inline_body is None else hashlib.sha256(inline_body).hexdigest()
             ),
         }
-        if self._signatory.session_token:
-            signed["x-amz-security-token"] = self._signatory.session_token
+        if self._credentials.session_token:
+            signed["x-amz-security-token"] = self._credentials.session_token
         sent = {
             **signed,
-            "authorization": authorization_header(self._signatory, method, target, signed),
+            "authorization": authorization_header(self._credentials, method, target, signed),
             "user-agent": USER_AGENT,
         }
         for name, value in sent.items():
@@ -168,71 +168,77 @@ class S3Client:
             f"{method} {target} HTTP/1.1",
             *(f"{name}: {value}" for name, value in sent.items()),
         ]
-        if at_once is None:
+        if inline_body is None:
             lines += [f"content-length: {size_bytes}", "expect: 100-continue"]
-        elif at_once or method in ("PUT", "POST"):
-            lines.append(f"content-length: {len(at_once)}")
-        head = "\r\n".join((*lines, "", "")).encode("latin-1") + (at_once or b"")
+        elif inline_body or method in ("PUT", "POST"):
+            lines.append(f"content-length: {len(inline_body)}")
+        head = "\r\n".join((*lines, "", "")).encode("latin-1") + (inline_body or b"")
         pieces = None if isinstance(body, bytes) else body
         return _Request(head, method == "HEAD", pieces, size_bytes)
 
-    async def _ask(self, request: _Request) -> RemoteAnswer:
+    async def _send(self, request: _Request) -> RemoteResponse:
         while True:
-            kept = self._connections.kept(self._place)
-            connection = kept or await self._connect()
-            answer = Answer(
-                body_size_bytes_max=self._answer_size_bytes_max, to_head=request.is_for_head
+            idle = self._pool.kept(self._origin)
+            connection = idle or await self._connect()
+            response = Response(
+                body_size_bytes_max=self._response_size_bytes_max, is_head=request.is_head
             )
-            is_over = False
+            is_reusable = False
             try:
-                is_over = await self._over(connection, request, answer)
-                return RemoteAnswer(answer.status, answer.headers, bytes(answer.body))
-            except RemoteFailed as error:
+                is_reusable = await self._exchange(connection, request, response)
+                return RemoteResponse(response.status, response.headers, bytes(response.body))
+            except RemoteRequestError as error:
                 was_closed = (
-                    isinstance(error.__cause__, CONNECTION_CLOSED) and not answer.size_bytes
+                    isinstance(error.__cause__, CONNECTION_CLOSED) and not response.size_bytes
                 )
-                if kept is None or not was_closed or request.is_begun:
+                if idle is None or not was_closed or request.is_begun:
                     raise
                 # The store had closed this idle connection. Retry on another one.
             finally:
-                if is_over:
-                    self._connections.give_back(self._place, connection, answer)
+                if is_reusable:
+                    self._pool.give_back(self._origin, connection, response)
                 else:
                     connection.close()
 
     async def _connect(self) -> Connection:
         try:
             async with asyncio.timeout(self._connect_seconds):
-                with _failing():
-                    return await connect(self._place, self._trusted)
+                with _translate_errors():
+                    return await connect(self._origin, self._pinned_certificate)
         except TimeoutError:
-            raise RemoteFailed(f"could not connect within {self._connect_seconds:.0f} s") from None
+            raise RemoteRequestError(
+                f"could not connect within {self._connect_seconds:.0f} s"
+            ) from None
 
-    async def _over(self, connection: Connection, request: _Request, answer: Answer) -> bool:
+    async def _exchange(
+        self, connection: Connection, request: _Request, response: Response
+    ) -> bool:
         """Send the request and receive the response. Return whether the connection can be
         reused.
         """
         stall_seconds = self._stall_seconds
-        connection.begin(answer)
-        with _failing():
+        connection.begin(response)
+        with _translate_errors():
             await connection.send(request.head, stall_seconds)
         is_sent = request.pieces is None or await self._send_pieces(
-            connection, request, request.pieces, answer
+            connection, request, request.pieces, response
         )
         try:
-            with _failing():
-                await connection.until(lambda: answer.is_complete or answer.is_cut, stall_seconds)
-        except RemoteFailed:
-            if answer.status < 300:
+            with _translate_errors():
+                await connection.until(
+                    lambda: response.is_complete or response.is_cut, stall_seconds
+                )
+        except RemoteRequestError:
+            if response.status < 300:
                 raise
             return False  # The error status is enough, even without its body.
-        if answer.status < 300 and (answer.is_cut or not is_sent):
+        if response.status < 300 and (response.is_cut or not is_sent):
             early = (
                 "before it had received the body"
                 if not is_sent
                 else "with a body that is too large"
             )
-            raise RemoteFailed(f"the store responded with {answer.status} {early}")
+            raise RemoteRequestError(f"the store responded with {response.status} {early}")
         return is_sent
 
     async def _send_pieces(
@@ -240,53 +246,53 @@ class S3Client:
         connection: Connection,
         request: _Request,
         pieces: AsyncIterator[Buffer],
-        answer: Answer,
+        response: Response,
     ) -> bool:
         """Stream the body, and return False if the store responded before it was complete.
 
         The last byte is held back until the iterator ends, so that the iterator can still fail the
         request.
         """
-        if not await _wants_body(connection, answer):
+        if not await _wait_for_continue(connection, response):
             return False
         request.is_begun = True
         sent_size_bytes, last = 0, b""
         async for piece in pieces:
-            if answer.status:
+            if response.status:
                 return False
             view = memoryview(piece)
             sent_size_bytes += view.nbytes
             if sent_size_bytes >= request.size_bytes and view.nbytes:
-                _demand_size(sent_size_bytes, request.size_bytes)
+                _require_size(sent_size_bytes, request.size_bytes)
                 last, view = bytes(view[-1:]), view[:-1]
-            with _failing():
+            with _translate_errors():
                 await connection.send(view, self._stall_seconds)
-        _demand_size(sent_size_bytes, request.size_bytes)
-        with _failing():
+        _require_size(sent_size_bytes, request.size_bytes)
+        with _translate_errors():
             await connection.send(last, self._stall_seconds)
         return True
 
 
-async def _wants_body(connection: Connection, answer: Answer) -> bool:
+async def _wait_for_continue(connection: Connection, response: Response) -> bool:
     """Wait briefly for 100 Continue. Return False if the store sent a final response instead."""
-    with _failing(), contextlib.suppress(TimeoutError):
+    with _translate_errors(), contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_CONTINUE_SECONDS):
-            await connection.until(lambda: answer.may_continue or answer.status)
-    return not answer.status
+            await connection.until(lambda: response.may_continue or response.status)
+    return not response.status
 
 
 @contextlib.contextmanager
-def _failing() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Convert network errors to RemoteFailed. Do not wrap the body's iterator in this."""
     try:
         yield
-    except FAILURES as error:
-        raise RemoteFailed(f"{type(error).__name__}: {error}") from error
+    except REQUEST_ERRORS as error:
+        raise RemoteRequestError(f"{type(error).__name__}: {error}") from error
 
 
-def _demand_size(size_bytes: int, expected: int) -> None:
+def _require_size(size_bytes: int, expected: int) -> None:
     if size_bytes != expected:
-        raise RemoteFailed(f"the body has {size_bytes} bytes or more, not {expected}")
+        raise RemoteRequestError(f"the body has {size_bytes} bytes or more, not {expected}")
 
 
 def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
@@ -294,18 +300,20 @@ def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
     normalized.
     """
     path = f"/{quote(bucket, safe='')}/{quote(key)}" if key else f"/{quote(bucket, safe='')}"
-    words = [
+    parameters = [
         f"{quote(name, safe='')}={quote(value, safe='')}" if value else quote(name, safe="")
         for name, value in query
     ]
-    return f"{path}?{'&'.join(words)}" if words else path
+    return f"{path}?{'&'.join(parameters)}" if parameters else path
 
 
-def _authority(place: Place) -> str:
+def _authority(origin: Origin) -> str:
     """Return the Host header for an origin, omitting the default port."""
-    host = f"[{place.host}]" if ":" in place.host else place.host
+    host = f"[{origin.host}]" if ":" in origin.host else origin.host
     return (
-        host if place.port == {"http": 80, "https": 443}[place.scheme] else f"{host}:{place.port}"
+        host
+        if origin.port == {"http": 80, "https": 443}[origin.scheme]
+        else f"{host}:{origin.port}"
     )
 
 

@@ -7,20 +7,20 @@ from urllib.parse import SplitResult, urlsplit
 
 from gateway.http_client.client import (
     CONNECTION_CLOSED,
-    FAILURES,
+    REQUEST_ERRORS,
     USER_AGENT,
-    Answer,
     Connection,
-    Connections,
-    Place,
+    ConnectionPool,
+    Origin,
+    Response,
     connect,
 )
 
 TIMEOUT_SECONDS: Final = 10.0
 """Time limit for connecting, sending and receiving the response headers."""
-_REST_SECONDS: Final = 0.5
+_BODY_SECONDS: Final = 0.5
 """Time limit for the response body, which is read only so that the connection can be reused."""
-_REST_SIZE_BYTES_MAX: Final = 64 << 10
+_RESPONSE_SIZE_BYTES_MAX: Final = 64 << 10
 
 
 class DeliveryFailed(Exception):
@@ -37,11 +37,11 @@ class Webhook(NamedTuple):
         return f"Webhook({self.url!r})"
 
 
-class Webhooks:
+class WebhookClient:
     """Posts JSON messages to webhooks. A process shares one instance and its connection pool."""
 
     def __init__(self) -> None:
-        self._connections = Connections()
+        self._connections = ConnectionPool()
 
     async def post(self, webhook: Webhook, message: bytes) -> None:
         """Post a message. Raise DeliveryFailed unless the response has a 2xx status."""
@@ -50,7 +50,7 @@ class Webhooks:
                 status = await self._post(webhook, message)
         except TimeoutError:
             raise DeliveryFailed(f"no response within {TIMEOUT_SECONDS:.0f} s") from None
-        except FAILURES as error:
+        except REQUEST_ERRORS as error:
             raise DeliveryFailed(f"{type(error).__name__}: {error}") from error
         if not 200 <= status < 300:
             raise DeliveryFailed(f"the webhook responded with status {status}")
@@ -60,7 +60,7 @@ class Webhooks:
         self._connections.close()
 
     async def _post(self, webhook: Webhook, message: bytes) -> int:
-        place = Place.of(webhook.url)
+        place = Origin.from_url(webhook.url)
         request = _head(urlsplit(webhook.url), webhook.authorization, len(message)) + message
         kept = self._connections.kept(place)
         if kept is not None:
@@ -68,22 +68,22 @@ class Webhooks:
                 return await self._over(kept, place, request)
         return await self._over(await connect(place), place, request)
 
-    async def _over(self, connection: Connection, place: Place, request: bytes) -> int:
-        answer = Answer()
+    async def _over(self, connection: Connection, place: Origin, request: bytes) -> int:
+        answer = Response()
         try:
             connection.begin(answer)
             await connection.send(request)
             await connection.until(lambda: answer.status)
-            with contextlib.suppress(*FAILURES):
-                async with asyncio.timeout(_REST_SECONDS):
+            with contextlib.suppress(*REQUEST_ERRORS):
+                async with asyncio.timeout(_BODY_SECONDS):
                     await connection.until(lambda: _is_over(answer))
         finally:
             self._connections.give_back(place, connection, answer)
         return answer.status
 
 
-def _is_over(answer: Answer) -> bool:
-    return answer.is_complete or answer.size_bytes > _REST_SIZE_BYTES_MAX
+def _is_over(answer: Response) -> bool:
+    return answer.is_complete or answer.size_bytes > _RESPONSE_SIZE_BYTES_MAX
 
 
 def _head(parts: SplitResult, authorization: str, size_bytes: int) -> bytes:

@@ -11,7 +11,7 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from gateway.kms.port import DATA_KEY_SIZE_BYTES, DataKey, KeyUnusable
+from gateway.kms.interface import DATA_KEY_SIZE_BYTES, DataKey, KeyUnusable
 from placement.runtime.clock import Randomness
 
 _SALT_SIZE_BYTES: Final = 16
@@ -23,17 +23,17 @@ def new_customer_data_key(customer_key: bytes, randomness: Randomness) -> DataKe
     """Generate a random data key and wrap it with the customer's key."""
     key = randomness.token(DATA_KEY_SIZE_BYTES)
     salt = randomness.token(_SALT_SIZE_BYTES)
-    return DataKey(key, salt + _wrapping(customer_key, salt).encrypt(_NONCE, key, _LABEL))
+    return DataKey(key, salt + _wrapping_cipher(customer_key, salt).encrypt(_NONCE, key, _LABEL))
 
 
-def open_customer_data_key(customer_key: bytes, wrapped: bytes) -> bytes:
+def unwrap_customer_data_key(customer_key: bytes, wrapped: bytes) -> bytes:
     """Decrypt a wrapped data key. Raise KeyUnusable if the customer's key is wrong."""
     salt, sealed = wrapped[:_SALT_SIZE_BYTES], wrapped[_SALT_SIZE_BYTES:]
     try:
-        return _wrapping(customer_key, salt).decrypt(_NONCE, sealed, _LABEL)
+        return _wrapping_cipher(customer_key, salt).decrypt(_NONCE, sealed, _LABEL)
     except (InvalidTag, ValueError) as error:
         raise KeyUnusable("the data key cannot be decrypted with the customer's key") from error
 
 
-def _wrapping(customer_key: bytes, salt: bytes) -> AESGCM:
+def _wrapping_cipher(customer_key: bytes, salt: bytes) -> AESGCM:
     return AESGCM(hmac.digest(customer_key, _LABEL + salt, "sha256"))

@@ -14,7 +14,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from gateway.domain.encryption import MASTER_KEY_ID
-from gateway.kms.port import (
+from gateway.kms.interface import (
     DATA_KEY_SIZE_BYTES,
     DataKey,
     KeyExists,
@@ -41,7 +41,7 @@ from placement.runtime.clock import Clock, Randomness
 STORE_KEY: Final = "ostraka/sse-s3"
 """The id of the master key for SSE-S3 and encryption at rest. The key is created on first use."""
 _VERSION_SIZE_BYTES: Final = 4
-_TRIES: Final = 8
+_ATTEMPTS: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +74,15 @@ class KeyRing:
         self._sealing_key = sealing_key
         self._clock = clock
         self._randomness = randomness
-        self._opened: dict[str, tuple[AESGCM, ...]] = {}
+        self._cache: dict[str, tuple[AESGCM, ...]] = {}
         self._generation = 0
         self._watcher = Watcher(
             metastore,
             (keys.KMS_KEYS,),
             clock=clock,
             randomness=randomness,
-            changed=self._forget,
-            lost=self._forget_all,
+            changed=self._invalidate,
+            lost=self._invalidate_all,
         )
 
     def start(self) -> None:
@@ -93,13 +93,13 @@ class KeyRing:
         """Stop watching for changes to master keys."""
         await self._watcher.close()
 
-    def _forget_all(self) -> None:
+    def _invalidate_all(self) -> None:
         self._generation += 1
-        self._opened.clear()
+        self._cache.clear()
 
-    def _forget(self, key: bytes) -> None:
+    def _invalidate(self, key: bytes) -> None:
         self._generation += 1
-        self._opened.pop(key[len(keys.KMS_KEYS) :].decode(), None)
+        self._cache.pop(key[len(keys.KMS_KEYS) :].decode(), None)
 
     # Data keys
 
@@ -108,22 +108,22 @@ class KeyRing:
         return DataKey(key, await self.wrap_data_key(key_id, key, context))
 
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
-        versions = self._opened.get(key_id)
+        versions = self._cache.get(key_id)
         if versions is None:
-            versions = await self._open(key_id)
+            versions = await self._load(key_id)
         if not versions:
             if key_id != STORE_KEY:
                 raise KeyNotFound(key_id)
             versions = await self._make_store_key()
         nonce = self._randomness.token(NONCE_SIZE_BYTES)
-        sealed = versions[-1].encrypt(nonce, key, _bound(key_id, context))
+        sealed = versions[-1].encrypt(nonce, key, _data_key_aad(key_id, context))
         return len(versions).to_bytes(_VERSION_SIZE_BYTES, "big") + nonce + sealed
 
-    async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
+    async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
         number = int.from_bytes(wrapped[:_VERSION_SIZE_BYTES], "big")
-        versions = self._opened.get(key_id)
+        versions = self._cache.get(key_id)
         if versions is None or number > len(versions):
-            versions = await self._open(key_id)
+            versions = await self._load(key_id)
         if not versions:
             raise KeyNotFound(key_id)
         if not 1 <= number <= len(versions):
@@ -131,30 +131,30 @@ class KeyRing:
         start = _VERSION_SIZE_BYTES + NONCE_SIZE_BYTES
         nonce, sealed = wrapped[_VERSION_SIZE_BYTES:start], wrapped[start:]
         try:
-            return versions[number - 1].decrypt(nonce, sealed, _bound(key_id, context))
+            return versions[number - 1].decrypt(nonce, sealed, _data_key_aad(key_id, context))
         except (InvalidTag, ValueError) as error:
             raise KeyUnusable(f"the data key cannot be decrypted with key {key_id!r}") from error
 
-    async def _open(self, key_id: str) -> tuple[AESGCM, ...]:
+    async def _load(self, key_id: str) -> tuple[AESGCM, ...]:
         generation = self._generation
-        (found,) = await self._metastore.get_many([keys.kms_key(key_id)])
-        if found is None:
+        (stored,) = await self._metastore.get_many([keys.kms_key(key_id)])
+        if stored is None:
             return ()
-        record = decode(KmsKeyRecord, found.value)
-        opened = tuple(
-            AESGCM(self._sealing_key.open(version.sealed, _place(record.key_id, number)))
+        record = decode(KmsKeyRecord, stored.value)
+        ciphers = tuple(
+            AESGCM(self._sealing_key.open(version.sealed, _master_key_aad(record.key_id, number)))
             for number, version in enumerate(record.versions, 1)
         )
         if generation == self._generation:  # Otherwise the record may already be stale.
-            self._opened[key_id] = opened
-        return opened
+            self._cache[key_id] = ciphers
+        return ciphers
 
     async def _make_store_key(self) -> tuple[AESGCM, ...]:
-        for _ in range(_TRIES):
+        for _ in range(_ATTEMPTS):
             with contextlib.suppress(KeyExists):  # Another gateway created it first.
                 await self._create(STORE_KEY)
-            if opened := await self._open(STORE_KEY):
-                return opened
+            if ciphers := await self._load(STORE_KEY):
+                return ciphers
         raise KeyNotFound(STORE_KEY)
 
     # Administration
@@ -172,46 +172,48 @@ class KeyRing:
         """Add a new version of a master key for future writes. Raise KeyNotFound if the key is
         missing.
         """
-        place = keys.kms_key(key_id)
-        for attempt in range(_TRIES):
-            (found,) = await self._metastore.get_many([place])
-            if found is None:
+        metadata_key = keys.kms_key(key_id)
+        for attempt in range(_ATTEMPTS):
+            (stored,) = await self._metastore.get_many([metadata_key])
+            if stored is None:
                 raise KeyNotFound(key_id)
-            record = decode(KmsKeyRecord, found.value)
+            record = decode(KmsKeyRecord, stored.value)
             fresh = self._new_version(key_id, len(record.versions) + 1)
             rotated = msgspec.structs.replace(record, versions=(*record.versions, fresh))
-            if await self._put(place, unchanged(place, found.mod_revision), rotated):
+            if await self._put(metadata_key, unchanged(metadata_key, stored.mod_revision), rotated):
                 return _info(rotated)
             await self._transactions.pause(attempt, first_seconds=0.01)
         raise KeyUnusable(f"key {key_id!r} is being changed concurrently; try again")
 
     async def list(self) -> list[KeyInfo]:
         """Return all master keys, sorted by id."""
-        found = all_under(self._metastore, keys.KMS_KEYS, page_keys=1000)
-        return [_info(decode(KmsKeyRecord, kv.value)) async for kv in found]
+        stored = all_under(self._metastore, keys.KMS_KEYS, page_keys=1000)
+        return [_info(decode(KmsKeyRecord, kv.value)) async for kv in stored]
 
     async def _create(self, key_id: str) -> KeyInfo:
-        place = keys.kms_key(key_id)
+        metadata_key = keys.kms_key(key_id)
         now_ms = self._clock.now_ms()
         record = KmsKeyRecord(
             key_id=key_id, created_ms=now_ms, versions=(self._new_version(key_id, 1),)
         )
-        if not await self._put(place, absent(place), record):
+        if not await self._put(metadata_key, absent(metadata_key), record):
             raise KeyExists(f"key {key_id!r} already exists")
         return _info(record)
 
-    async def _put(self, place: bytes, compare: Compare, record: KmsKeyRecord) -> bool:
+    async def _put(self, metadata_key: bytes, compare: Compare, record: KmsKeyRecord) -> bool:
         value = encode(record)
-        applied = await self._transactions.run(Txn((compare,), (Put(place, value),)))
-        self._forget(place)
+        applied = await self._transactions.run(Txn((compare,), (Put(metadata_key, value),)))
+        self._invalidate(metadata_key)
         if applied.succeeded or applied.certain:
             return applied.succeeded
-        (found,) = await self._metastore.get_many([place])
-        return found is not None and found.value == value
+        (stored,) = await self._metastore.get_many([metadata_key])
+        return stored is not None and stored.value == value
 
     def _new_version(self, key_id: str, number: int) -> KmsKeyVersion:
         sealed = self._sealing_key.seal(
-            self._randomness.token(DATA_KEY_SIZE_BYTES), _place(key_id, number), self._randomness
+            self._randomness.token(DATA_KEY_SIZE_BYTES),
+            _master_key_aad(key_id, number),
+            self._randomness,
         )
         return KmsKeyVersion(
             sealed=sealed,
@@ -220,12 +222,12 @@ class KeyRing:
         )
 
 
-def _place(key_id: str, version: int) -> bytes:
+def _master_key_aad(key_id: str, version: int) -> bytes:
     """Return the associated data that binds an encrypted master key to its id and version."""
     return keys.kms_key(key_id) + b"\x00" + version.to_bytes(_VERSION_SIZE_BYTES, "big")
 
 
-def _bound(key_id: str, context: bytes) -> bytes:
+def _data_key_aad(key_id: str, context: bytes) -> bytes:
     return b"ostraka data key v1\x00" + key_id.encode() + b"\x00" + context
 
 

@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from gateway.domain.encryption import DEFAULT_KMS_KEY
-from gateway.http_client.client import CONNECTION_CLOSED, USER_AGENT, is_own_host
-from gateway.kms.port import (
+from gateway.http_client.client import CONNECTION_CLOSED, USER_AGENT, is_loopback_http
+from gateway.kms.interface import (
     DATA_KEY_SIZE_BYTES,
     DataKey,
     KeyNotFound,
@@ -106,10 +106,10 @@ class VaultTransit:
         self._remember((key_id, wrapped.encode(), context), key)
         return wrapped.encode()
 
-    async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
+    async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
         """See `KeyService`."""
         if not wrapped.startswith(PREFIX):
-            return await self._elsewhere.open_data_key(key_id, wrapped, context)
+            return await self._elsewhere.unwrap_data_key(key_id, wrapped, context)
         place = (key_id, wrapped, context)
         cached = self._opened.get(place)
         if cached is not None and self._clock.monotonic() - cached[0] < CACHED_SECONDS:
@@ -203,7 +203,7 @@ class VaultTransit:
         """Host and path of the active server. Raises HTTPException for what could not be it: the token
         and the data key go there."""
         parts = urlsplit(location)
-        is_safe = parts.scheme == "https" if self._tls is not None else is_own_host(parts)
+        is_safe = parts.scheme == "https" if self._tls is not None else is_loopback_http(parts)
         if not is_safe or not parts.netloc or "@" in parts.netloc:
             raise http.client.HTTPException(f"a redirect to {location!r} is not followed")
         return parts.netloc, parts.path

@@ -8,7 +8,7 @@ from functools import partial
 from placement.errors import PlacementError
 from placement.metastore.interface import Metastore, prefix_end
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 _log = logging.getLogger("ostraka.metadata")
 RETRY_SECONDS_MIN = 0.05
@@ -41,14 +41,14 @@ class Watcher:
         """Begin to follow; needs a running loop."""
         assert not self._tasks
         self._tasks = [
-            supervised(partial(self._follow, prefix), self._clock, f"watch of {prefix!r}")
+            start_supervised(partial(self._follow, prefix), self._clock, f"watch of {prefix!r}")
             for prefix in self._prefixes
         ]
 
     async def close(self) -> None:
         """End the tasks and wait for them."""
         for task in self._tasks:
-            await end(task)
+            await cancel_and_wait(task)
         self._tasks = []
 
     async def _follow(self, prefix: bytes) -> None:

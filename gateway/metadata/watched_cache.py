@@ -8,7 +8,7 @@ from collections.abc import Callable
 from placement.errors import PlacementError
 from placement.metastore.interface import Event, KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 RETRY_SECONDS = 0.5
 _PAGE_RECORDS = 1000
@@ -48,12 +48,12 @@ class WatchedCache:
     def start(self) -> None:
         """Begin to read and to follow."""
         assert self._task is None
-        self._task = supervised(self._follow, self._clock, f"mirror of {self._prefix!r}")
+        self._task = start_supervised(self._follow, self._clock, f"mirror of {self._prefix!r}")
 
     async def close(self) -> None:
         """End it."""
         if self._task is not None:
-            await end(self._task)
+            await cancel_and_wait(self._task)
             self._task = None
 
     async def loaded(self, seconds: float) -> bool:

@@ -23,8 +23,8 @@ from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import RequestBody
 from placement.codec import Codec, checksum_bytes, codec_for
-from placement.errors import NO_SPACE
-from placement.fragment_binding import place_of, seed_at
+from placement.errors import NO_SPACE_ERRNOS
+from placement.fragment_binding import shard_seed, stripe_seed
 from storage_node.interface import Buffer, Outcome, StagedShard
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
@@ -110,7 +110,7 @@ class LargeWriter:
         """One buffer does not hold it: its files pass the page cache by."""
         is_placed = is_placed and self._geometry.stripes > 1
         self._places = [
-            place_of(staged.ref.blob, index, staged.ref.k) if is_placed else None
+            shard_seed(staged.ref.blob, index, staged.ref.k) if is_placed else None
             for index in range(self._layout.regions)
         ]
         self._block = BLOCK_SIZE_BYTES if self._is_long else 1
@@ -462,7 +462,7 @@ class LargeWriter:
             for index in range(k):
                 fragments[index][:] = stripe[index * length : (index + 1) * length]
             for begin, fragment, place in zip(begins, fragments, self._places, strict=True):
-                seed = seed_at(place, batch.first + position)
+                seed = stripe_seed(place, batch.first + position)
                 region[begin - CHECKSUM_SIZE_BYTES : begin] = checksum_bytes(fragment, seed)
             at += CHECKSUM_SIZE_BYTES + length
         return at
@@ -487,7 +487,7 @@ class LargeWriter:
 
     def _note(self, index: int, error: OSError) -> None:
         self._staged.failed.add(index)
-        if error.errno in NO_SPACE:
+        if error.errno in NO_SPACE_ERRNOS:
             self.full.add(index)
 
 

@@ -6,7 +6,7 @@ from typing import Protocol, runtime_checkable
 from gateway.metadata.records import BlobRef
 from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
-from placement.codec import checked
+from placement.codec import verify_fragment
 from placement.ids import BlobId, DriveId
 from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, GetShard, NodeInterface, ShardId
 
@@ -68,7 +68,7 @@ class LocalSmallReader:
             (data,) = node.get_now([GetShard(drive.drive_id, ShardId(blob, index), 0, length)])
             if data is None or len(data) != length:
                 return None
-            if (plain := checked(data)) is not None:
+            if (plain := verify_fragment(data)) is not None:
                 return bytes(plain)
             node.forget(drive.drive_id, ShardId(blob, index))
             return None
@@ -92,7 +92,7 @@ class LocalSmallReader:
         for index, data in enumerate(got):
             if data is None or len(data) != length:
                 return None
-            if (fragment := checked(data)) is None:
+            if (fragment := verify_fragment(data)) is None:
                 node.forget(drives[index].drive_id, ShardId(blob, index))
                 return None
             fragments.append(fragment)

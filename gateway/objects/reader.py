@@ -19,9 +19,9 @@ from gateway.objects.staging import geometry_of
 from gateway.objects.topology import Topology
 from placement.codec import codec_for
 from placement.errors import PeerUnavailable
-from placement.fragment_binding import belongs, place_of
+from placement.fragment_binding import matches_checksum, shard_seed
 from placement.ids import BlobId
-from placement.rpc.frames import AnswerLate
+from placement.rpc.frames import ResponseTimeout
 from storage_node.interface import Buffer, GetShard, NodeInterface, Outcome, ShardId
 
 STEP_SIZE_BYTES = 2 << 20
@@ -237,7 +237,9 @@ class _Fetch:
             asks = self._pending.pop(task)
             try:
                 answers = task.result()
-            except AnswerLate:  # in the same moment as the deadline, or later if it was given up
+            except (
+                ResponseTimeout
+            ):  # in the same moment as the deadline, or later if it was given up
                 for ask in asks:
                     if ask in self._plan.outstanding:
                         self._reader.late(ask)
@@ -275,7 +277,7 @@ class _Fetch:
             self._reader.gone(ask, answer)
             return
         view = memoryview(answer)
-        place = place_of(self._reader.blob, ask.index, self._reader.geometry.k)
+        place = shard_seed(self._reader.blob, ask.index, self._reader.geometry.k)
         if verified(self._reader.geometry, self._step, view, place):
             self._fragments[ask.index] = view
             self._plan.succeeded(ask)
@@ -299,7 +301,7 @@ def verified(geometry: Geometry, step: Step, run: memoryview, place: int) -> boo
         if len(run) < end:
             return False
         expected = int.from_bytes(run[position:start], "little")
-        if not belongs(run[start:end], expected, place, stripe, of_many=of_many):
+        if not matches_checksum(run[start:end], expected, place, stripe, is_multi_stripe=of_many):
             return False
         position = end
     return len(run) == position

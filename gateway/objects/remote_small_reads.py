@@ -7,7 +7,7 @@ from gateway.domain.storage.read_plan import copy_to_ask
 from gateway.metadata.records import BlobRef
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.topology import Topology
-from placement.codec import checked
+from placement.codec import verify_fragment
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
 from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface, Outcome, ShardId
@@ -55,5 +55,5 @@ class RemoteSmallReader:
         self._latency.add(seconds)
         if isinstance(data, Outcome) or len(data) != length:
             return None
-        plain = checked(data)
+        plain = verify_fragment(data)
         return None if plain is None else bytes(plain)

@@ -72,7 +72,7 @@ class FileWrites:
             memory,
             self._threads,
             may_end_early=may_end_early,
-            is_placed=self._topology.map.fragments_placed,
+            is_placed=self._topology.map.binds_fragments,
         )
         whole = False
         try:

@@ -25,7 +25,7 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import Compacted, MetastoreUnavailable, NewerFormat, PeerUnavailable
 from placement.hashing import Placement, partition_of, takes_writes
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import (
     Compare,
     Metastore,
@@ -37,7 +37,7 @@ from placement.metastore.interface import (
     unchanged,
 )
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 from placement.schemes import Scheme, widest_that_fits
 from storage_node.interface import LOST, READABLE, DriveCondition, NodeInterface, Outcome
 
@@ -76,7 +76,7 @@ class Topology:
         metastore: Metastore,
         clock: Clock,
         *,
-        view: LiveView | None = None,
+        view: MembershipView | None = None,
     ) -> None:
         self._nodes = nodes
         self._view = view
@@ -115,8 +115,8 @@ class Topology:
         if self._view is not None:
             self._view.changed.append(self._members_changed)
         self._tasks = [
-            supervised(self._follow, self._clock, "following the cluster map"),
-            supervised(self._poll_forever, self._clock, "asking the drives"),
+            start_supervised(self._follow, self._clock, "following the cluster map"),
+            start_supervised(self._poll_forever, self._clock, "asking the drives"),
         ]
 
     async def close(self) -> None:
@@ -125,7 +125,7 @@ class Topology:
             with contextlib.suppress(ValueError):
                 self._view.changed.remove(self._members_changed)
         for task in self._tasks:
-            await end(task)
+            await cancel_and_wait(task)
         self._tasks = []
 
     # What others ask

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from gateway.domain.encryption import EncryptionRefused, Refusal
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.tags import TagRefused, TooManyTags
-from gateway.kms import port as kms
+from gateway.kms import interface as kms
 from gateway.metadata import errors as metadata
 from gateway.metadata.keys import unescape
 from gateway.metadata.records import ObjectRecordDamaged, RecordError

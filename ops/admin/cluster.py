@@ -27,9 +27,9 @@ from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap, DriveState, Ma
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.hashing import Placement
 from placement.ids import DriveId, Partition
-from placement.map_changes import DOMAIN_OF_DRIVE, MapRefused, domain_of, first_map
-from placement.membership.records import PROGRESS, DriveRecord, MembershipRefused
-from placement.membership.view import LiveView
+from placement.map_changes import DRIVE_DOMAIN_LENGTH, MapChangeError, domain_of, first_map
+from placement.membership.records import PROGRESS, DriveRecord, MembershipError
+from placement.membership.view import MembershipView
 from placement.metastore.interface import Range, prefix_end
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
@@ -125,13 +125,13 @@ async def init(
     clock, randomness = SystemClock(), SystemRandomness()
     try:
         metastore, _ = await open_cluster(settings, clock, randomness)
-    except (MembershipRefused, MetastoreUnavailable) as error:
+    except (MembershipError, MetastoreUnavailable) as error:
         raise Refused(str(error)) from error
     try:
         maps = MapStore(metastore)
         if (await maps.current())[0] is not None:
             raise Refused("the cluster has a map already")
-        view = LiveView(metastore, clock)
+        view = MembershipView(metastore, clock)
         try:
             async with asyncio.timeout(wait_seconds):
                 while await view.load() and len(view.drives) < max(drives, 1):  # noqa: ASYNC110
@@ -158,7 +158,7 @@ async def init(
         await metastore.close()
 
 
-def _refuse_lost_map(view: LiveView) -> None:
+def _refuse_lost_map(view: MembershipView) -> None:
     holding = [drive for drive in view.drives.values() if drive.holds_shards]
     if holding:
         places = ", ".join(f"{drive.node} {drive.path}" for drive in holding[:3])
@@ -170,7 +170,7 @@ def _refuse_lost_map(view: LiveView) -> None:
         )
 
 
-def _missed(view: LiveView, drives: int, wait_seconds: float) -> str:
+def _missed(view: MembershipView, drives: int, wait_seconds: float) -> str:
     counts = Counter(drive.node for drive in view.drives.values())
     nodes = ", ".join(f"{name} with {counts[name]}" for name in sorted(view.nodes)) or "none"
     return (
@@ -195,7 +195,7 @@ def warnings_of(cluster: ClusterMap, placement: Placement | None = None) -> list
     domains = Counter(domain_of(cluster, drive) for drive in up)
     for domain, count in sorted(domains.items()):
         if len(up) - count < scheme.width:
-            name = "/".join(domain) if len(domain) < DOMAIN_OF_DRIVE else "one more drive"
+            name = "/".join(domain) if len(domain) < DRIVE_DOMAIN_LENGTH else "one more drive"
             warnings.append(
                 f"without {name} {len(up) - count} drives are left, too few for scheme {scheme}:"
                 " new objects would be less safe until it returns"
@@ -335,7 +335,7 @@ def choose(drives: Sequence[DriveView], wanted: Sequence[str]) -> list[DriveView
             or text == (f"{d.node}:{d.path}" if d.node else d.path)
         ]
         if len(matches) != 1:
-            raise MapRefused(
+            raise MapChangeError(
                 f"{text!r} names {len(matches) or 'no'} drive{'s' if len(matches) > 1 else ''}: give an id of"
                 " `ostraka admin drive list`"
             )
@@ -353,16 +353,18 @@ def demand_empty(drive: DriveView) -> None:
     of their objects. One that was put out and is not there has been given up with what it held."""
     name = name_of(drive)
     if drive.state == DriveState.UP.value:
-        raise MapRefused(f"drive {name} is in use: drain it first")
+        raise MapChangeError(f"drive {name} is in use: drain it first")
     if drive.shards:
-        raise MapRefused(
+        raise MapChangeError(
             f"drive {name} still holds {drive.shards} shards: wait until they have moved, as `ostraka admin status"
             " --watch` shows"
         )
     if drive.condition == DriveCondition.RECOVERING.value:
-        raise MapRefused(f"drive {name} does not know yet what it holds: its index is made anew")
+        raise MapChangeError(
+            f"drive {name} does not know yet what it holds: its index is made anew"
+        )
     if drive.state == DriveState.DRAINING.value and drive.condition not in _TELLING:
-        raise MapRefused(f"drive {name} cannot be asked whether it is empty")
+        raise MapChangeError(f"drive {name} cannot be asked whether it is empty")
 
 
 @dataclass(frozen=True, slots=True)

@@ -38,7 +38,7 @@ from ops.store.drive_reports import SERVED
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.hashing import Placement
-from placement.map_changes import MapRefused, put_out
+from placement.map_changes import MapChangeError, mark_out
 from storage_node.interface import DriveCondition, DriveReport
 from storage_node.rpc.client import NodeClient
 
@@ -112,7 +112,7 @@ class DriveMap:
                 case "adopt":
                     return await self._adopt(asked, seen, dry_run=dry_run)
             return await self._shown(await self._applied(asked, seen, dry_run=dry_run), seen)
-        except (MapRefused, AdoptionRefused) as error:
+        except (MapChangeError, AdoptionRefused) as error:
             raise AdminError(409, "DriveChangeRefused", f"{_sentence(error)}") from error
         except Refused as error:
             raise AdminError(503, "ServiceUnavailable", _sentence(error)) from error
@@ -162,7 +162,7 @@ class DriveMap:
     async def _foreseen_loss(self, asked: DriveChange, seen: Sequence[DriveView]) -> dict[str, Any]:
         now = self._clients.topology.map
         lost = frozenset(drive.drive for drive in choose(seen, asked.drives))
-        told = await self._foreseen(lambda now: put_out(now, lost), seen)
+        told = await self._foreseen(lambda now: mark_out(now, lost), seen)
         homes = homes_of(self._clients.topology.placement)
         return told | {"unreadable_share": unreadable_without(homes, lost, now.scheme.m)}
 

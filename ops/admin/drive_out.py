@@ -17,8 +17,8 @@ from ops.store.drive_reports import SERVED
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, put_out
-from placement.membership.drive_paths import release
+from placement.map_changes import MapChangeError, mark_out
+from placement.membership.drive_paths import release_drive_paths
 from storage_node.interface import LOST
 
 _COUNTED = (DriveState.UP.value, DriveState.DRAINING.value)
@@ -30,9 +30,9 @@ def choose_gone(drives: Sequence[DriveView], wanted: Sequence[str]) -> list[Driv
     chosen = choose(drives, wanted)
     for drive in chosen:
         if drive.slot is None:
-            raise MapRefused(f"drive {drive.drive.hex()} is not in the map")
+            raise MapChangeError(f"drive {drive.drive.hex()} is not in the map")
         if drive.condition in SERVED:
-            raise MapRefused(f"drive {name_of(drive)} is there: drain it instead")
+            raise MapChangeError(f"drive {name_of(drive)} is there: drain it instead")
     return chosen
 
 
@@ -41,7 +41,7 @@ def declare_out(now: ClusterMap, gone: Collection[DriveId]) -> ClusterMap:
     already. Raises MapRefused."""
     given_up = {d.drive_id for d in now.drives if d.state is DriveState.OUT and not d.awaited}
     new = [drive for drive in gone if drive not in given_up]
-    return put_out(now, new) if new else now
+    return mark_out(now, new) if new else now
 
 
 def warnings_of_out(
@@ -85,7 +85,7 @@ async def give_up(clients: Clients, drives: Sequence[DriveView], wanted: Sequenc
     current, _ = await maps.current()
     if current is not None and declare_out(current, ids) != current:
         await maps.change(lambda current: declare_out(current, ids))
-    await release(clients.metastore, ids)
+    await release_drive_paths(clients.metastore, ids)
     return plan
 
 

@@ -322,7 +322,7 @@ class Look:
         placement = self._clients.topology.placement
         width = blob.ref.k + blob.ref.m
         absent: dict[DriveId, MapDrive] = {}
-        for homes in placement.homes_by_map(BlobId(blob.ref.blob), width):
+        for homes in placement.preferred_drives_by_epoch(BlobId(blob.ref.blob), width):
             for index in blob.missing:
                 if index < len(homes) and self._condition(homes[index].drive_id):
                     absent.setdefault(homes[index].drive_id, homes[index])

@@ -21,7 +21,7 @@ from ops.store.drive_reports import SERVED
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, add_drives, drain, remove, replace, reweight
+from placement.map_changes import MapChangeError, add_drives, drain, remove, replace, reweight
 from placement.membership.records import DriveRecord
 
 Records = Mapping[DriveId, DriveRecord]
@@ -38,7 +38,7 @@ def added(wanted: Sequence[str]) -> Edit:
             return add_drives(now, _records_of(seen, records, wanted))
         new = [records[drive.drive] for drive in seen if drive.state == "new"]
         if not new:
-            raise MapRefused("no drive is registered that is not in the map already")
+            raise MapChangeError("no drive is registered that is not in the map already")
         return add_drives(now, new)
 
     return edit
@@ -90,7 +90,7 @@ def require_room(now: ClusterMap, plan: Plan, seen: Sequence[DriveView]) -> None
     working = {drive.drive for drive in seen if drive.condition in SERVED}
     is_remedy = after - before and not (before - after) & working
     if plan.shortfalls and not is_remedy:
-        raise MapRefused(describe_shortfalls(plan.shortfalls))
+        raise MapChangeError(describe_shortfalls(plan.shortfalls))
 
 
 def _records_of(
@@ -99,7 +99,9 @@ def _records_of(
     chosen = choose(seen, wanted)
     for drive in chosen:
         if drive.drive not in records:
-            raise MapRefused(f"drive {drive.drive.hex()} is not registered: start its node first")
+            raise MapChangeError(
+                f"drive {drive.drive.hex()} is not registered: start its node first"
+            )
     return [records[drive.drive] for drive in chosen]
 
 
@@ -132,6 +134,6 @@ async def change_seen(
         require_room(now, plan, seen)
         if not dry_run:
             await MapStore(clients.metastore).change(lambda current: edit(current, seen, records))
-    except MapRefused as refused:
-        raise MapRefused(f"{refused}{why_moves_wait(now, seen, progress)}") from None
+    except MapChangeError as refused:
+        raise MapChangeError(f"{refused}{why_moves_wait(now, seen, progress)}") from None
     return plan

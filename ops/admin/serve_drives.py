@@ -25,7 +25,7 @@ from ops.store.drive_list import with_drive, without_drives
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId, Slot
-from placement.map_changes import MapRefused, take_back
+from placement.map_changes import MapChangeError, return_to_service
 from storage_node.interface import DriveReport
 from storage_node.io.files import RealFiles
 
@@ -91,7 +91,7 @@ class DriveMapOfMachine(DriveMap):
             case "remove":
                 return await self._remove(asked, seen, dry_run=dry_run)
             case "replace":
-                raise MapRefused(
+                raise MapChangeError(
                     "on one machine a new drive is mounted where the old one was: `ostraka admin drive adopt`"
                 )
         return await super()._applied(asked, seen, dry_run=dry_run)
@@ -99,17 +99,17 @@ class DriveMapOfMachine(DriveMap):
     async def _add(self, asked: DriveChange, seen: Sequence[DriveView], *, dry_run: bool) -> Plan:
         """A new drive; or one that was being emptied, or given up, stays after all."""
         if len(asked.drives) != 1:
-            raise MapRefused("name one drive: the folder where it is mounted")
+            raise MapChangeError("name one drive: the folder where it is mounted")
         (wanted,) = asked.drives
         placed = [drive for drive in seen if drive.slot is not None]
         if drive := await asyncio.to_thread(_known, placed, wanted):
             if drive.state == DriveState.UP.value:
-                raise MapRefused(f"the drive {drive.path} is in use already")
+                raise MapChangeError(f"the drive {drive.path} is in use already")
             return await self._edited(
-                lambda now, *_: take_back(now, [drive.drive]), seen, dry_run=dry_run
+                lambda now, *_: return_to_service(now, [drive.drive]), seen, dry_run=dry_run
             )
         if not wanted.startswith("/"):
-            raise MapRefused("name the folder where the new drive is mounted, like /mnt/d7")
+            raise MapChangeError("name the folder where the new drive is mounted, like /mnt/d7")
         now = self._clients.topology.map
         before = self._clients.topology.placement
         async with self._lock:
@@ -154,7 +154,7 @@ class DriveMapOfMachine(DriveMap):
 
     async def _demand_copied(self) -> None:
         if not await self.is_metadata_copied():
-            raise MapRefused(
+            raise MapChangeError(
                 "the last changes of the metadata are still being copied to the other drives: try again in"
                 " half a minute"
             )

@@ -15,7 +15,7 @@ from ops.store.clients import Clients
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
-from placement.map_changes import MapRefused, demand_fits, with_class, without_class
+from placement.map_changes import MapChangeError, require_scheme_fits, with_class, without_class
 from placement.schemes import Scheme
 
 
@@ -40,7 +40,7 @@ class StorageSchemes:
 
     async def unset_class(self, name: str) -> dict[str, Any]:
         """Take new objects into the class no more. Raises AdminError."""
-        if (await self._map()).schemes.of_class(name) is None:
+        if (await self._map()).schemes.for_class(name) is None:
             raise AdminError(404, "NoSuchEntity", f"Storage class {name} has no scheme.")
         return _shown(await self._change(lambda now: without_class(now, name)))
 
@@ -51,8 +51,8 @@ class StorageSchemes:
     async def _fitting(self, scheme: str) -> Scheme:
         wanted = _parsed(scheme)
         try:
-            demand_fits(await self._map(), wanted)
-        except MapRefused as error:
+            require_scheme_fits(await self._map(), wanted)
+        except MapChangeError as error:
             raise AdminError(409, "SchemeRefused", f"{error}.") from error
         return wanted
 
@@ -100,7 +100,7 @@ class StorageSchemes:
             new = await MapStore(self._clients.metastore).change(edit)
             # This process shows it at once; the others within moments, by their watches.
             await self._clients.topology.refresh()
-        except MapRefused as error:
+        except MapChangeError as error:
             raise AdminError(409, "SchemeRefused", f"{error}.") from error
         except (Refused, MetastoreUnavailable) as error:
             raise AdminError(503, "ServiceUnavailable", f"{error}.") from error

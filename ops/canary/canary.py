@@ -30,7 +30,7 @@ from ops.errors import Refused
 from ops.store.clients import Clients
 from placement.errors import PlacementError
 from placement.metastore.interface import Range, prefix_end
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 from storage_node.rpc.client import RemoteNodeClient
 from storage_node.rpc.put_and_commit import PutAndCommitClient
 
@@ -114,7 +114,7 @@ class Canary:
     def start(self) -> None:
         """Run rounds in the background until `close`, unless the canary is off."""
         if self._interval_seconds:
-            self._task = supervised(self._run, self._clock, "canary")
+            self._task = start_supervised(self._run, self._clock, "canary")
 
     async def close(self) -> None:
         """Stop. A running round gets a moment to finish, so that it leaves nothing behind."""
@@ -122,7 +122,7 @@ class Canary:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(CLEANUP_TIMEOUT_SECONDS):
                     await self._in_round.acquire()
-            await end(self._task)
+            await cancel_and_wait(self._task)
             self._task = None
         await self._objects.close()
 

@@ -289,10 +289,10 @@ def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
 
     from ops.machine.leaving import leave_cluster
     from placement.errors import PlacementError
-    from placement.map_changes import MapRefused
+    from placement.map_changes import MapChangeError
 
     folder, settings = _machine(directory, may_have_left=True)  # and not have told the others
     try:
         asyncio.run(leave_cluster(folder, settings, _say))
-    except (Refused, MapRefused, ConfigError, PlacementError) as error:
+    except (Refused, MapChangeError, ConfigError, PlacementError) as error:
         raise refuse(error, status=1) from None

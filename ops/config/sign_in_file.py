@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from gateway.domain.identity.iam import PROVIDER_URL, role_in_arn
-from gateway.http_client.client import is_own_host
+from gateway.http_client.client import is_loopback_http
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_address
 from ops.config.sign_in_settings import DEFAULT_SCOPES, SignInSettings
@@ -49,7 +49,7 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
         raise ConfigError(f"{option}: issuer must be like https://login.example.com/realms/main")
     for name, url in (("issuer", found.issuer), ("console_url", found.console_url)):
         parts = urlsplit(url)
-        if parts.scheme != "https" and not is_own_host(parts):
+        if parts.scheme != "https" and not is_loopback_http(parts):
             raise ConfigError(f"{option}: {name} must begin with https, unless it is this machine")
     if not found.client_id or not found.client_id.isprintable():
         raise ConfigError(f"{option}: client_id is the console's name at the provider")

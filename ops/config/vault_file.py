@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from gateway.http_client.client import is_own_host
+from gateway.http_client.client import is_loopback_http
 from gateway.kms.settings import DEFAULT_KEY, VaultSettings
 from ops.config.errors import ConfigError
 
@@ -38,7 +38,7 @@ def read_vault_file(path: Path | None) -> VaultSettings | None:
         raise ConfigError(f"--vault {path}: {error}") from error
     if parts.scheme not in ("http", "https") or not host:
         raise ConfigError(f"--vault {path}: {found.url!r} is not an http or https address")
-    if parts.scheme == "http" and not is_own_host(parts):
+    if parts.scheme == "http" and not is_loopback_http(parts):
         raise ConfigError(f"--vault {path}: data keys go to another host over https only")
     if not found.mount.strip("/"):
         raise ConfigError(f"--vault {path}: the mount has no name")

@@ -19,8 +19,14 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus, urlencode, urlsplit
 
 from gateway.domain.identity.web_tokens import TokenInvalid, WebToken, read_token
-from gateway.http_client.client import FAILURES, USER_AGENT, Answer, connect, is_own_host
-from gateway.http_client.client import Place as Server
+from gateway.http_client.client import (
+    REQUEST_ERRORS,
+    USER_AGENT,
+    Response,
+    connect,
+    is_loopback_http,
+)
+from gateway.http_client.client import Origin as Server
 from ops.config.sign_in_settings import SignInSettings
 from ops.console import responses as answers
 from ops.console.session import Begun, Session
@@ -148,7 +154,7 @@ class SignIn:
                 form = {"Action": _ASSUME, "Version": "2011-06-15", **told}
                 try:
                     status, body = await _ask(self._place.endpoint, form, {}, self._place.trusted)
-                except FAILURES as error:
+                except REQUEST_ERRORS as error:
                     raise Refused(502, "", say("store_away", reason=error)) from error
                 if status < 300:
                     found = read(lambda text: answers.result_in(text, _ASSUME), body)
@@ -167,7 +173,7 @@ class SignIn:
     ) -> dict[str, Any]:
         try:
             status, body = await _ask(url, form, headers or {})
-        except FAILURES as error:
+        except REQUEST_ERRORS as error:
             log.warning("%s cannot be reached: %s: %s", url, type(error).__name__, error)
             raise Refused(502, "", say("sign_in.away", name=self.settings.name)) from error
         try:
@@ -189,7 +195,7 @@ def is_protected(url: str) -> bool:
     """Whether nobody on the way can read what is sent there."""
     try:
         parts = urlsplit(url)
-        return bool(parts.hostname) and (parts.scheme == "https" or is_own_host(parts))
+        return bool(parts.hostname) and (parts.scheme == "https" or is_loopback_http(parts))
     except ValueError:
         return False
 
@@ -256,7 +262,7 @@ async def _ask(
     path = f"{parts.path or '/'}?{parts.query}" if parts.query else parts.path or "/"
     lines = [f"{'GET' if form is None else 'POST'} {path} HTTP/1.1"]
     lines += [f"{name}: {value}" for name, value in sent.items()]
-    answer = Answer(body_size_bytes_max=ANSWER_SIZE_BYTES_MAX)
+    answer = Response(body_size_bytes_max=ANSWER_SIZE_BYTES_MAX)
     async with asyncio.timeout(TIMEOUT_SECONDS):
         connection = await connect(Server.of(url), trusted)
         try:

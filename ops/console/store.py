@@ -7,7 +7,12 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar
 from urllib.parse import urlencode, urlsplit
 
-from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed, S3Client, presigned_url
+from gateway.http_client.s3_client import (
+    RemoteRequestError,
+    RemoteResponse,
+    S3Client,
+    presigned_url,
+)
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from gateway.s3.xml import document, element
@@ -105,8 +110,8 @@ class Store:
             url,
             signatory,
             self._clock,
-            trusted=self._place.trusted,
-            answer_size_bytes_max=ANSWER_SIZE_BYTES_MAX,
+            pinned_certificate=self._place.trusted,
+            response_size_bytes_max=ANSWER_SIZE_BYTES_MAX,
         )
 
     # Buckets
@@ -303,7 +308,7 @@ class Store:
         headers = {"content-type": "application/x-www-form-urlencoded"}
         try:
             answer = await client.ask("POST", "", headers=headers, body=form)
-        except RemoteFailed as error:
+        except RemoteRequestError as error:
             raise Refused(502, "", say("store_away", reason=error)) from error
         finally:
             client.close()
@@ -326,7 +331,7 @@ class Store:
             answer = await client.ask(
                 method, "api", path, query, {"content-type": "application/json"}, body
             )
-        except RemoteFailed as error:
+        except RemoteRequestError as error:
             raise Refused(502, "", say("admin_away", reason=error)) from error
         finally:
             client.close()
@@ -348,14 +353,14 @@ class Store:
         body: bytes | AsyncIterator[bytes] = b"",
         size_bytes: int = 0,
         headers: Mapping[str, str] | None = None,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         """One request to S3. `bucket` and `key` are None where there is none, and never ""."""
         _demand_names(bucket, key)
         try:
             answer = await self._s3.ask(
                 method, bucket or "", key or "", query, headers, body, size_bytes
             )
-        except RemoteFailed as error:
+        except RemoteRequestError as error:
             raise Refused(502, "", say("store_away", reason=error)) from error
         if answer.status >= 300:
             code, message = answers.refusal_in(answer.body)

@@ -9,7 +9,7 @@ from ops.health.inputs import HealthInputs, LocalMetadata
 from ops.health.problems import Code, problem
 from ops.health.result import AffectedDrive, Problem
 from placement.cluster_map import ClusterMap, DriveState
-from placement.map_changes import may_put_out
+from placement.map_changes import auto_out_blocker
 from storage_node.interface import DriveCondition
 
 
@@ -80,7 +80,7 @@ def _replacement_of_nodes(
     left = sum(d.state is DriveState.UP and d.drive_id not in lost_ids for d in cluster.drives)
     if left < cluster.scheme.width:
         yield problem(Code.MACHINE_NEEDED, left=left, scheme=str(cluster.scheme))
-    elif may_put_out(cluster, lost_ids) is None:
+    elif auto_out_blocker(cluster, lost_ids) is None:
         command = admin_command(inputs, "drive", "out", *_short_ids(silent))
         yield problem(Code.DRIVES_REPLACEABLE, drives=_summaries(silent), command=command)
 

@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from placement.cluster_map import ClusterMap, MapDrive
-from placement.hashing import Field, takes_writes
+from placement.hashing import DriveRanking, takes_writes
 from placement.ids import DriveId, Partition
 from placement.schemes import Scheme, widest_that_fits
 
@@ -88,7 +88,7 @@ class _PartitionTable:
     def __init__(
         self, drives: Sequence[MapDrive], partition_count: int, schemes: frozenset[Scheme]
     ) -> None:
-        field = Field(drives)
+        field = DriveRanking(drives)
         self._drives = field.drives
         self._domains = (field.hosts, field.zones)
         self._schemes = schemes

@@ -27,7 +27,7 @@ from placement.metastore.interface import (
     unchanged,
 )
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 LOOK_SECONDS: Final = 5.0
 """How often the workers are asked: they end before us, and what they counted since is lost."""
@@ -59,13 +59,13 @@ class TrafficLog:
 
     def start(self) -> None:
         """Begin to count."""
-        self._running = supervised(self._run, self._clock, "request history")
+        self._running = start_supervised(self._run, self._clock, "request history")
 
     async def close(self) -> None:
         """Keep what came since the last slot, if that is quickly done."""
         if self._running is None:
             return
-        await end(self._running)
+        await cancel_and_wait(self._running)
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
                 await self.take()

@@ -60,9 +60,9 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import pages_under
 from placement.metastore.transactions import EVERYTHING_AFTER, matches
+from placement.runtime.background_throttle import BackgroundThrottle
 from placement.runtime.clock import Clock, Randomness
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
-from placement.runtime.yielding import Yielding
 from storage_node.interface import SNAPSHOT_ID_SUFFIX
 
 EVERY_SECONDS = 86_400.0
@@ -126,7 +126,7 @@ class Snapshot:
         randomness: Randomness,
         cpu_pressure: CpuPressure = no_cpu_pressure,
     ) -> None:
-        self._yielding = Yielding(clock, cpu_pressure)
+        self._yielding = BackgroundThrottle(clock, cpu_pressure)
         self._origin: ClusterRecord | None = None
         self._metastore = metastore
         self._objects = objects

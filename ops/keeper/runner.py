@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import is_given_up
+from placement.runtime.supervised_tasks import is_being_cancelled
 
 REST_FACTOR = 0.5
 """After a piece of work a duty rests half as long as the work took, so that clients go first."""
@@ -54,7 +54,7 @@ class Keeper:
                 await self._clock.sleep(FAILURE_PAUSE_SECONDS)
                 continue
             except (Exception, asyncio.CancelledError) as error:
-                if isinstance(error, asyncio.CancelledError) and is_given_up():
+                if isinstance(error, asyncio.CancelledError) and is_being_cancelled():
                     raise
                 # A bug in one duty must not stop the others; it is shown and tried again.
                 duty.failures += 1

@@ -40,17 +40,17 @@ from ops.store.directory import write_durably
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, PlacementError
-from placement.map_changes import MapRefused, add_drives
+from placement.map_changes import MapChangeError, add_drives
 from placement.membership.records import (
     MACHINES,
     ClusterRecord,
     MachineRecord,
-    MembershipRefused,
+    MembershipError,
     decode,
     encode,
-    has_key,
+    matches_cluster_key,
 )
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.etcd import EtcdMember, EtcdMetastore
 from placement.metastore.interface import DeleteRange, Put, Range, Txn, prefix_end
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -119,7 +119,7 @@ def _record_key_hash(folder: MachineFolder, cluster: ClusterRecord) -> None:
     """Store the hash by which damage to the cluster key is detected without asking etcd."""
     try:
         key, state = folder.cluster_key.read_bytes(), folder.state()
-        if not state.key_hash and has_key(cluster, key):
+        if not state.key_hash and matches_cluster_key(cluster, key):
             key_hash = hashlib.sha256(key).hexdigest()
             folder.write_state(msgspec.structs.replace(state, key_hash=key_hash))
     except OSError as error:  # the next start tries again
@@ -143,7 +143,7 @@ async def _reach_cluster(
             if not is_told:
                 _log.warning(NOT_FOUND)
             is_told = True
-        except (MembershipRefused, MetastoreUnavailable) as error:
+        except (MembershipError, MetastoreUnavailable) as error:
             raise Refused(str(error)) from error
 
 
@@ -162,7 +162,7 @@ class Agent:
         self._settings = settings
         self._metastore = metastore
         self._clock = SystemClock()
-        self._view = LiveView(metastore, self._clock)
+        self._view = MembershipView(metastore, self._clock)
         self._maps = MapStore(metastore)
         self._state = folder.state()
         self._absences = Absences(self._clock, settings.grace)
@@ -177,7 +177,14 @@ class Agent:
                 registered.set()
             try:
                 busy = await self._look()
-            except (PlacementError, MapRefused, Refused, ConfigError, ValueError, OSError) as error:
+            except (
+                PlacementError,
+                MapChangeError,
+                Refused,
+                ConfigError,
+                ValueError,
+                OSError,
+            ) as error:
                 busy = True
                 self._complain(str(error))
             else:

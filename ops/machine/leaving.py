@@ -22,7 +22,7 @@ from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, drain, remove
+from placement.map_changes import MapChangeError, drain, remove
 from placement.membership.records import MachineRecord, encode
 from placement.metastore.etcd import EtcdMetastore
 from placement.metastore.interface import Put, Txn
@@ -127,7 +127,7 @@ async def _drain(clients: Clients, drives: Sequence[DriveId], say: Callable[[str
         try:
             await map_edits.change(clients, lambda now, *_: drain(now, drives), dry_run=False)
             return
-        except MapRefused as refused:
+        except MapChangeError as refused:
             await clients.topology.refresh()
             if not (was_moving or clients.topology.map.open_epochs):
                 raise

@@ -14,7 +14,7 @@ from ops.processes.event_loop import run_event_loop
 from ops.processes.forks import STOP
 from ops.processes.heartbeats import Pulse
 from placement.runtime.descriptors import raise_descriptor_limit
-from placement.runtime.malloc import SpareHeap, tune_allocator
+from placement.runtime.malloc import HeapTrimmer, tune_allocator
 
 GC_THRESHOLD = 100_000
 """Allocations between collections of the youngest generation: requests make no cycles to speak of,
@@ -53,7 +53,7 @@ def main_of(role: str) -> Main:
 
 def settle_memory() -> None:
     """For a process that has started: from now on its heap gives back what it does not use."""
-    if (heap := SpareHeap.of_process()) is not None:
+    if (heap := HeapTrimmer.for_process()) is not None:
         heap.watch()
     gc.collect()
     gc.freeze()  # what start-up built lives as long as the process: never scan it again

@@ -10,7 +10,7 @@ from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
 from gateway.objects.reader import plain_views, verified
 from placement.errors import PeerUnavailable
-from placement.fragment_binding import place_of
+from placement.fragment_binding import shard_seed
 from placement.ids import BlobId, DriveId
 from storage_node.formats.shard import ShardEnvelope, decode_envelope
 from storage_node.index.blob_lookup import LOOKUP_BLOBS_MAX
@@ -193,7 +193,7 @@ async def read_blob(
                 )
             except PeerUnavailable:
                 body = Outcome.DRIVE_FAILED
-            place = place_of(ref.blob, holder.index, ref.k)
+            place = shard_seed(ref.blob, holder.index, ref.k)
             if isinstance(body, Outcome) or not verified(geometry, step, memoryview(body), place):
                 bad.add(holder)
             else:

@@ -30,11 +30,11 @@ from ops.store.survey import survey_directory
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.ids import Epoch
-from placement.map_changes import weighed_by_size
+from placement.map_changes import scale_weights_to_capacity
 from placement.membership.records import (
     CLUSTER,
     ClusterRecord,
-    MembershipRefused,
+    MembershipError,
     cluster_record,
     join_cluster,
 )
@@ -118,7 +118,7 @@ async def migrate(path: Path, settings: ClusterSettings, place: Place, tell: Tel
                     owner, directory.cluster_key, randomness, cluster_id=directory.cluster_id
                 )
                 return await _Migration(owner, target, directory, place, clock, tell).run()
-            except MembershipRefused as error:
+            except MembershipError as error:
                 raise Refused(str(error)) from error
             except MetastoreUnavailable as error:
                 raise _interrupted(error) from error
@@ -432,7 +432,7 @@ class _Migration:
                 for drive in now.drives
             ),
         )
-        new = weighed_by_size(moved, _mean_capacity_bytes(self._directory))
+        new = scale_weights_to_capacity(moved, _mean_capacity_bytes(self._directory))
         done = await self._target.txn(
             Txn(
                 (absent(keys.MAP_CURRENT),),

@@ -40,9 +40,9 @@ from placement.membership.records import (
     PROGRESS,
     SERVED,
     ClusterRecord,
-    MembershipRefused,
+    MembershipError,
     cluster_record,
-    has_key,
+    matches_cluster_key,
 )
 from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
@@ -331,9 +331,9 @@ def demand_key(value: bytes | None, cluster_key: bytes) -> None:
         return
     try:
         record = decode_membership(ClusterRecord, value)
-    except MembershipRefused as error:
+    except MembershipError as error:
         raise Refused(str(error)) from error
-    if not has_key(record, cluster_key):
+    if not matches_cluster_key(record, cluster_key):
         raise Refused("the cluster key is not the one that sealed the secrets in the snapshot")
 
 

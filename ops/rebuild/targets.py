@@ -24,7 +24,7 @@ from ops.store.directory import (
 from ops.store.metadata_age import present
 from ops.store.survey import Survey, survey_directory
 from placement.errors import MetastoreUnavailable, PeerUnavailable
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock, SystemRandomness
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
@@ -168,7 +168,7 @@ async def rebuild_cluster(
         metastore = await open_cluster_store(settings, clock, randomness)
     except MetastoreUnavailable as error:
         raise Refused(str(error)) from error
-    view = LiveView(metastore, clock)
+    view = MembershipView(metastore, clock)
     nodes = NodeDirectory(
         view, dialler(settings.cluster_key, node_tls(settings), "rebuild", randomness)
     )

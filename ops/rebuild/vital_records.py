@@ -26,7 +26,7 @@ from ops.rebuild.served_node import settled
 from placement.cluster_map import ClusterMap
 from placement.errors import NewerFormat
 from placement.ids import Epoch
-from placement.membership.records import CLUSTER, ClusterRecord, MembershipRefused, cluster_record
+from placement.membership.records import CLUSTER, ClusterRecord, MembershipError, cluster_record
 from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import (
@@ -127,7 +127,7 @@ def _is_readable(kind: type[AccountRecord | AccessKeyRecord | MapCurrent], kv: K
 def _is_cluster(value: bytes) -> bool:
     try:
         decode_membership(ClusterRecord, value)
-    except MembershipRefused:
+    except MembershipError:
         return False
     return True
 

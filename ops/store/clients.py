@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gateway.context import Context, Encryption
-from gateway.kms.port import KeyService
+from gateway.kms.interface import KeyService
 from gateway.kms.ring import KeyRing
 from gateway.kms.vault import VaultTransit
 from gateway.metadata.sealing import SealingKey
@@ -24,8 +24,8 @@ from ops.errors import Refused
 from ops.runtime.process_metrics import CommitFacts
 from placement.codec import codec_for
 from placement.errors import MetastoreUnavailable, NewerFormat
-from placement.membership.records import ClusterRecord, MembershipRefused, NodeRecord
-from placement.membership.view import LiveView
+from placement.membership.records import ClusterRecord, MembershipError, NodeRecord
+from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore
 from placement.metastore.remote import EmbeddedMetastore
 from placement.rpc.client import RpcClient
@@ -66,7 +66,7 @@ class Member:
     """The cluster that a process belongs to."""
 
     record: ClusterRecord
-    view: LiveView
+    view: MembershipView
 
 
 @dataclass(slots=True, kw_only=True)
@@ -175,11 +175,11 @@ async def connect_cluster(
             metastore, record = await open_cluster(settings, clock, randomness)
     except TimeoutError:
         raise Refused(f"etcd does not answer at {', '.join(settings.etcd)}") from None
-    except (ConfigError, MembershipRefused, MetastoreUnavailable) as error:
+    except (ConfigError, MembershipError, MetastoreUnavailable) as error:
         raise Refused(str(error)) from error
     if background:
         await _warn_of_etcd(metastore)
-    view = LiveView(metastore, clock)
+    view = MembershipView(metastore, clock)
     await _started(view.start, patient=patient)
     nodes = NodeDirectory(
         view, dialler(settings.cluster_key, tls, name, randomness, background=background)
@@ -272,7 +272,7 @@ async def _started(start: Callable[[], Awaitable[None]], *, patient: bool) -> No
             await asyncio.sleep(MAP_WAIT_SECONDS)
 
 
-async def _reach(topology: Topology, view: LiveView) -> None:
+async def _reach(topology: Topology, view: MembershipView) -> None:
     """Give the connections to the nodes that are there a moment: who begins to serve before it has
     any refuses what it could do."""
     loop = asyncio.get_running_loop()

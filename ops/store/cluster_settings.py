@@ -15,10 +15,10 @@ from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.records import (
     CLUSTER,
     ClusterRecord,
-    MembershipRefused,
-    OtherCluster,
-    demand_cluster,
+    MembershipError,
+    WrongCluster,
     join_cluster,
+    require_cluster,
 )
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
 from placement.rpc.handshake import KEY_SIZE_BYTES
@@ -127,14 +127,14 @@ async def open_cluster(
         metastore = await open_cluster_store(settings, clock, randomness)
         try:
             if cluster_id:
-                await demand_cluster(metastore, cluster_id)
+                await require_cluster(metastore, cluster_id)
             return metastore, await join_cluster(metastore, settings.cluster_key, randomness)
         except MetastoreDenied:
             await metastore.close()
             raise
-        except OtherCluster as error:
+        except WrongCluster as error:
             await metastore.close()
-            raise MembershipRefused(
+            raise MembershipError(
                 "a drive of this node belongs to another cluster than the one in etcd"
             ) from error
         except MetastoreUnavailable as error:

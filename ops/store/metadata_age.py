@@ -32,7 +32,7 @@ from placement.membership.records import decode as decode_membership
 from placement.membership.records import encode as encode_membership
 from placement.metastore.interface import Metastore, Put, Range, Txn, unchanged
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 from storage_node.formats.metadata_mark import (
     MetadataMark,
     MetadataMarkWriter,
@@ -249,7 +249,7 @@ class MetadataAge:
                         publish_at = self._clock.monotonic() + PUBLISH_SECONDS
                 await self._clock.sleep(LOOK_SECONDS)
 
-        self._task = supervised(go_on, self._clock, "looking at the metadata's age")
+        self._task = start_supervised(go_on, self._clock, "looking at the metadata's age")
 
     async def _publish(self) -> None:
         flushed = self._memory.flushed.copy()
@@ -260,7 +260,7 @@ class MetadataAge:
         """Write and publish the last marks, unless etcd does not answer."""
         if self._task is None:
             return
-        await end(self._task)
+        await cancel_and_wait(self._task)
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(CLOSE_SECONDS):
                 await self.check()

@@ -3,7 +3,7 @@
 from ops.errors import Refused
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
-from placement.map_changes import MapRefused, with_scheme
+from placement.map_changes import MapChangeError, with_scheme
 from placement.schemes import Scheme
 
 
@@ -25,7 +25,7 @@ async def apply_scheme(maps: MapStore, asked: Scheme, *, less_redundancy: bool) 
         return
     try:
         await maps.change(edit)
-    except MapRefused as error:
+    except MapChangeError as error:
         raise Refused(str(error)) from error
 
 

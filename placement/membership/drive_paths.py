@@ -31,7 +31,7 @@ from placement.metastore.interface import (
 )
 
 
-class Served(NamedTuple):
+class ServedDrive(NamedTuple):
     """The id and slot of a drive that a node served from a directory."""
 
     drive: DriveId
@@ -45,34 +45,38 @@ def served_key(node: str, path: str) -> bytes:
     return SERVED + node.encode() + b"\x00" + path.encode(errors="surrogateescape")
 
 
-async def remember(metastore: Metastore, node: str, path: str, served: Served) -> None:
+async def record_drive_path(
+    metastore: Metastore, node: str, path: str, served: ServedDrive
+) -> None:
     """Record that the node serves a drive from `path`. Raise MetastoreUnavailable on failure."""
     key = served_key(node, path)
     value = encode(ServedRecord(drive=served.drive, slot=served.slot))
-    (found,) = await metastore.get_many([key])
-    if found is None or found.value != value:
+    (stored,) = await metastore.get_many([key])
+    if stored is None or stored.value != value:
         await metastore.txn(Txn((), (Put(key, value),)))
 
 
-async def served_from(metastore: Metastore, node: str, path: str) -> Served | None:
+async def last_drive_at(metastore: Metastore, node: str, path: str) -> ServedDrive | None:
     """Return the drive that the node last served from `path`, or None if there was none or it was
     released. Raise MetastoreUnavailable on failure.
     """
-    (found,) = await metastore.get_many([served_key(node, path)])
-    return None if found is None else _served(found)
+    (stored,) = await metastore.get_many([served_key(node, path)])
+    return None if stored is None else _decode_served(stored)
 
 
-async def bound(
-    metastore: Metastore, now: ClusterMap | None, node: str, paths: Sequence[str]
-) -> Mapping[str, Served]:
+async def expected_drives(
+    metastore: Metastore, cluster: ClusterMap | None, node: str, paths: Sequence[str]
+) -> Mapping[str, ServedDrive]:
     """Return the drive that each of the node's directories is expected to contain.
 
     That is the drive last served from it, unless the drive has left the map or is now served from
     somewhere else. Raise MetastoreUnavailable, or MembershipRefused for an unreadable record.
     """
-    known = frozenset(drive.drive_id for drive in now.drives) if now else frozenset()
-    found = await metastore.get_many([served_key(node, path) for path in paths])
-    held = {path: _served(kv) for path, kv in zip(paths, found, strict=True) if kv is not None}
+    known = frozenset(drive.drive_id for drive in cluster.drives) if cluster else frozenset()
+    stored = await metastore.get_many([served_key(node, path) for path in paths])
+    held = {
+        path: _decode_served(kv) for path, kv in zip(paths, stored, strict=True) if kv is not None
+    }
     held = {path: served for path, served in held.items() if served.drive in known}
     records = await metastore.get_many([drive_key(served.drive) for served in held.values()])
     return {
@@ -84,23 +88,23 @@ async def bound(
     }
 
 
-def _served(kv: KeyValue) -> Served:
+def _decode_served(kv: KeyValue) -> ServedDrive:
     record = decode(ServedRecord, kv.value)
-    return Served(DriveId(record.drive), Slot(record.slot))
+    return ServedDrive(DriveId(record.drive), Slot(record.slot))
 
 
 def _is_at(record: DriveRecord, node: str, path: str) -> bool:
     return (record.node, record.path) == (node, path)
 
 
-async def release(metastore: Metastore, drives: Collection[DriveId]) -> int:
+async def release_drive_paths(metastore: Metastore, drives: Collection[DriveId]) -> int:
     """Free the directories of permanently lost drives for new drives, and return how many were
     freed. Raise MetastoreUnavailable on failure.
     """
     count = 0
     page = await metastore.range(Range(SERVED, prefix_end(SERVED)))
     for kv in page.kvs:
-        if _served(kv).drive in drives:
+        if _decode_served(kv).drive in drives:
             done = await metastore.txn(
                 Txn((unchanged(kv.key, kv.mod_revision),), (DeleteRange(kv.key),))
             )

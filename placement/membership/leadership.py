@@ -13,16 +13,16 @@ from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.membership.records import LEADERS, PROGRESS
 from placement.metastore.interface import Metastore, Put, Txn, absent, unchanged
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 LEASE_SECONDS = 10
 NO_TERM = 0
 _log = logging.getLogger("ostraka.leadership")
 
 
-def leader_key(duty: str) -> bytes:
+def leader_key(job: str) -> bytes:
     """Return the metadata key that names the leader of a background job."""
-    return LEADERS + duty.encode()
+    return LEADERS + job.encode()
 
 
 class Leadership:
@@ -44,12 +44,12 @@ class Leadership:
 
     def start(self) -> None:
         """Start renewing the lease in the background."""
-        self._task = supervised(self._keep_alive, self._clock, "renewing the leadership")
+        self._task = start_supervised(self._keep_alive, self._clock, "renewing the leadership")
 
     async def close(self) -> None:
         """Give up all leadership, so that another process can take over immediately."""
         if self._task is not None:
-            await end(self._task)
+            await cancel_and_wait(self._task)
         self._held.clear()
         if self._lease:
             with contextlib.suppress(MetastoreUnavailable, LeaseNotFound):
@@ -60,19 +60,19 @@ class Leadership:
         """The names of the jobs that this process currently leads."""
         return frozenset(self._held) if self._trusted else frozenset()
 
-    def term(self, duty: str) -> int:
+    def term(self, job: str) -> int:
         """Return an id for this process's current uninterrupted leadership of a job, or `NO_TERM`.
 
         The id is the mod_revision of the job's `leader_key`. If it changes, another process may
         have led in between.
         """
-        return self._held.get(duty, NO_TERM) if self._trusted else NO_TERM
+        return self._held.get(job, NO_TERM) if self._trusted else NO_TERM
 
     @property
     def _trusted(self) -> bool:
         return self._clock.monotonic() < self._trusted_until
 
-    async def leads(self, duty: str) -> bool:
+    async def leads(self, job: str) -> bool:
         """Try to become the leader of a job, and return whether this process leads it. Raise
         MetastoreUnavailable on failure.
         """
@@ -84,40 +84,40 @@ class Leadership:
                     self._held.clear()
                     self._published.clear()
                     await self._renew()
-        if duty in self._held:
+        if job in self._held:
             return True
-        key, lease = leader_key(duty), self._lease
+        key, lease = leader_key(job), self._lease
         try:
-            mine = Put(key, self._name.encode(), lease)
-            await self._metastore.txn(Txn((absent(key),), (mine,)))
+            claim = Put(key, self._name.encode(), lease)
+            await self._metastore.txn(Txn((absent(key),), (claim,)))
             # Read the key whatever the result: an earlier attempt whose response was lost may have
             # succeeded.
-            (found,) = await self._metastore.get_many([key])
-            if found is not None and not found.lease:
+            (stored,) = await self._metastore.get_many([key])
+            if stored is not None and not stored.lease:
                 # Release 0.1.0 could leave a key without a lease, which would block the job
                 # forever.
-                await self._metastore.txn(Txn((unchanged(key, found.mod_revision),), (mine,)))
-                (found,) = await self._metastore.get_many([key])
+                await self._metastore.txn(Txn((unchanged(key, stored.mod_revision),), (claim,)))
+                (stored,) = await self._metastore.get_many([key])
         except LeaseNotFound:
             self._trusted_until = 0.0
             return False
-        if found is None or found.lease != lease:
+        if stored is None or stored.lease != lease:
             return False
         if lease != self._lease:
             return False  # The lease expired meanwhile, and the key expires with it.
-        self._held[duty] = found.mod_revision
-        _log.info("%s leads %s", self._name, duty)
+        self._held[job] = stored.mod_revision
+        _log.info("%s leads %s", self._name, job)
         return True
 
-    async def publish(self, duty: str, value: bytes) -> None:
+    async def publish(self, job: str, value: bytes) -> None:
         """Publish a job's progress for operators, under this process's lease. Raise
         MetastoreUnavailable on failure.
         """
-        if not self._trusted or self._published.get(duty) == (self._lease, value):
+        if not self._trusted or self._published.get(job) == (self._lease, value):
             return
         with contextlib.suppress(LeaseNotFound):
-            await self._metastore.txn(Txn((), (Put(PROGRESS + duty.encode(), value, self._lease),)))
-            self._published[duty] = (self._lease, value)
+            await self._metastore.txn(Txn((), (Put(PROGRESS + job.encode(), value, self._lease),)))
+            self._published[job] = (self._lease, value)
 
     async def _keep_alive(self) -> None:
         while True:
@@ -128,7 +128,7 @@ class Leadership:
                         await self._renew()
 
     async def _renew(self) -> None:
-        asked_at = self._clock.monotonic()
+        sent_at = self._clock.monotonic()
         if self._lease:
             try:
                 await self._metastore.lease_keep_alive(self._lease)
@@ -139,4 +139,4 @@ class Leadership:
                 self._held.clear()
         if not self._lease:
             self._lease = await self._metastore.lease_grant(self._lease_seconds)
-        self._trusted_until = asked_at + self._lease_seconds * 0.75
+        self._trusted_until = sent_at + self._lease_seconds * 0.75

@@ -34,19 +34,19 @@ VERSION = 1
 _KEY_CHECK = b"ostraka cluster key check"
 
 
-class MembershipRefused(PlacementError):
+class MembershipError(PlacementError):
     """A process cannot join the cluster. The message is for the operator."""
 
 
-class WrongClusterKey(MembershipRefused):
+class WrongClusterKey(MembershipError):
     """The process's cluster key differs from the cluster's."""
 
 
-class _Stored(msgspec.Struct, frozen=True, array_like=True, kw_only=True, gc=False):
+class _Record(msgspec.Struct, frozen=True, array_like=True, kw_only=True, gc=False):
     """Base class of membership records. New fields must be appended and have defaults."""
 
 
-class ClusterRecord(_Stored, frozen=True, kw_only=True):
+class ClusterRecord(_Record, frozen=True, kw_only=True):
     """The cluster's identity. `key_check` verifies a cluster key without revealing it."""
 
     cluster_id: bytes
@@ -54,7 +54,7 @@ class ClusterRecord(_Stored, frozen=True, kw_only=True):
     key_check: bytes
 
 
-class MachineRecord(_Stored, frozen=True, kw_only=True):
+class MachineRecord(_Record, frozen=True, kw_only=True):
     """A machine managed by `ostraka up`. `name` equals the `host` of its node."""
 
     name: str
@@ -67,7 +67,7 @@ class MachineRecord(_Stored, frozen=True, kw_only=True):
     """The S3 region of the machine's gateway, or empty if unknown."""
 
 
-class NodeRecord(_Stored, frozen=True, kw_only=True):
+class NodeRecord(_Record, frozen=True, kw_only=True):
     """A running node process. `run` is unique to each start. `zone` and `host` are failure
     domains.
     """
@@ -85,7 +85,7 @@ class NodeRecord(_Stored, frozen=True, kw_only=True):
     """
 
 
-class ServedRecord(_Stored, frozen=True, kw_only=True):
+class ServedRecord(_Record, frozen=True, kw_only=True):
     """The drive that a node last served from a directory, and the slot in the drive's identity
     file.
     """
@@ -94,7 +94,7 @@ class ServedRecord(_Stored, frozen=True, kw_only=True):
     slot: int
 
 
-class DriveRecord(_Stored, frozen=True, kw_only=True):
+class DriveRecord(_Record, frozen=True, kw_only=True):
     """A drive that a node currently serves. `condition` is the value from the node's drive
     report.
     """
@@ -112,11 +112,11 @@ class DriveRecord(_Stored, frozen=True, kw_only=True):
     holds_shards: bool = False
 
 
-R = TypeVar("R", bound=_Stored)
+R = TypeVar("R", bound=_Record)
 _encoder = msgspec.msgpack.Encoder()
 
 
-def encode(record: _Stored) -> bytes:
+def encode(record: _Record) -> bytes:
     """Serialize a record as a version byte followed by MessagePack."""
     return bytes([VERSION]) + _encoder.encode(record)
 
@@ -126,11 +126,11 @@ def decode(kind: type[R], value: bytes) -> R:
     version.
     """
     if not value or value[0] != VERSION:
-        raise MembershipRefused("a membership record was written by another version of Ostraka")
+        raise MembershipError("a membership record was written by another version of Ostraka")
     try:
         return msgspec.msgpack.decode(value[1:], type=kind)
     except msgspec.MsgspecError as error:
-        raise MembershipRefused(f"a membership record is malformed: {error}") from error
+        raise MembershipError(f"a membership record is malformed: {error}") from error
 
 
 def node_key(name: str) -> bytes:
@@ -143,7 +143,7 @@ def drive_key(drive: DriveId | bytes) -> bytes:
     return DRIVES + drive
 
 
-class OtherCluster(MetastoreUnavailable):
+class WrongCluster(MetastoreUnavailable):
     """The metadata store belongs to a different cluster. Wait for the right store, or check the
     etcd endpoints.
     """
@@ -157,34 +157,34 @@ async def join_cluster(
     Raise WrongClusterKey if `cluster_key` does not match the record, or MetastoreUnavailable.
     """
     for _ in range(4):
-        (found,) = await metastore.get_many([CLUSTER])
-        if found is not None:
-            record = decode(ClusterRecord, found.value)
-            if not has_key(record, cluster_key):
+        (stored,) = await metastore.get_many([CLUSTER])
+        if stored is not None:
+            record = decode(ClusterRecord, stored.value)
+            if not matches_cluster_key(record, cluster_key):
                 raise WrongClusterKey("the cluster key does not match this cluster's key")
             return record
         first = cluster_record(cluster_id or randomness.token(16), 1, cluster_key)
         await metastore.txn(Txn((absent(CLUSTER),), (Put(CLUSTER, encode(first)),)))
-    raise MembershipRefused("the cluster's record keeps disappearing from the metadata store")
+    raise MembershipError("the cluster's record keeps disappearing from the metadata store")
 
 
-async def demand_cluster(metastore: Metastore, cluster_id: bytes) -> Compare:
+async def require_cluster(metastore: Metastore, cluster_id: bytes) -> Compare:
     """Return a comparison that restricts a transaction to the given cluster.
 
     Raise MetastoreUnavailable if the store holds a different cluster or none, which happens when
     etcd has been replaced.
     """
-    (found,) = await metastore.get_many([CLUSTER])
-    if found is None:
+    (stored,) = await metastore.get_many([CLUSTER])
+    if stored is None:
         raise MetastoreUnavailable(
             "the metadata store holds no cluster: the metadata for this node's drives is lost"
         )
-    if decode(ClusterRecord, found.value).cluster_id != cluster_id:
-        raise OtherCluster(
+    if decode(ClusterRecord, stored.value).cluster_id != cluster_id:
+        raise WrongCluster(
             "the metadata store holds a different cluster from the one that this node's drives "
             "belong to"
         )
-    return unchanged(CLUSTER, found.mod_revision)
+    return unchanged(CLUSTER, stored.mod_revision)
 
 
 def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> ClusterRecord:
@@ -192,14 +192,14 @@ def cluster_record(cluster_id: bytes, incarnation: int, cluster_key: bytes) -> C
     return ClusterRecord(
         cluster_id=cluster_id,
         incarnation=incarnation,
-        key_check=_check_of(cluster_key, cluster_id),
+        key_check=_key_check(cluster_key, cluster_id),
     )
 
 
-def has_key(record: ClusterRecord, cluster_key: bytes) -> bool:
+def matches_cluster_key(record: ClusterRecord, cluster_key: bytes) -> bool:
     """Return whether `cluster_key` is the key of the cluster in `record`."""
-    return hmac.compare_digest(record.key_check, _check_of(cluster_key, record.cluster_id))
+    return hmac.compare_digest(record.key_check, _key_check(cluster_key, record.cluster_id))
 
 
-def _check_of(cluster_key: bytes, cluster_id: bytes) -> bytes:
+def _key_check(cluster_key: bytes, cluster_id: bytes) -> bytes:
     return hmac.digest(cluster_key, _KEY_CHECK + cluster_id, hashlib.sha256)

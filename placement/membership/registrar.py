@@ -9,13 +9,13 @@ from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.records import (
     DriveRecord,
-    MembershipRefused,
+    MembershipError,
     NodeRecord,
     decode,
-    demand_cluster,
     drive_key,
     encode,
     node_key,
+    require_cluster,
 )
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -28,7 +28,7 @@ from placement.metastore.interface import (
     unchanged,
 )
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 LEASE_SECONDS = 10
 _log = logging.getLogger("ostraka.membership")
@@ -60,19 +60,19 @@ class Registrar:
         self._lease = 0
         self._node_written = False
         self._wanted: dict[DriveId, DriveRecord] = {}
-        self._told: set[DriveId] = set()
+        self._published: set[DriveId] = set()
         """The drives that may have a record under this node's lease."""
-        self._refused: set[DriveId] = set()
+        self._duplicates: set[DriveId] = set()
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @property
-    def refused(self) -> frozenset[DriveId]:
+    def duplicate_drives(self) -> frozenset[DriveId]:
         """The drives that are not registered because another running node serves a drive with the
         same id.
         """
-        return frozenset(self._refused)
+        return frozenset(self._duplicates)
 
     async def start(self, drives: Sequence[DriveRecord]) -> None:
         """Register the node and keep renewing the registration in the background. Raise
@@ -81,9 +81,9 @@ class Registrar:
         self.update(drives)
         while self._changed.is_set():  # set again if a round could not write everything
             self._changed.clear()
-            await self._round()
+            await self._renew()
         self._task = asyncio.create_task(self._run(), name="membership")
-        self._task.add_done_callback(self._ended)
+        self._task.add_done_callback(self._on_task_done)
 
     def update(self, drives: Sequence[DriveRecord]) -> None:
         """Set the drive records to publish."""
@@ -95,13 +95,13 @@ class Registrar:
     async def close(self) -> None:
         """Stop renewing and revoke the lease, which deletes the records immediately."""
         if self._task is not None:
-            await end(self._task)
+            await cancel_and_wait(self._task)
         if self._lease:
             with contextlib.suppress(MetastoreUnavailable, LeaseNotFound):
                 await self._metastore.lease_revoke(self._lease)
         self.failed.cancel()
 
-    def _ended(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         """Report an unexpected error through `failed`, so that the node restarts instead of running
         unregistered.
         """
@@ -110,31 +110,31 @@ class Registrar:
             self.failed.set_exception(error)
 
     async def _run(self) -> None:
-        troubled = False
+        is_failing = False
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._lease_seconds / 3):
                     await self._changed.wait()
             self._changed.clear()
             try:
-                await self._round()
-                if troubled:
-                    troubled = False
+                await self._renew()
+                if is_failing:
+                    is_failing = False
                     _log.warning("the node's registration is being renewed again")
             except MetastoreUnavailable as error:
-                if not troubled:  # Log once per outage.
+                if not is_failing:  # Log once per outage.
                     _log.warning("cannot renew the node's registration (retrying): %s", error)
-                troubled = True
+                is_failing = True
                 await self._clock.sleep(0.5)
                 self._changed.set()
-            except MembershipRefused as error:
+            except MembershipError as error:
                 self.failed.set_exception(error)
                 return
 
-    async def _round(self) -> None:
+    async def _renew(self) -> None:
         """Renew or replace the lease, then write any missing or outdated records."""
         if self._cluster_id:
-            self._cluster = (await demand_cluster(self._metastore, self._cluster_id),)
+            self._cluster = (await require_cluster(self._metastore, self._cluster_id),)
         if self._lease:
             try:
                 await self._metastore.lease_keep_alive(self._lease)
@@ -153,15 +153,15 @@ class Registrar:
 
     async def _write_node(self) -> None:
         key = node_key(self._node.name)
-        (found,) = await self._metastore.get_many([key])
+        (stored,) = await self._metastore.get_many([key])
         if self._node_written:
-            if found is not None and decode(NodeRecord, found.value).run == self._node.run:
+            if stored is not None and decode(NodeRecord, stored.value).run == self._node.run:
                 return
-            if found is not None:
-                raise MembershipRefused(f"another process has registered as node {self._node.name}")
+            if stored is not None:
+                raise MembershipError(f"another process has registered as node {self._node.name}")
         cluster = self._cluster
-        if not await self._put(key, encode(self._node), found) and self._cluster_id:
-            self._cluster = (await demand_cluster(self._metastore, self._cluster_id),)
+        if not await self._put(key, encode(self._node), stored) and self._cluster_id:
+            self._cluster = (await require_cluster(self._metastore, self._cluster_id),)
             if self._cluster != cluster:  # The cluster's record changed, not the node's.
                 self._changed.set()
                 return
@@ -172,23 +172,23 @@ class Registrar:
         may have been lost or a record deleted.
         """
         wanted = self._wanted
-        self._refused &= set(wanted)
-        drives = sorted(self._told | set(wanted))
+        self._duplicates &= set(wanted)
+        drives = sorted(self._published | set(wanted))
         for start in range(0, len(drives), OPERATIONS_MAX):
-            some = drives[start : start + OPERATIONS_MAX]
-            found = await self._metastore.get_many([drive_key(drive) for drive in some])
-            for drive, stands in zip(some, found, strict=True):
+            batch = drives[start : start + OPERATIONS_MAX]
+            stored = await self._metastore.get_many([drive_key(drive) for drive in batch])
+            for drive, kv in zip(batch, stored, strict=True):
                 record = wanted.get(drive)
                 if record is None:
-                    await self._forget_drive(drive, stands)
+                    await self._forget_drive(drive, kv)
                 else:
-                    await self._write_drive(drive, record, stands)
+                    await self._write_drive(drive, record, kv)
 
     async def _write_drive(
-        self, drive: DriveId, record: DriveRecord, found: KeyValue | None
+        self, drive: DriveId, record: DriveRecord, stored: KeyValue | None
     ) -> None:
-        if found is not None and (other := decode(DriveRecord, found.value)).node != record.node:
-            if drive not in self._refused:
+        if stored is not None and (other := decode(DriveRecord, stored.value)).node != record.node:
+            if drive not in self._duplicates:
                 _log.error(
                     "drive %s (%s) is already served by node %s as %s: two drives have the same id",
                     drive.hex(),
@@ -196,27 +196,27 @@ class Registrar:
                     other.node,
                     other.path,
                 )
-            self._refused.add(drive)
+            self._duplicates.add(drive)
             return
-        self._refused.discard(drive)
+        self._duplicates.discard(drive)
         value = encode(record)
-        if found is not None and found.value == value and found.lease == self._lease:
+        if stored is not None and stored.value == value and stored.lease == self._lease:
             return
-        self._told.add(drive)
-        if not await self._put(drive_key(drive), value, found):
+        self._published.add(drive)
+        if not await self._put(drive_key(drive), value, stored):
             self._changed.set()
 
-    async def _put(self, key: bytes, value: bytes, found: KeyValue | None) -> bool:
-        before = unchanged(key, 0 if found is None else found.mod_revision)
+    async def _put(self, key: bytes, value: bytes, stored: KeyValue | None) -> bool:
+        before = unchanged(key, 0 if stored is None else stored.mod_revision)
         done = await self._metastore.txn(
             Txn((before, *self._cluster), (Put(key, value, self._lease),))
         )
         return done.succeeded
 
-    async def _forget_drive(self, drive: DriveId, found: KeyValue | None) -> None:
-        if found is not None and found.lease == self._lease:
+    async def _forget_drive(self, drive: DriveId, stored: KeyValue | None) -> None:
+        if stored is not None and stored.lease == self._lease:
             key = drive_key(drive)
             await self._metastore.txn(
-                Txn((unchanged(key, found.mod_revision),), (DeleteRange(key),))
+                Txn((unchanged(key, stored.mod_revision),), (DeleteRange(key),))
             )
-        self._told.discard(drive)
+        self._published.discard(drive)

@@ -10,19 +10,19 @@ from placement.membership.records import (
     DRIVES,
     NODES,
     DriveRecord,
-    MembershipRefused,
+    MembershipError,
     NodeRecord,
     decode,
 )
 from placement.metastore.interface import Event, KeyValue, Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 
 RETRY_SECONDS = 0.5
 _log = logging.getLogger("ostraka.membership")
 
 
-class LiveView:
+class MembershipView:
     """The currently registered nodes and drives. The `changed` callbacks run on the event loop
     after every change.
     """
@@ -38,12 +38,12 @@ class LiveView:
     async def start(self) -> None:
         """Load all records, then watch for changes. Raise MetastoreUnavailable if loading fails."""
         await self.load()
-        self._task = supervised(self._follow, self._clock, "watching the membership")
+        self._task = start_supervised(self._follow, self._clock, "watching the membership")
 
     async def close(self) -> None:
         """Stop watching for changes."""
         if self._task is not None:
-            await end(self._task)
+            await cancel_and_wait(self._task)
 
     async def load(self) -> int:
         """Load all records from one snapshot and return its revision. Raise MetastoreUnavailable on
@@ -54,11 +54,11 @@ class LiveView:
         )
         self.nodes, self.drives = {}, {}
         for kv in (*nodes.kvs, *drives.kvs):
-            self._adopt(kv)
-        self._tell()
+            self._add_record(kv)
+        self._notify()
         return nodes.revision
 
-    def _adopt(self, kv: KeyValue) -> None:
+    def _add_record(self, kv: KeyValue) -> None:
         try:
             if kv.key.startswith(NODES):
                 node = decode(NodeRecord, kv.value)
@@ -66,7 +66,7 @@ class LiveView:
             elif kv.key.startswith(DRIVES):
                 drive = decode(DriveRecord, kv.value)
                 self.drives[DriveId(drive.drive)] = drive
-        except MembershipRefused as error:
+        except MembershipError as error:
             _log.warning("ignoring membership record %r: %s", kv.key, error)
 
     def _apply(self, event: Event) -> bool:
@@ -74,14 +74,14 @@ class LiveView:
         if not key.startswith((NODES, DRIVES)):
             return False
         if not event.deleted:
-            self._adopt(event.kv)
+            self._add_record(event.kv)
         elif key.startswith(NODES):
             self.nodes.pop(key[len(NODES) :].decode(errors="replace"), None)
         else:
             self.drives.pop(DriveId(key[len(DRIVES) :]), None)
         return True
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         for callback in self.changed:
             callback()
 
@@ -96,7 +96,7 @@ class LiveView:
                 async for batch in watch:
                     applied = [self._apply(event) for event in batch.events]
                     if any(applied):
-                        self._tell()
+                        self._notify()
             except (MetastoreUnavailable, Compacted) as error:
                 _log.info("the membership watch ended: %s", error)
             await self._clock.sleep(RETRY_SECONDS)

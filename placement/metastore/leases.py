@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from placement.errors import LeaseNotFound
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import end
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 TTL_SECONDS_MIN = 2
 TTL_SECONDS_MAX = 9_000_000_000
@@ -70,7 +70,7 @@ class Leases:
     async def close(self) -> None:
         """End the task."""
         if self._watcher is not None:
-            await end(self._watcher)
+            await cancel_and_wait(self._watcher)
 
     async def _run(self, expire: Callable[[int], Awaitable[None]]) -> None:
         while self._deadlines:

@@ -20,7 +20,7 @@ from placement.metastore.wire import (
     error_of,
 )
 from placement.rpc.client import Reply, RpcClient
-from placement.rpc.frames import FRAME_SIZE_BYTES_MAX, AnswerLost, ErrorCode, NotSent, RemoteError
+from placement.rpc.frames import FRAME_SIZE_BYTES_MAX, ErrorCode, NotSent, RemoteError, ResponseLost
 
 __all__ = ["EmbeddedMetastore", "serve_metastore", "txn_failure"]
 
@@ -80,9 +80,9 @@ class EmbeddedMetastore:
                 Verb.TXN,
                 message,
                 timeout_seconds=self._timeout_seconds,
-                is_duty=self.is_for_duties,
+                is_job=self.is_for_duties,
             )
-        except (AnswerLost, NotSent, RemoteError) as error:
+        except (ResponseLost, NotSent, RemoteError) as error:
             raise txn_failure(error) from error
         return decode_txn_result(reply.header)
 
@@ -101,7 +101,7 @@ class EmbeddedMetastore:
         try:
             async for reply in stream:
                 yield decode_watch_batch(reply.header)
-        except (AnswerLost, NotSent) as error:
+        except (ResponseLost, NotSent) as error:
             raise MetastoreUnavailable(str(error)) from error
         except RemoteError as error:
             raise error_of(error) from error
@@ -141,7 +141,7 @@ class EmbeddedMetastore:
         timeout_seconds = timeout_seconds or self._timeout_seconds
         try:
             return await self._client.call(verb, header, timeout_seconds=timeout_seconds)
-        except (AnswerLost, NotSent) as error:
+        except (ResponseLost, NotSent) as error:
             raise MetastoreUnavailable(str(error)) from error
         except RemoteError as error:
             raise error_of(error) from error
@@ -153,9 +153,9 @@ class EmbeddedMetastore:
         return int(values[0])
 
 
-def txn_failure(error: AnswerLost | NotSent | RemoteError) -> Exception:
+def txn_failure(error: ResponseLost | NotSent | RemoteError) -> Exception:
     """What a call that carried a transaction tells of it when it fails."""
-    if isinstance(error, AnswerLost):
+    if isinstance(error, ResponseLost):
         return OutcomeUnknown(str(error))
     if isinstance(error, NotSent):
         return MetastoreUnavailable(str(error))

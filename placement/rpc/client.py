@@ -12,17 +12,17 @@ from placement.errors import PeerUnavailable, ProtocolError
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
     BACKGROUND,
-    DUTY,
-    AnswerLate,
-    AnswerLost,
+    JOB,
     Buffer,
+    FrameKind,
     Hello,
-    Kind,
     NotSent,
+    ResponseLost,
+    ResponseTimeout,
     decode_error,
 )
 from placement.rpc.handshake import Handshake, Role, TcpEndpoint
-from placement.rpc.sockets import watch_peer
+from placement.rpc.sockets import configure_tcp
 from placement.runtime.clock import Randomness, SystemRandomness
 
 _log = logging.getLogger("ostraka.rpc")
@@ -87,7 +87,7 @@ class RpcClient:
     """One multiplexed RPC connection to a peer, which reconnects with backoff.
 
     While the connection is down, calls fail with `NotSent`. Calls that time out or are pending when
-    it breaks fail with `AnswerLost`. Both are subclasses of `PeerUnavailable`.
+    it breaks fail with `ResponseLost`. Both are subclasses of `PeerUnavailable`.
     """
 
     def __init__(
@@ -158,30 +158,30 @@ class RpcClient:
         *,
         timeout_seconds: float = 30,
         background: bool = False,
-        is_duty: bool = False,
+        is_job: bool = False,
     ) -> "asyncio.Future[Reply]":
         """Send a request and return a future for its reply.
 
         The future fails with RemoteError, NotSent or AnswerLost, and cancelling it notifies the
         peer. The buffers must not change until it completes. A `background` request may be queued
-        behind client requests. An `is_duty` request starts at once but does not count as client
+        behind client requests. An `is_job` request starts at once but does not count as client
         traffic. Raise ValueError if the request exceeds the frame size limit.
         """
         future: asyncio.Future[Reply] = self._loop.create_future()
         protocol = self._protocol
         if protocol is None or len(self._calls) >= CALLS_MAX:
-            future.set_exception(self._not_sent())
+            future.set_exception(self._not_sent_error())
             return future
         self._last_id = request_id = self._last_id + 1
-        flags = (BACKGROUND if background else 0) | (DUTY if is_duty else 0)
+        flags = (BACKGROUND if background else 0) | (JOB if is_job else 0)
         deadline_ms = min(int(timeout_seconds * 1000), 0xFFFFFFFF)
-        if not protocol.send(Kind.CALL, request_id, verb, flags, deadline_ms, header, payload):
-            future.set_exception(self._not_sent())
+        if not protocol.send(FrameKind.CALL, request_id, verb, flags, deadline_ms, header, payload):
+            future.set_exception(self._not_sent_error())
             return future
         self._calls[request_id] = (future, self._loop.time() + timeout_seconds)
         if not self._sweeping:
             self._sweeping = True
-            self._loop.call_later(_SWEEP_SECONDS, self._sweep)
+            self._loop.call_later(_SWEEP_SECONDS, self._expire_calls)
         return future
 
     async def stream(
@@ -194,12 +194,12 @@ class RpcClient:
         """
         protocol = self._protocol
         if protocol is None:
-            raise self._not_sent()
+            raise self._not_sent_error()
         self._last_id = request_id = self._last_id + 1
         stream = self._streams[request_id] = _Stream()
         try:
-            if not protocol.send(Kind.CALL, request_id, verb, 0, 0, header, payload):
-                raise self._not_sent()
+            if not protocol.send(FrameKind.CALL, request_id, verb, 0, 0, header, payload):
+                raise self._not_sent_error()
             while True:
                 while stream.elements:
                     reply = stream.elements.popleft()
@@ -228,7 +228,7 @@ class RpcClient:
             protocol.close()
             await asyncio.sleep(0)
             protocol.abort()
-        self._fail_open(PeerUnavailable("closed"))
+        self._fail_pending(PeerUnavailable("closed"))
         await asyncio.sleep(0)
 
     # --- connecting ---
@@ -246,8 +246,8 @@ class RpcClient:
             protocol = FramedProtocol(
                 handshake=handshake,
                 receive=self._receive,
-                opened=lambda hello: self._opened(protocol, opening, hello),
-                lost=lambda error: self._lost(protocol, opening, error),
+                opened=lambda hello: self._on_open(protocol, opening, hello),
+                lost=lambda error: self._on_lost(protocol, opening, error),
             )
             protocols.append(protocol)
             return protocol
@@ -257,7 +257,7 @@ class RpcClient:
                 transport, _ = await self._loop.create_connection(
                     build, target.host, target.port, ssl=target.tls
                 )
-                watch_peer(transport)
+                configure_tcp(transport)
             else:
                 await self._loop.create_unix_connection(build, target)
             await opening
@@ -279,20 +279,20 @@ class RpcClient:
                 self._last_failure = ""
                 return
             except (OSError, ProtocolError) as error:  # TimeoutError is an OSError
-                self._failed_to_dial(error)
+                self._log_dial_failure(error)
             await asyncio.sleep(delay * (0.5 + self._randomness.uniform()))
             delay = min(delay * 2, _BACKOFF_SECONDS_MAX)
 
-    def _failed_to_dial(self, error: Exception) -> None:
+    def _log_dial_failure(self, error: Exception) -> None:
         """Log a failed attempt to connect. Only a new protocol error is logged as a warning."""
-        words = str(error) or type(error).__name__
-        if isinstance(error, ProtocolError) and words != self._last_failure:
-            _log.warning("cannot connect to %s: %s", self._target, words)
+        message = str(error) or type(error).__name__
+        if isinstance(error, ProtocolError) and message != self._last_failure:
+            _log.warning("cannot connect to %s: %s", self._target, message)
         else:
-            _log.debug("cannot connect to %s: %s", self._target, words)
-        self._last_failure = words
+            _log.debug("cannot connect to %s: %s", self._target, message)
+        self._last_failure = message
 
-    def _opened(
+    def _on_open(
         self, protocol: FramedProtocol, opening: "asyncio.Future[None]", hello: Hello
     ) -> None:
         if self._closed or opening.done():
@@ -307,7 +307,7 @@ class RpcClient:
         for callback in self.on_connect:
             callback()
 
-    def _lost(
+    def _on_lost(
         self, protocol: FramedProtocol, opening: "asyncio.Future[None]", error: Exception | None
     ) -> None:
         if not opening.done():
@@ -320,7 +320,7 @@ class RpcClient:
         self._stop_pinging()
         if isinstance(error, ProtocolError):
             _log.warning("connection to %s closed: %s", self._target, error)
-        self._fail_open(error)
+        self._fail_pending(error)
         for callback in self.on_disconnect:
             callback()
         if not self._closed:
@@ -335,7 +335,7 @@ class RpcClient:
         if self._silent_seconds > SILENCE_SECONDS_MAX:
             protocol.abort(PeerUnavailable(f"the peer was silent for {self._silent_seconds:.0f} s"))
             return
-        protocol.send(Kind.PING, 0, 0, 0, 0, b"", ())
+        protocol.send(FrameKind.PING, 0, 0, 0, 0, b"", ())
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping, protocol)
 
     def _stop_pinging(self) -> None:
@@ -343,20 +343,20 @@ class RpcClient:
             self._pinging.cancel()
             self._pinging = None
 
-    def _fail_open(self, error: Exception | None) -> None:
+    def _fail_pending(self, error: Exception | None) -> None:
         calls, self._calls = self._calls, {}
         for future, _ in calls.values():
             if not future.done():
-                future.set_exception(self._answer_lost(error))
+                future.set_exception(self._response_lost_error(error))
         for stream in self._streams.values():
-            stream.finish(self._answer_lost(error))
+            stream.finish(self._response_lost_error(error))
 
-    def _not_sent(self) -> NotSent:
+    def _not_sent_error(self) -> NotSent:
         state = "busy" if self._protocol is not None else "not connected"
         return NotSent(f"{self._target}: {state}")
 
-    def _answer_lost(self, error: Exception | None) -> AnswerLost:
-        return AnswerLost(f"{self._target}: connection lost ({error or 'closed by the peer'})")
+    def _response_lost_error(self, error: Exception | None) -> ResponseLost:
+        return ResponseLost(f"{self._target}: connection lost ({error or 'closed by the peer'})")
 
     # --- responses ---
 
@@ -370,19 +370,19 @@ class RpcClient:
         header: memoryview,
         payload: memoryview,
     ) -> None:
-        if kind == Kind.REPLY:
+        if kind == FrameKind.REPLY:
             call = self._calls.pop(request_id, None)
             if call is not None and not call[0].done():
                 call[0].set_result(Reply(header, payload))
-        elif kind == Kind.PUSH:
+        elif kind == FrameKind.PUSH:
             stream = self._streams.get(request_id)
             if stream is not None and not stream.ended and not stream.add(Reply(header, payload)):
-                stream.finish(AnswerLost("the consumer of a stream is too far behind"))
+                stream.finish(ResponseLost("the consumer of a stream is too far behind"))
                 self._send_cancel(request_id)
-        elif kind == Kind.END:
+        elif kind == FrameKind.END:
             if (stream := self._streams.get(request_id)) is not None:
                 stream.finish(None)
-        elif kind == Kind.ERROR:
+        elif kind == FrameKind.ERROR:
             error = decode_error(header)
             call = self._calls.pop(request_id, None)
             if call is not None and not call[0].done():
@@ -394,21 +394,21 @@ class RpcClient:
 
     def _send_cancel(self, request_id: int) -> None:
         if self._protocol is not None:
-            self._protocol.send(Kind.CANCEL, request_id, 0, 0, 0, b"", ())
+            self._protocol.send(FrameKind.CANCEL, request_id, 0, 0, 0, b"", ())
 
-    def _sweep(self) -> None:
+    def _expire_calls(self) -> None:
         """Drop calls that timed out or were cancelled, and tell the peer to cancel them."""
         now = self._loop.time()
-        over = [
+        expired = [
             (request_id, future)
             for request_id, (future, deadline) in self._calls.items()
             if deadline <= now or future.done()
         ]
-        for request_id, future in over:
+        for request_id, future in expired:
             del self._calls[request_id]
             if not future.done():
-                future.set_exception(AnswerLate(f"{self._target}: the request timed out"))
+                future.set_exception(ResponseTimeout(f"{self._target}: the request timed out"))
             self._send_cancel(request_id)
         self._sweeping = bool(self._calls)
         if self._sweeping:
-            self._loop.call_later(_SWEEP_SECONDS, self._sweep)
+            self._loop.call_later(_SWEEP_SECONDS, self._expire_calls)

@@ -15,11 +15,11 @@ from placement.rpc.frames import (
     FRAME_SIZE_BYTES_MAX,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,
     Buffer,
+    FrameKind,
     Hello,
-    Kind,
 )
 from placement.rpc.handshake import Handshake
-from placement.rpc.sockets import watch_peer
+from placement.rpc.sockets import configure_tcp
 
 _RECEIVE_SIZE_BYTES = 64 << 10
 _DIRECT_SIZE_BYTES_MIN = 16 << 10
@@ -69,10 +69,10 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._error: Exception | None = None
-        self._greeted = False
+        self._is_established = False
         self._frame_size_bytes_max = HANDSHAKE_FRAME_SIZE_BYTES_MAX
-        self._patience: asyncio.TimerHandle | None = None
-        self.heard = False
+        self._handshake_timer: asyncio.TimerHandle | None = None
+        self.received_data = False
         """Set whenever bytes arrive. The liveness check clears it."""
         self._buffer = bytearray(_RECEIVE_SIZE_BYTES)
         self._view = memoryview(self._buffer)
@@ -103,16 +103,16 @@ class FramedProtocol(asyncio.BufferedProtocol):
             return
         stream.set_write_buffer_limits(high=_TRANSPORT_HIGH_WATER_BYTES)
         header, payload = self._handshake.hello
-        self._patience = self._loop.call_later(HANDSHAKE_SECONDS, self._too_slow)
-        self.send(Kind.HELLO, 0, 0, 0, 0, header, (payload,))
+        self._handshake_timer = self._loop.call_later(HANDSHAKE_SECONDS, self._on_handshake_timeout)
+        self.send(FrameKind.HELLO, 0, 0, 0, 0, header, (payload,))
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Notify the owner, preferring the error for which this side closed the connection."""
         self._transport = None
         self._outgoing.clear()
         self._outgoing_later.clear()
-        if self._patience is not None:
-            self._patience.cancel()
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
         self._lost(self._error or exc)
 
     def pause_writing(self) -> None:
@@ -134,18 +134,18 @@ class FramedProtocol(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Deliver every complete frame."""
-        self.heard = True
+        self.received_data = True
         try:
             if self._large is None:
                 self._filled += nbytes
-                self._cut_frames()
+                self._parse_frames()
             else:
                 self._large_filled += nbytes
                 if self._large_filled == len(self._large):
                     frame, self._large = self._large.toreadonly(), None
                     self._deliver(*self._large_header, frame)
         except ProtocolError as error:
-            if self._greeted:
+            if self._is_established:
                 self.abort(error)
             else:
                 # Close gracefully, so that the peer gets our hello and can diagnose the mismatch.
@@ -187,7 +187,7 @@ class FramedProtocol(asyncio.BufferedProtocol):
         self._outgoing_size_bytes += FRAME_HEADER_SIZE_BYTES + size
         if not self._flush_scheduled:
             self._flush_scheduled = True
-            self._loop.call_soon(self._flush_turn)
+            self._loop.call_soon(self._scheduled_flush)
         return True
 
     def flush(self) -> None:
@@ -209,10 +209,10 @@ class FramedProtocol(asyncio.BufferedProtocol):
         else:
             transport.writelines(parts)
 
-    def watch_peer(self) -> None:
+    def enable_keepalive(self) -> None:
         """Enable TCP keepalive and related options, so that a vanished peer is detected."""
         if self._transport is not None:
-            watch_peer(self._transport)
+            configure_tcp(self._transport)
 
     def pause_reading(self) -> None:
         if self._transport is not None and not self._transport.is_closing():
@@ -236,16 +236,16 @@ class FramedProtocol(asyncio.BufferedProtocol):
 
     # --- frames ---
 
-    def _flush_turn(self) -> None:
+    def _scheduled_flush(self) -> None:
         self._flush_scheduled = False
         self.flush()
 
-    def _cut_frames(self) -> None:
+    def _parse_frames(self) -> None:
         view, filled, start = self._view, self._filled, 0
         while filled - start >= FRAME_HEADER_SIZE_BYTES:
             size, request_id, verb, kind, flags, header_size, deadline_ms = _unpack(view, start)
             if size > self._frame_size_bytes_max or header_size > size:
-                if not self._greeted:
+                if not self._is_established:
                     raise ProtocolError("the peer does not speak this protocol")
                 raise ProtocolError(
                     f"the peer sent an oversized or malformed frame of {size} bytes"
@@ -263,10 +263,10 @@ class FramedProtocol(asyncio.BufferedProtocol):
             frame = memoryview(bytes(view[begin:end]))
             start = end
             self._deliver(request_id, verb, kind, flags, header_size, deadline_ms, frame)
-        rest = filled - start
-        if rest and start:
-            self._buffer[:rest] = self._buffer[start:filled]
-        self._filled = rest
+        remaining = filled - start
+        if remaining and start:
+            self._buffer[:remaining] = self._buffer[start:filled]
+        self._filled = remaining
 
     def _deliver(
         self,
@@ -279,36 +279,36 @@ class FramedProtocol(asyncio.BufferedProtocol):
         frame: memoryview,
     ) -> None:
         header, payload = frame[:header_size], frame[header_size:]
-        if not self._greeted:
-            self._shake_hands(kind, header, payload)
-        elif kind == Kind.PING:
-            self.send(Kind.PONG, 0, 0, 0, 0, b"", ())
-        elif kind != Kind.PONG and self._transport is not None:
+        if not self._is_established:
+            self._handle_handshake_frame(kind, header, payload)
+        elif kind == FrameKind.PING:
+            self.send(FrameKind.PONG, 0, 0, 0, 0, b"", ())
+        elif kind != FrameKind.PONG and self._transport is not None:
             self._receive(kind, request_id, verb, flags, deadline_ms, header, payload)
 
-    def _shake_hands(self, kind: int, header: memoryview, payload: memoryview) -> None:
+    def _handle_handshake_frame(self, kind: int, header: memoryview, payload: memoryview) -> None:
         if self._error is not None:
             return
-        if kind == Kind.PROOF:
-            self._open(self._handshake.proved(header))
+        if kind == FrameKind.PROOF:
+            self._open(self._handshake.verify_proof(header))
             return
-        if kind != Kind.HELLO:
+        if kind != FrameKind.HELLO:
             raise ProtocolError("the peer's first frame is not a hello")
-        hello, proof = self._handshake.greeted(header, payload)
+        hello, proof = self._handshake.receive_hello(header, payload)
         if proof is None:
             self._open(hello)
         else:
-            self.send(Kind.PROOF, 0, 0, 0, 0, proof, ())
+            self.send(FrameKind.PROOF, 0, 0, 0, 0, proof, ())
 
     def _open(self, hello: Hello) -> None:
-        self._greeted = True
+        self._is_established = True
         self._frame_size_bytes_max = FRAME_SIZE_BYTES_MAX
-        if self._patience is not None:
-            self._patience.cancel()
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
         self._opened(hello)
 
-    def _too_slow(self) -> None:
-        if not self._greeted:
+    def _on_handshake_timeout(self) -> None:
+        if not self._is_established:
             self.abort(
                 ProtocolError(
                     f"the peer did not complete the handshake within {HANDSHAKE_SECONDS} s"

@@ -31,7 +31,7 @@ HANDSHAKE_FRAME_SIZE_BYTES_MAX = 1024
 
 BACKGROUND = 1
 """Frame flag: no client is waiting for this call, so it may be queued."""
-DUTY = 2
+JOB = 2
 """Frame flag: a short call from a background job, which need not queue behind client calls."""
 
 _HELLO = struct.Struct("<8sHHQ")
@@ -44,7 +44,7 @@ VERSION_MAX = 1
 _ERROR_CODE = struct.Struct("<I")
 
 
-class Kind(IntEnum):
+class FrameKind(IntEnum):
     """The type of an RPC frame."""
 
     HELLO = 0
@@ -84,11 +84,11 @@ class NotSent(PeerUnavailable):
     """The request was never sent, so it is safe to retry."""
 
 
-class AnswerLost(PeerUnavailable):
+class ResponseLost(PeerUnavailable):
     """The request was sent, but it timed out or the connection broke. Its outcome is unknown."""
 
 
-class AnswerLate(AnswerLost):
+class ResponseTimeout(ResponseLost):
     """The request timed out while the peer was still connected. The peer may only be busy."""
 
 

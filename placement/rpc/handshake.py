@@ -85,7 +85,7 @@ class Handshake:
         self._peer: Hello | None = None
         self._peer_bytes = b""
 
-    def greeted(self, header: Buffer, payload: Buffer) -> tuple[Hello, bytes | None]:
+    def receive_hello(self, header: Buffer, payload: Buffer) -> tuple[Hello, bytes | None]:
         """Process the peer's hello, and return it with the proof to send.
 
         The proof is None if the handshake is already complete. Raise ProtocolError for a bad hello.
@@ -103,7 +103,7 @@ class Handshake:
         self._peer_bytes = bytes(header) + bytes(payload)
         return peer, self._key.proof(self._role, *self._hellos())
 
-    def proved(self, proof: Buffer) -> Hello:
+    def verify_proof(self, proof: Buffer) -> Hello:
         """Verify the peer's proof and return its hello. Raise ProtocolError if the proof is
         wrong.
         """

@@ -17,11 +17,11 @@ from placement.errors import ProtocolError
 from placement.rpc.frame_streams import HANDSHAKE_SECONDS, FramedProtocol
 from placement.rpc.frames import (
     BACKGROUND,
-    DUTY,
+    JOB,
     Buffer,
     ErrorCode,
+    FrameKind,
     Hello,
-    Kind,
     RemoteError,
     encode_error,
 )
@@ -37,7 +37,7 @@ REQUESTS_SIZE_BYTES_MAX = 64 << 20
 """Maximum total size of a connection's pending requests. At the limit, the server stops reading
 from it.
 """
-STRANGERS_MAX = 256
+UNAUTHENTICATED_MAX = 256
 """Maximum number of connections in the handshake at once. Further connections are closed."""
 BACKGROUND_MAX = 16
 """Maximum number of background requests that a server runs at once. The others are queued."""
@@ -63,7 +63,7 @@ class Request:
         "connection",
         "deadline_ms",
         "header",
-        "is_duty",
+        "is_job",
         "is_stream",
         "on_cancel",
         "payload",
@@ -86,7 +86,7 @@ class Request:
         self.header = header
         self.payload = payload
         self.background = bool(flags & BACKGROUND)
-        self.is_duty = bool(flags & DUTY)
+        self.is_job = bool(flags & JOB)
         self.deadline_ms = deadline_ms
         """The caller's timeout in milliseconds from when it sent the request, or 0 for no limit."""
         self.on_cancel: Callable[[], None] | None = None
@@ -107,21 +107,21 @@ class Request:
 
     def reply(self, header: Buffer = b"", payload: Sequence[Buffer] = ()) -> None:
         """Send the response. The buffers must not change afterward."""
-        self._finish(Kind.REPLY, header, payload)
+        self._finish(FrameKind.REPLY, header, payload)
 
     def fail(self, code: int, message: str) -> None:
         """Respond with an error, which the caller receives as a `RemoteError`."""
-        self._finish(Kind.ERROR, encode_error(code, message), ())
+        self._finish(FrameKind.ERROR, encode_error(code, message), ())
 
     def push(self, header: Buffer, payload: Sequence[Buffer] = ()) -> None:
         """Send one element of a streamed response."""
         if self._open:
             self.is_stream = True
-            self.connection.send(Kind.PUSH, self._id, self.verb, header, payload)
+            self.connection.send(FrameKind.PUSH, self._id, self.verb, header, payload)
 
     def end(self) -> None:
         """Finish a streamed response."""
-        self._finish(Kind.END, b"", ())
+        self._finish(FrameKind.END, b"", ())
 
     def cancel(self) -> None:
         """Stop the handler and discard any later response, because the caller is no longer
@@ -142,10 +142,10 @@ class Request:
         else:
             coroutine = _await(work)
         self._task = asyncio.get_running_loop().create_task(coroutine)
-        self.connection.own(self._task)
-        self._task.add_done_callback(self._ran)
+        self.connection.track_task(self._task)
+        self._task.add_done_callback(self._on_task_done)
 
-    def failed(self, error: BaseException) -> None:
+    def fail_with_exception(self, error: BaseException) -> None:
         """Respond with the error that a handler raised."""
         if isinstance(error, RemoteError):
             self.fail(error.code, error.message)
@@ -155,13 +155,13 @@ class Request:
             _log.error("an RPC handler failed", extra={"verb": self.verb}, exc_info=error)
             self.fail(ErrorCode.INTERNAL, f"{type(error).__name__}: {error}")
 
-    def _ran(self, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, task: "asyncio.Task[None]") -> None:
         if task.cancelled():
-            self.failed(asyncio.CancelledError())
+            self.fail_with_exception(asyncio.CancelledError())
         elif (error := task.exception()) is not None:
-            self.failed(error)
+            self.fail_with_exception(error)
 
-    def _finish(self, kind: Kind, header: Buffer, payload: Sequence[Buffer]) -> None:
+    def _finish(self, kind: FrameKind, header: Buffer, payload: Sequence[Buffer]) -> None:
         if self._open:
             self._open = False
             flags = BACKGROUND if self.background else 0
@@ -189,12 +189,12 @@ class Connection:
         self._requests_size_bytes = 0
         self._congested = False
         self._reading = True
-        self.known = False
+        self.is_authenticated = False
         self.protocol = FramedProtocol(
             handshake=Handshake(server.name, Role.LISTENS, key),
             receive=self._receive,
-            opened=self._opened,
-            lost=self._lost,
+            opened=self._on_open,
+            lost=self._on_lost,
             congested=self._set_congested,
             admit=lambda: server.admit(self),
         )
@@ -210,7 +210,7 @@ class Connection:
         return len(self._requests)
 
     @property
-    def awaited_requests(self) -> int:
+    def client_requests(self) -> int:
         """The number of pending requests that clients wait for, excluding streams and background
         work.
         """
@@ -218,7 +218,7 @@ class Connection:
 
     def send(
         self,
-        kind: Kind,
+        kind: FrameKind,
         request_id: int,
         verb: int,
         header: Buffer,
@@ -230,13 +230,13 @@ class Connection:
             sent = self.protocol.send(kind, request_id, verb, flags, 0, header, payload)
         except ValueError as error:
             failure = encode_error(ErrorCode.REPLY_TOO_LARGE, str(error))
-            sent = self.protocol.send(Kind.ERROR, request_id, verb, 0, 0, failure, ())
+            sent = self.protocol.send(FrameKind.ERROR, request_id, verb, 0, 0, failure, ())
         if not sent:
             self.protocol.abort(ProtocolError("the peer is not reading its responses"))
 
     def finish(
         self,
-        kind: Kind,
+        kind: FrameKind,
         request_id: int,
         verb: int,
         header: Buffer,
@@ -249,11 +249,11 @@ class Connection:
         if request is not None:
             self._requests_size_bytes -= request.size_bytes
             if request.background:
-                self._server.background_over(request)
+                self._server.finish_background(request)
         if not self._reading:
-            self._pace()
+            self._update_flow_control()
 
-    def own(self, task: "asyncio.Task[None]") -> None:
+    def track_task(self, task: "asyncio.Task[None]") -> None:
         """Hold a reference to a task until it finishes."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -263,10 +263,10 @@ class Connection:
         """The handler tasks that are still running."""
         return tuple(self._tasks)
 
-    def _opened(self, hello: Hello) -> None:
-        self.known = True
+    def _on_open(self, hello: Hello) -> None:
+        self.is_authenticated = True
         self.peer_name = hello.name
-        self.protocol.watch_peer()
+        self.protocol.enable_keepalive()
 
     def _receive(
         self,
@@ -278,7 +278,7 @@ class Connection:
         header: memoryview,
         payload: memoryview,
     ) -> None:
-        if kind == Kind.CALL:
+        if kind == FrameKind.CALL:
             if request_id in self._requests:
                 raise ProtocolError("the peer used a request id twice")
             request = Request(self, request_id, verb, flags, deadline_ms, header, payload)
@@ -293,46 +293,48 @@ class Connection:
                 len(self._requests) >= REQUESTS_MAX
                 or self._requests_size_bytes >= REQUESTS_SIZE_BYTES_MAX
             ):
-                self._pace()
-        elif kind == Kind.CANCEL:
+                self._update_flow_control()
+        elif kind == FrameKind.CANCEL:
             cancelled = self._requests.pop(request_id, None)
             if cancelled is not None:
                 self._requests_size_bytes -= cancelled.size_bytes
                 cancelled.cancel()
                 if cancelled.background:
-                    self._server.background_over(cancelled)
-                self._pace()
+                    self._server.finish_background(cancelled)
+                self._update_flow_control()
         else:
             raise ProtocolError(f"the peer sent a frame of unexpected kind {kind}")
 
     def _set_congested(self, congested: bool) -> None:
         self._congested = congested
-        self._pace()
+        self._update_flow_control()
 
-    def _pace(self) -> None:
+    def _update_flow_control(self) -> None:
         """Pause reading while the peer is congested or has too many pending requests; otherwise
         resume.
         """
-        wanted = (
+        should_read = (
             not self._congested
             and len(self._requests) < REQUESTS_MAX
             and self._requests_size_bytes < REQUESTS_SIZE_BYTES_MAX
         )
-        if wanted != self._reading:
-            self._reading = wanted
-            if wanted:
+        if should_read != self._reading:
+            self._reading = should_read
+            if should_read:
                 self.protocol.resume_reading()
             else:
                 self.protocol.pause_reading()
 
-    def _lost(self, error: Exception | None) -> None:
+    def _on_lost(self, error: Exception | None) -> None:
         if isinstance(error, ProtocolError):
-            _log.warning("connection from %s closed: %s", self.peer_name or "an unauthenticated peer", error)
+            _log.warning(
+                "connection from %s closed: %s", self.peer_name or "an unauthenticated peer", error
+            )
         requests, self._requests = self._requests, {}
         for request in requests.values():
             request.cancel()
             if request.background:
-                self._server.background_over(request)
+                self._server.finish_background(request)
         self._server.forget(self)
         for callback in self.on_close:
             callback()
@@ -454,7 +456,7 @@ class RpcServer:
         self._waiting.append((request, end))
         self._start_background()
 
-    def background_over(self, request: Request) -> None:
+    def finish_background(self, request: Request) -> None:
         """Record that a background request finished or was cancelled, and start the next one."""
         self._background.discard(request)
         self._start_background()
@@ -466,7 +468,7 @@ class RpcServer:
         self._starting = True
         now = asyncio.get_running_loop().time()
         while self._waiting:
-            busy = sum([c.awaited_requests for c in self._connections])
+            busy = sum([c.client_requests for c in self._connections])
             limit = BACKGROUND_BUSY_MAX if busy > BUSY_REQUESTS else BACKGROUND_MAX
             if len(self._background) >= limit:
                 break
@@ -482,8 +484,8 @@ class RpcServer:
         """Register a new connection. Return False if the server is closing or has too many
         unauthenticated connections.
         """
-        strangers = sum(not known.known for known in self._connections)
-        if self._closing or strangers >= STRANGERS_MAX:
+        unauthenticated = sum(not other.known for other in self._connections)
+        if self._closing or unauthenticated >= UNAUTHENTICATED_MAX:
             return False
         self._connections.add(connection)
         return True

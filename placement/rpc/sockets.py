@@ -9,7 +9,7 @@ KEEPALIVE_PROBES = 3
 UNACKNOWLEDGED_MS_MAX = 15_000
 
 
-def watch_peer(transport: asyncio.BaseTransport) -> None:
+def configure_tcp(transport: asyncio.BaseTransport) -> None:
     """Enable TCP_NODELAY, keepalive and a send timeout on a TCP transport. Ignore other
     transports.
     """

@@ -24,9 +24,9 @@ alternate.
 """
 
 
-def expected_next(expected: int, members: int) -> int:
+def next_expected_size(expected: int, size: int) -> int:
     """Return the expected size of the next batch. The estimate rises at once and falls halfway."""
-    return max(members, (expected + members) // 2)
+    return max(size, (expected + size) // 2)
 
 
 def batch_delay_seconds(cpu_pressure: float) -> float:
@@ -48,22 +48,22 @@ class BatchDelay:
         self._timer: asyncio.TimerHandle | None = None
         self._expected = 1
 
-    def waiting(self, members: int) -> None:
-        """Report that a batch of `members` writes is ready, and start it now or after a delay."""
-        if members >= self._expected or self._expected < CALLERS_MIN:
+    def schedule(self, size: int) -> None:
+        """Report that a batch of `size` writes is ready, and start it now or after a delay."""
+        if size >= self._expected or self._expected < CALLERS_MIN:
             self._start()
         elif self._timer is None:
             delay = batch_delay_seconds(self._cpu_pressure())
-            self._timer = self._loop.call_later(delay, self._delay_over)
+            self._timer = self._loop.call_later(delay, self._on_timer)
 
-    def sent(self, members: int) -> None:
-        """Record that a batch of `members` writes was sent, and cancel the timer."""
-        self._expected = expected_next(self._expected, members)
+    def record_sent(self, size: int) -> None:
+        """Record that a batch of `size` writes was sent, and cancel the timer."""
+        self._expected = next_expected_size(self._expected, size)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _delay_over(self) -> None:
+    def _on_timer(self) -> None:
         # Clear the timer here, because `start` sends nothing if all callers were cancelled.
         self._timer = None
         self._start()

@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-LOOK_SECONDS = 0.1
-MEMORY_LOOKS = 4
+SAMPLE_INTERVAL_SECONDS = 0.1
+AVERAGED_SAMPLES = 4
 """Approximate number of samples in the moving average."""
 
 CpuPressure = Callable[[], float]
@@ -24,28 +24,28 @@ class RunQueueDelay:
     Documentation/scheduler/sched-stats.rst.
     """
 
-    def __init__(self, account: Path = Path("/proc/thread-self/schedstat")) -> None:
-        self._account = account.resolve()  # "thread-self" depends on the calling thread.
-        self._looked_at = time.monotonic()
+    def __init__(self, schedstat: Path = Path("/proc/thread-self/schedstat")) -> None:
+        self._schedstat = schedstat.resolve()  # "thread-self" depends on the calling thread.
+        self._sampled_at = time.monotonic()
         self._ran, self._waited = self._read()
         self._share = 0.0
 
     def __call__(self) -> float:
         """Return the CPU pressure, reading the kernel's statistics at most ten times per second."""
         now = time.monotonic()
-        if now - self._looked_at >= LOOK_SECONDS:
-            self._looked_at = now
+        if now - self._sampled_at >= SAMPLE_INTERVAL_SECONDS:
+            self._sampled_at = now
             ran, waited = self._read()
-            if had_work := ran - self._ran + waited - self._waited:
-                newest = (waited - self._waited) / had_work
-                self._share += (newest - self._share) / MEMORY_LOOKS
+            if runnable_ns := ran - self._ran + waited - self._waited:
+                newest = (waited - self._waited) / runnable_ns
+                self._share += (newest - self._share) / AVERAGED_SAMPLES
             self._ran, self._waited = ran, waited
         return self._share
 
     def _read(self) -> tuple[int, int]:
         """Return the nanoseconds that the thread has spent running and waiting to run."""
         try:
-            ran, waited, _ = self._account.read_text().split()
+            ran, waited, _ = self._schedstat.read_text().split()
         except (OSError, ValueError):
             return 0, 0
         return int(ran), int(waited)

@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-LOOK_SECONDS = 0.5
-LOOKS = 4
+SAMPLE_INTERVAL_SECONDS = 0.5
+SAMPLES = 4
 """Memory is released after it has been free in this many consecutive samples (two seconds)."""
-GIVE_BACK_SIZE_BYTES_MIN = 4 << 20
+RELEASE_SIZE_BYTES_MIN = 4 << 20
 
 # Parameters of mallopt(3), and values measured with 1 MiB stripes under scheme 4+2.
 _M_TRIM_THRESHOLD = -1
@@ -30,7 +30,7 @@ def tune_allocator() -> bool:
     By default glibc maps every allocation above 128 KiB separately, so encoding 1 MiB causes
     hundreds of page faults, which cost more than the encoding. Call this once per process, before
     starting threads. Memory stays bounded: there are at most `_ARENAS_MAX` arenas, each keeps at
-    most `_TRIM_SIZE_BYTES` free at its top, and `SpareHeap` trims the main arena.
+    most `_TRIM_SIZE_BYTES` free at its top, and `HeapTrimmer` trims the main arena.
     """
     try:
         mallopt = ctypes.CDLL(None).mallopt
@@ -44,7 +44,7 @@ def tune_allocator() -> bool:
     return all(mallopt(ctypes.c_int(name), ctypes.c_int(value)) == 1 for name, value in settings)
 
 
-class SpareHeap:
+class HeapTrimmer:
     """Returns memory to the kernel after it has been free at the top of the heap for two
     seconds.
     """
@@ -54,42 +54,42 @@ class SpareHeap:
         but n of them.
         """
         self._top_size_bytes = top_size_bytes
-        self._keep = keep
-        self._seen: deque[int] = deque(maxlen=LOOKS)
+        self._trim_to = keep
+        self._samples: deque[int] = deque(maxlen=SAMPLES)
 
     @classmethod
-    def of_process(cls) -> "SpareHeap | None":
+    def for_process(cls) -> "HeapTrimmer | None":
         """Return a trimmer for the process's main heap, or None if the C library lacks
         `mallinfo2`.
         """
         try:
             library = ctypes.CDLL(None)
-            tell, trim = library.mallinfo2, library.malloc_trim
+            mallinfo, trim = library.mallinfo2, library.malloc_trim
         except (OSError, AttributeError):
             return None
-        tell.restype = _MallInfo
+        mallinfo.restype = _MallInfo
         trim.argtypes = [ctypes.c_size_t]
-        return cls(lambda: int(tell().keepcost), trim)
+        return cls(lambda: int(mallinfo().keepcost), trim)
 
     def watch(self) -> None:
         """Start sampling the heap periodically on the running event loop."""
         loop = asyncio.get_running_loop()
-        loop.call_later(LOOK_SECONDS, partial(self._look_again, loop))
+        loop.call_later(SAMPLE_INTERVAL_SECONDS, partial(self._on_timer, loop))
 
-    def look(self) -> None:
-        """Sample the free heap space, and release what stayed free during the last `LOOKS`
+    def sample(self) -> None:
+        """Sample the free heap space, and release what stayed free during the last `SAMPLES`
         samples.
         """
-        now = self._top_size_bytes()
-        self._seen.append(now)
-        spare = min(self._seen)
-        if len(self._seen) == LOOKS and spare >= GIVE_BACK_SIZE_BYTES_MIN:
-            self._keep(now - spare)
-            self._seen.clear()
+        free_bytes = self._top_size_bytes()
+        self._samples.append(free_bytes)
+        spare = min(self._samples)
+        if len(self._samples) == SAMPLES and spare >= RELEASE_SIZE_BYTES_MIN:
+            self._trim_to(free_bytes - spare)
+            self._samples.clear()
 
-    def _look_again(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.look()
-        loop.call_later(LOOK_SECONDS, partial(self._look_again, loop))
+    def _on_timer(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.sample()
+        loop.call_later(SAMPLE_INTERVAL_SECONDS, partial(self._on_timer, loop))
 
 
 class _MallInfo(ctypes.Structure):

@@ -9,14 +9,14 @@ import os
 import sqlite3
 import tempfile
 
-from placement.errors import NO_SPACE
+from placement.errors import NO_SPACE_ERRNOS
 from placement.runtime.clock import SystemRandomness
 
-_SAYS_FULL = frozenset({sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE})
-_MAY_BE_FULL = frozenset(
+_FULL_CODES = frozenset({sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE})
+_AMBIGUOUS_CODES = frozenset(
     {sqlite3.SQLITE_IOERR_WRITE, sqlite3.SQLITE_IOERR_SHMOPEN, sqlite3.SQLITE_CANTOPEN}
 )
-_TRIAL_SIZE_BYTES = 64 << 10
+_PROBE_SIZE_BYTES = 64 << 10
 """Size of the probe file. It exceeds one SQLite write, because the remaining quota may still fit a
 single page.
 """
@@ -27,23 +27,23 @@ def is_out_of_space(error: BaseException | None, database: str) -> bool:
     code = getattr(error, "sqlite_errorcode", None)
     if code is None:
         return False
-    if code in _SAYS_FULL or code & 0xFF == sqlite3.SQLITE_FULL:
+    if code in _FULL_CODES or code & 0xFF == sqlite3.SQLITE_FULL:
         return True
-    return (code in _MAY_BE_FULL or code & 0xFF == sqlite3.SQLITE_CANTOPEN) and not _has_space(
+    return (code in _AMBIGUOUS_CODES or code & 0xFF == sqlite3.SQLITE_CANTOPEN) and not _has_space(
         os.path.dirname(os.path.abspath(database))
     )
 
 
-def _has_space(folder: str) -> bool:
+def _has_space(directory: str) -> bool:
     """Return False if writing a file in the directory fails for lack of space, otherwise True."""
     try:
-        with tempfile.TemporaryFile(dir=folder, buffering=0) as trial:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as probe:
             # Use random data so that the filesystem cannot compress it, and sync it because some
             # filesystems check the quota only then.
-            left = memoryview(SystemRandomness().token(_TRIAL_SIZE_BYTES))
+            left = memoryview(SystemRandomness().token(_PROBE_SIZE_BYTES))
             while left:
-                left = left[trial.write(left) :]
-            os.fsync(trial.fileno())
+                left = left[probe.write(left) :]
+            os.fsync(probe.fileno())
     except OSError as error:
-        return error.errno not in NO_SPACE
+        return error.errno not in NO_SPACE_ERRNOS
     return True

@@ -13,41 +13,43 @@ log = logging.getLogger("ostraka.tasks")
 T = TypeVar("T")
 
 
-def supervised(work: Callable[[], Awaitable[None]], clock: Clock, name: str) -> asyncio.Task[None]:
+def start_supervised(
+    work: Callable[[], Awaitable[None]], clock: Clock, name: str
+) -> asyncio.Task[None]:
     """Run `work` in a task forever, logging unexpected errors and restarting it after a pause."""
 
-    async def go_on() -> None:
+    async def run_forever() -> None:
         while True:
             try:
                 await work()
             except (Exception, asyncio.CancelledError):
-                if is_given_up():
+                if is_being_cancelled():
                     raise
                 log.exception("%s: internal error; restarting the task", name)
             await clock.sleep(PAUSE_SECONDS)
 
-    return asyncio.create_task(go_on(), name=name)
+    return asyncio.create_task(run_forever(), name=name)
 
 
-async def end(task: asyncio.Task[Any]) -> None:
+async def cancel_and_wait(task: asyncio.Task[Any]) -> None:
     """Cancel a task and wait until it ends, without raising the task's exception."""
     task.cancel()
     await asyncio.wait((task,))
 
 
-async def gather_all(works: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
     """Wait for all awaitables and return their results. Unlike `asyncio.gather`, raise the first
     error only after all have finished.
     """
-    found: list[T] = []
-    for outcome in await asyncio.gather(*works, return_exceptions=True):
+    results: list[T] = []
+    for outcome in await asyncio.gather(*awaitables, return_exceptions=True):
         if isinstance(outcome, BaseException):
             raise outcome
-        found.append(outcome)
-    return found
+        results.append(outcome)
+    return results
 
 
-def is_given_up() -> bool:
+def is_being_cancelled() -> bool:
     """Return whether the current task is being cancelled. If it is not, a CancelledError came from
     something that it awaited, and propagating it would end the task silently.
     """

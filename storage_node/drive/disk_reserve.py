@@ -8,7 +8,7 @@ takes shards again. On filesystems that compress zeros it holds little.
 import contextlib
 import os
 
-from placement.errors import NO_SPACE
+from placement.errors import NO_SPACE_ERRNOS
 from storage_node.formats.layout import TMP
 from storage_node.io.files import FileLayer
 
@@ -49,7 +49,7 @@ def has_room(files: FileLayer, root: str, size_bytes: int = len(_CHUNK)) -> bool
             files.close(fd)
             files.unlink(path)
     except OSError as error:
-        if error.errno in NO_SPACE:
+        if error.errno in NO_SPACE_ERRNOS:
             return False
         raise
     return True

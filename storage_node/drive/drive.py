@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import TypeVar
 
-from placement.errors import NO_SPACE
+from placement.errors import NO_SPACE_ERRNOS
 from placement.ids import DriveId
 from placement.runtime.clock import Clock
 from storage_node.drive.committer import PendingRecord
@@ -195,7 +195,7 @@ class Drive:
 
     def failed_by(self, error: OSError) -> Outcome:
         """Take notice of an error of the disk, and say what it means for what was asked."""
-        if error.errno in NO_SPACE:
+        if error.errno in NO_SPACE_ERRNOS:
             self.filled(str(error))
             return Outcome.DRIVE_FULL
         self.fail(str(error))

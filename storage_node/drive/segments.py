@@ -11,7 +11,7 @@ import logging
 import os
 from collections.abc import Callable, Sequence
 
-from placement.errors import NO_SPACE
+from placement.errors import NO_SPACE_ERRNOS
 from placement.ids import DriveId
 from storage_node.formats.layout import SEGMENTS
 from storage_node.formats.segment_record import SEGMENT_HEADER_SIZE_BYTES, encode_segment_header
@@ -168,7 +168,7 @@ class SegmentLog:
         if error is None:
             active.prewritten = end
         elif isinstance(error, OSError):
-            if error.errno not in NO_SPACE:
+            if error.errno not in NO_SPACE_ERRNOS:
                 self._on_error(error)
             # With a full disk appending goes on without prewriting, as far as it gets.
         else:

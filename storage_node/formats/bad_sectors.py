@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from typing import TypeVar
 
-from placement.errors import NO_SPACE
+from placement.errors import NO_SPACE_ERRNOS
 from storage_node.formats.layout import TMP
 from storage_node.io.files import FileLayer
 
@@ -36,7 +36,7 @@ def probe_drive(files: FileLayer, root: str) -> None:
         try:
             files.pwritev(fd, [bytes(BLOCK_SIZE_BYTES)], 0)
         except OSError as error:
-            if error.errno not in NO_SPACE:
+            if error.errno not in NO_SPACE_ERRNOS:
                 raise
         files.fdatasync(fd)
         files.pread(fd, BLOCK_SIZE_BYTES, 0)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 import xxhash
 
-from placement.fragment_binding import belongs, place_of
+from placement.fragment_binding import matches_checksum, shard_seed
 from storage_node.interface import CHECKSUM_SIZE_BYTES, Buffer, ShardId
 
 ENVELOPE_VERSION = 1
@@ -95,7 +95,7 @@ def is_intact(envelope: ShardEnvelope, length: int, read: Callable[[int, int], b
         return False
     if length != shard_size_bytes(envelope.size_bytes, k, stripe_size):
         return False
-    place = place_of(envelope.blob, envelope.index, k)
+    place = shard_seed(envelope.blob, envelope.index, k)
     of_many = envelope.size_bytes > stripe_size
     left, position, stripe = envelope.size_bytes, 0, 0
     while left > 0:
@@ -103,7 +103,9 @@ def is_intact(envelope: ShardEnvelope, length: int, read: Callable[[int, int], b
         piece = read(position, size)
         stored = int.from_bytes(piece[:CHECKSUM_SIZE_BYTES], "little")
         fragment = memoryview(piece)[CHECKSUM_SIZE_BYTES:]
-        if len(piece) != size or not belongs(fragment, stored, place, stripe, of_many=of_many):
+        if len(piece) != size or not matches_checksum(
+            fragment, stored, place, stripe, is_multi_stripe=of_many
+        ):
             return False
         position += size
         left -= stripe_size

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from placement.errors import PeerUnavailable
 from placement.membership.records import NodeRecord
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.rpc.client import Reply
 from storage_node.interface import Buffer, NodeInterface
 from storage_node.rpc.client import NodeClient
@@ -52,7 +52,7 @@ class UnregisteredNode(NodeClient):
 class NodeDirectory(Mapping[str, NodeInterface]):
     """Clients of all nodes known. Iterating is safe while nodes come and go."""
 
-    def __init__(self, view: LiveView, connect: Connect) -> None:
+    def __init__(self, view: MembershipView, connect: Connect) -> None:
         self._view = view
         self._connect = connect
         self._clients: dict[str, tuple[_ConnectionKey, NodeInterface]] = {}
@@ -106,7 +106,7 @@ class NodeDirectory(Mapping[str, NodeInterface]):
 class _LiveNodes(Mapping[str, NodeInterface]):
     """The part whose lease lives."""
 
-    def __init__(self, directory: NodeDirectory, view: LiveView) -> None:
+    def __init__(self, directory: NodeDirectory, view: MembershipView) -> None:
         self._directory = directory
         self._view = view
 

@@ -18,7 +18,7 @@ from placement.metastore.interface import Compare, Operation, Txn, TxnResult
 from placement.metastore.remote import txn_failure
 from placement.metastore.wire import unpack_txn_result
 from placement.rpc.client import Reply, RpcClient
-from placement.rpc.frames import AnswerLost, NotSent, RemoteError
+from placement.rpc.frames import NotSent, RemoteError, ResponseLost
 from storage_node.interface import Buffer, Outcome, PutShard
 from storage_node.rpc import wire
 from storage_node.rpc.wire import MessageDecoder, NodeVerb
@@ -121,15 +121,15 @@ def _deliver_responses(waiting: list[_PendingWrite], call: "asyncio.Future[Reply
                 outcomes = wire.decode_outcomes(answer.outcomes, len(one.message.shards))
                 result = None if answer.result is None else unpack_txn_result(*answer.result)
                 one.future.set_result((outcomes, result))
-    except (AnswerLost, NotSent, RemoteError) as error:
+    except (ResponseLost, NotSent, RemoteError) as error:
         for one in waiting:
             _fail(one, error)
     except (ProtocolError, ValueError) as error:
         for one in waiting:
-            _fail(one, AnswerLost(f"an answer that nobody here understands: {error}"))
+            _fail(one, ResponseLost(f"an answer that nobody here understands: {error}"))
 
 
-def _fail(one: _PendingWrite, error: AnswerLost | NotSent | RemoteError) -> None:
+def _fail(one: _PendingWrite, error: ResponseLost | NotSent | RemoteError) -> None:
     if not one.future.done():
         own = txn_failure(error)
         own.__cause__ = error

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from placement.balance import balanced, balanced_again, spread_of
+from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
 from placement.cluster_map import PARTITIONS_DEFAULT, ClusterMap, MapDrive
 from placement.fair_shares import fair_shares
 from placement.hashing import Placement
@@ -79,7 +79,7 @@ def lookups(placement: Placement, name: str) -> Row:
 
 def changes() -> list[Row]:
     """What a change of a large map costs: the admin who makes it, and whoever follows it."""
-    cluster = balanced(cluster_of(DRIVES, PARTITIONS, HOSTS, ZONES))
+    cluster = balance_map(cluster_of(DRIVES, PARTITIONS, HOSTS, ZONES))
     size = f"{PARTITIONS} partitions, {DRIVES} drives"
     placement = Placement(cluster)
     filled = cpu_ms(lambda: fill(placement))
@@ -88,7 +88,7 @@ def changes() -> list[Row]:
     def change() -> None:
         nonlocal grown
         drives = (*cluster.drives, drive_of(DRIVES, HOSTS, ZONES, 1.0))
-        tuned = balanced_again(cluster, drives)
+        tuned = rebalance_with_drives(cluster, drives)
         grown = replace(tuned, epoch=Epoch(2), lineage=(Epoch(1),))
 
     tuned = cpu_ms(change)
@@ -112,26 +112,26 @@ def changes() -> list[Row]:
 def balance(drives: int, partitions: int, hosts: int, zones: int) -> Row:
     """How far drives are off their shares at most, and what a drive more and a drive less move."""
     plain = cluster_of(drives, partitions, hosts, zones)
-    above, below = spread_of(plain)
-    now = balanced(plain)
+    above, below = measure_imbalance(plain)
+    now = balance_map(plain)
     row: Row = {
         "case": f"{drives} drives, {partitions} partitions, {hosts} hosts, {zones} zones",
         "by_weight_above_percent": round(above * 100, 2),
         "by_weight_below_percent": round(below * 100, 2),
     }
     row |= _off("new", now)
-    more = balanced_again(now, (*now.drives, drive_of(drives, hosts, zones, 1.0)))
+    more = rebalance_with_drives(now, (*now.drives, drive_of(drives, hosts, zones, 1.0)))
     row |= _off("joined", more)
     row["joined_moved_by_share"] = _moved(now, more, _share(more, -1))
     if drives > now.scheme.width:
-        less = balanced_again(now, now.drives[1:])
+        less = rebalance_with_drives(now, now.drives[1:])
         row |= _off("left", less)
         row["left_moved_by_share"] = _moved(now, less, _share(now, 0))
     return row
 
 
 def _off(name: str, cluster: ClusterMap) -> Row:
-    above, below = spread_of(cluster)
+    above, below = measure_imbalance(cluster)
     names = (f"{name}_above_percent", f"{name}_below_percent")
     return dict(zip(names, (round(above * 100, 2), round(below * 100, 2)), strict=True))
 

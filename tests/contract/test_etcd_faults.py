@@ -399,9 +399,9 @@ def test_tls_with_certificates_of_both_sides(tmp_path: Path) -> None:
             await stream.aclose()  # type: ignore[attr-defined]
         foreign = client_files(other)
         for files in (
-            TlsFiles(own.authorities),
-            own._replace(authorities=foreign.authorities),
-            foreign._replace(authorities=own.authorities),
+            TlsFiles(own.ca_file),
+            own._replace(ca_file=foreign.ca_file),
+            foreign._replace(ca_file=own.ca_file),
         ):
             with pytest.raises(MetastoreUnavailable):
                 await open_etcd(EtcdOptions(cluster.endpoints, timeout_seconds=1, files=files))
@@ -444,7 +444,7 @@ def test_an_authority_of_the_systems_store_is_enough(
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
 
     async def scene(cluster: EtcdCluster) -> None:
-        async with opened(cluster, files=client_files(tmp_path)._replace(authorities="")) as store:
+        async with opened(cluster, files=client_files(tmp_path)._replace(ca_file="")) as store:
             revision = await put(store, b"a", b"1")
             stream = store.watch(b"a", start_revision=revision)
             await anext(stream)

@@ -2,7 +2,7 @@
 
 import hashlib
 
-from gateway.kms.customer import open_customer_data_key
+from gateway.kms.customer import unwrap_customer_data_key
 from gateway.objects.encrypted import BlobCipher
 
 DATA_KEY, SALT = bytes(range(32)), bytes(range(16))
@@ -30,4 +30,4 @@ def test_a_data_key_under_a_customers_key() -> None:
     wrapped = bytes.fromhex(
         "000102030405060708090a0b0c0d0e0f9d2c4f050418b18218b75b5d39bd1ece0f2b79de23cbc8d0da8e00369877e44a2b445d4468e747b6ee21feb2c7b1acc3"
     )
-    assert open_customer_data_key(b"c" * 32, wrapped) == DATA_KEY
+    assert unwrap_customer_data_key(b"c" * 32, wrapped) == DATA_KEY

@@ -3,7 +3,7 @@
 import pytest
 
 from placement.codec import Codec, checksum_bytes, codec_for
-from placement.fragment_binding import belongs, place_of, seed_at
+from placement.fragment_binding import matches_checksum, shard_seed, stripe_seed
 
 GOLDEN = [
     (1, 2, 5, "0102030405 0102030405 0102030405"),
@@ -44,14 +44,16 @@ def test_the_checksum_before_a_fragment() -> None:
 
 def test_the_checksum_of_a_fragment_of_several_stripes_says_where_it_belongs() -> None:
     blob, fragment = bytes(range(16)), bytes.fromhex("010203")
-    place = place_of(blob, 3, 4)
-    stored = checksum_bytes(fragment, seed_at(place, 7))
+    place = shard_seed(blob, 3, 4)
+    stored = checksum_bytes(fragment, stripe_seed(place, 7))
     assert stored.hex() == "a4c7129d12da20b4"
     number = int.from_bytes(stored, "little")
-    assert belongs(fragment, number, place, 7, of_many=True)
-    assert not belongs(fragment, number, place, 6, of_many=True)
-    assert not belongs(fragment, number, place_of(blob, 2, 4), 7, of_many=True)
-    assert not belongs(fragment, number, place_of(blob[::-1], 3, 4), 7, of_many=True)
-    assert belongs(
-        fragment, int.from_bytes(checksum_bytes(fragment), "little"), place, 7, of_many=True
+    assert matches_checksum(fragment, number, place, 7, is_multi_stripe=True)
+    assert not matches_checksum(fragment, number, place, 6, is_multi_stripe=True)
+    assert not matches_checksum(fragment, number, shard_seed(blob, 2, 4), 7, is_multi_stripe=True)
+    assert not matches_checksum(
+        fragment, number, shard_seed(blob[::-1], 3, 4), 7, is_multi_stripe=True
+    )
+    assert matches_checksum(
+        fragment, int.from_bytes(checksum_bytes(fragment), "little"), place, 7, is_multi_stripe=True
     )

@@ -86,20 +86,20 @@ def test_a_stored_balanced_map() -> None:
         "90"
     )
     drives = (
-        MapDrive(Slot(0), DriveId(b"a" * 16), "n", "h", "z", 1.0, tuned_pull=1.5),
+        MapDrive(Slot(0), DriveId(b"a" * 16), "n", "h", "z", 1.0, tuned_weight=1.5),
         MapDrive(Slot(1), DriveId(b"b" * 16), "n", "h", "z", 2.5),
     )
     value = ClusterMap(Epoch(7), drives, Scheme(4, 2), balanced=True)
     assert ClusterMap.decode(stored) == value
     assert value.encode() == stored
-    newest = replace(value, fragments_placed=True)
+    newest = replace(value, binds_fragments=True)
     assert newest.encode() == b"\x03" + stored[1:]  # version 0.1.0 reads 2, and not 3
     assert ClusterMap.decode(newest.encode()) == newest
 
 
 def test_orders_of_a_balanced_map_follow_its_pulls() -> None:
     pulls = [1.0, 1.0, 1.0, 1.0, 4.0, 1.0, 1.0, 1.0]
-    drives = [replace(d, tuned_pull=pull) for d, pull in zip(FLAT.drives, pulls, strict=True)]
+    drives = [replace(d, tuned_weight=pull) for d, pull in zip(FLAT.drives, pulls, strict=True)]
     tuned = replace(FLAT, drives=tuple(drives), balanced=True)
     assert order_of(tuned, Partition(0)) == (2, 1, 3, 4, 0, 7, 5, 6)
     assert order_of(tuned, Partition(1)) == (7, 4, 6, 0, 5, 1, 3, 2)

@@ -12,7 +12,7 @@ from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, add_drives, drain, remove, replace
+from placement.map_changes import MapChangeError, add_drives, drain, remove, replace
 from placement.membership.records import DriveRecord
 from storage_node.formats.identity import read_identity
 from storage_node.formats.segment_record import HEADER_SIZE_BYTES, parse_shard_key
@@ -307,7 +307,7 @@ class DriveFaults:
                 if not fresh or new:
                     await maps.change(functools.partial(edit, new=new))  # type: ignore[arg-type]
                     return True
-            except MapRefused as error:
+            except MapChangeError as error:
                 self._world.say(f"map: {error}")
                 if not fresh and not insists:
                     return False

@@ -21,7 +21,7 @@ from ops.store.clients import Clients, Member, _complete, _reach, _started
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import Leadership
 from placement.membership.records import NodeRecord, join_cluster
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.runtime.cpu_pressure import no_cpu_pressure
 from storage_node.drive.supervisor import DriveConfig, NodeConfig
 from storage_node.formats.identity import read_identity
@@ -171,7 +171,7 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
     """What `ops.store.clients.connect_cluster` does, over the simulated network."""
     metastore = EtcdClient(etcd, process)
     record = await patiently(lambda: join_cluster(metastore, CLUSTER_KEY, process))
-    view = LiveView(metastore, process)
+    view = MembershipView(metastore, process)
     await _started(view.start, patient=True)
 
     def dial(node: NodeRecord) -> RemoteNodeClient:

@@ -20,7 +20,7 @@ from gateway.s3.message import Buffer, ResponseStream
 from placement.errors import LeaseNotFound, MetastoreUnavailable
 from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 ANNOUNCED_AFTER_SECONDS = 6.0
 """Far below the time that garbage waits (`ops.keeper.gc.garbage.GRACE_SECONDS`): the metadata may be away
@@ -97,7 +97,7 @@ class LongReads:
     async def close(self) -> None:
         """End the lease, and with it what was announced."""
         if self._task is not None:
-            await end(self._task)
+            await cancel_and_wait(self._task)
             self._task = None
         try:
             await self._release()

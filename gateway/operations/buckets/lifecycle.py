@@ -84,7 +84,7 @@ def _demand_class(context: Context, name: str) -> None:
     reason = why_not_offered(name)
     if reason is not None:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.")
-    if name not in WATERFALL and context.objects.schemes.of_class(name) is None:
+    if name not in WATERFALL and context.objects.schemes.for_class(name) is None:
         raise malformed_xml("StorageClass is one that objects can be moved to")
 
 

@@ -11,8 +11,8 @@ from gateway.domain.conditions import WriteConditions
 from gateway.domain.encryption import Kind, Wanted
 from gateway.domain.notifications import Cause
 from gateway.domain.storage_classes import Kept
-from gateway.kms.customer import open_customer_data_key
-from gateway.kms.port import KeyUnusable
+from gateway.kms.customer import unwrap_customer_data_key
+from gateway.kms.interface import KeyUnusable
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import (
     BlobRef,
@@ -118,7 +118,7 @@ def shares_blobs(source: EncryptionEnvelope | None, wanted: Wanted | None) -> bo
         return False
     if wanted.customer is not None:
         try:
-            open_customer_data_key(wanted.customer.key, source.wrapped_key)
+            unwrap_customer_data_key(wanted.customer.key, source.wrapped_key)
         except KeyUnusable:
             return False
         return True

@@ -34,8 +34,8 @@ from gateway.domain.encryption import (
 )
 from gateway.domain.storage.ciphertext import plain_size
 from gateway.domain.storage.ranges import pieces_of
-from gateway.kms.customer import new_customer_data_key, open_customer_data_key
-from gateway.kms.port import KeyUnusable
+from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
+from gateway.kms.interface import KeyUnusable
 from gateway.kms.ring import STORE_KEY
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import (
@@ -276,11 +276,11 @@ async def open_key(
         raise _not_offered()
     if customer is not None:
         try:
-            return open_customer_data_key(customer.key, envelope.wrapped_key)
+            return unwrap_customer_data_key(customer.key, envelope.wrapped_key)
         except KeyUnusable:
             raise wrong_key() from None
     keys = ports.kms if envelope.kind == Kind.SSE_KMS.value else ports.store_keys
-    return await keys.open_data_key(
+    return await keys.unwrap_data_key(
         envelope.key_id, envelope.wrapped_key, envelope.context.encode()
     )
 

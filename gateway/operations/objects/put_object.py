@@ -15,7 +15,7 @@ from gateway.domain.quotas import NOTHING, Amount
 from gateway.domain.storage_classes import Kept
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
-from gateway.kms.port import KeyServiceError
+from gateway.kms.interface import KeyServiceError
 from gateway.metadata.access_check import admit_to_object
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import (

@@ -11,7 +11,7 @@ import msgspec
 
 from gateway.domain.identity.iam import IamRefused
 from gateway.iam.operator_actions import act
-from gateway.kms.port import KeyExists, KeyIdInvalid, KeyNotFound, KeyServiceError
+from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyServiceError
 from gateway.kms.ring import KeyInfo
 from gateway.metadata.errors import (
     AccountExists,

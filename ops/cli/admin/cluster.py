@@ -30,11 +30,11 @@ from ops.errors import Refused
 from ops.store.directory import write_durably
 from ops.store.root_credentials import new_credentials
 from ops.store.running_store import running_stores
-from placement.balance import spread_of
+from placement.balance import measure_imbalance
 from placement.cluster_map import PARTITION_COUNTS, PARTITIONS_DEFAULT, ClusterMap
 from placement.errors import MetastoreUnavailable, PlacementError
 from placement.map_changes import (
-    MapRefused,
+    MapChangeError,
     balance,
     with_scheme,
 )
@@ -80,7 +80,7 @@ def run(work: Callable[[], Awaitable[T]]) -> T:
         return asyncio.run(main())
     except TimeoutError:
         error: Exception = Refused("it took too long")
-    except (Refused, MapRefused, ConfigError, MetastoreUnavailable, PlacementError) as refused:
+    except (Refused, MapChangeError, ConfigError, MetastoreUnavailable, PlacementError) as refused:
         error = refused
     raise refuse(error, status=1)
 
@@ -457,7 +457,7 @@ def show_map(
 
     newest = run(work)
     warnings = cluster_admin.warnings_of(newest)
-    above, below = spread_of(newest)
+    above, below = measure_imbalance(newest)
     if as_json:
         document = {
             "epoch": newest.epoch,
@@ -477,7 +477,7 @@ def show_map(
                     "host": d.host,
                     "zone": d.zone,
                     "weight": d.weight,
-                    "pull": d.pull,
+                    "pull": d.effective_weight,
                     "state": d.state.value,
                 }
                 for d in newest.drives

@@ -20,7 +20,7 @@ from ops.config.process_settings import ClusterSettings
 from ops.store.clients import Clients
 from ops.store.drive_reports import SERVED
 from placement.ids import DriveId
-from placement.membership.drive_paths import served_from
+from placement.membership.drive_paths import last_drive_at
 from placement.membership.records import CLUSTER, ClusterRecord, NodeRecord, decode
 from storage_node.drive.recovery import read_boot_id
 from storage_node.formats.identity import IDENTITY_NAME
@@ -50,7 +50,7 @@ async def _dead_drive(clients: Clients, folder: Path) -> DeadDrive:
             " its node running"
         )
     old = drives[0]
-    served = await served_from(clients.metastore, old.node, old.path)
+    served = await last_drive_at(clients.metastore, old.node, old.path)
     if served is None or served.drive != old.drive:
         raise AdoptionRefused(
             f"{folder} was given up already: start the node again, and it takes the new drive"

@@ -27,7 +27,7 @@ from placement.metastore.interface import (
 )
 from placement.metastore.pages import all_under
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import end
+from placement.runtime.supervised_tasks import cancel_and_wait
 
 PUBLISH_SECONDS = 0.5
 IDLE_SECONDS_MAX = 30.0
@@ -200,7 +200,7 @@ class BucketAccounting:
     async def _stop(self) -> None:
         self._stands = False
         if self._following is not None:
-            await end(self._following)
+            await cancel_and_wait(self._following)
             self._following = None
 
     async def _follow(self) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 from gateway.context import Context
 from gateway.domain.bucket_inventory import InventoryRule, due_ms
 from gateway.domain.encryption import EncryptionRefused
-from gateway.kms.port import KeyServiceError
+from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
 from gateway.metadata.buckets.inventories import ReportRecord, pack_inventories, stored_inventories
 from gateway.metadata.entries import BucketEntry

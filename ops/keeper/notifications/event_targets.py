@@ -1,7 +1,7 @@
 """Sends each event to where its destination is: a webhook or a message broker."""
 
 from gateway.domain.broker_addresses import system_of
-from gateway.http_client.webhook import Webhook, Webhooks
+from gateway.http_client.webhook import Webhook, WebhookClient
 from ops.keeper.notifications.brokers.connections import BrokerConnections
 from ops.keeper.notifications.brokers.interface import Target
 from placement.runtime.clock import Clock
@@ -11,7 +11,7 @@ class EventTargets:
     """One a process."""
 
     def __init__(self, clock: Clock) -> None:
-        self._webhooks = Webhooks()
+        self._webhooks = WebhookClient()
         self._brokers = BrokerConnections(clock)
 
     async def send(self, target: Target, key: str, message: bytes) -> None:

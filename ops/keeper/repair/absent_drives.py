@@ -14,9 +14,9 @@ from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, may_put_out, put_out, take_back
+from placement.map_changes import MapChangeError, auto_out_blocker, mark_out, return_to_service
 from placement.membership.records import DRIVES, DriveRecord, decode
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import Metastore, Range, prefix_end
 from placement.runtime.clock import Clock
 from storage_node.interface import LOST
@@ -66,7 +66,7 @@ class AbsentDrives:
         self,
         metastore: Metastore,
         maps: MapStore,
-        view: LiveView,
+        view: MembershipView,
         clock: Clock,
         grace_seconds: float = GRACE_SECONDS,
     ) -> None:
@@ -126,14 +126,14 @@ class AbsentDrives:
             await self._put_out(now, lost)
 
     async def _take_back(self, now: ClusterMap, back: frozenset[DriveId]) -> None:
-        new = await self._change(now, lambda: take_back(now, back))
+        new = await self._change(now, lambda: return_to_service(now, back))
         if new is not None:
             self.taken_back += len(back)
             log.warning("epoch %d: back, and in use again: %s", new.epoch, _names(back))
 
     async def _put_out(self, now: ClusterMap, lost: frozenset[DriveId]) -> None:
         # Whoever is away counts, also within its grace time: two domains may be going.
-        reason = may_put_out(now, self._absences.seconds.keys())
+        reason = auto_out_blocker(now, self._absences.seconds.keys())
         if reason is not None:
             if reason != self._said:
                 log.warning("%d drives are away for long, but %s", len(lost), reason)
@@ -144,7 +144,7 @@ class AbsentDrives:
         if self._clock.monotonic() - self._held_back_at < self._settled_seconds:
             return
         used = {drive.drive_id for drive in now.drives if drive.state is DriveState.UP}
-        new = await self._change(now, lambda: put_out(now, lost, awaited=lost & used))
+        new = await self._change(now, lambda: mark_out(now, lost, awaited=lost & used))
         if new is not None:
             self.put_out += len(lost)
             log.warning(
@@ -156,12 +156,12 @@ class AbsentDrives:
 
         def edit(current: ClusterMap) -> ClusterMap:
             if current != now:
-                raise MapRefused("the map changed meanwhile")
+                raise MapChangeError("the map changed meanwhile")
             return made()
 
         try:
             return await self._maps.change(edit)
-        except MapRefused:
+        except MapChangeError:
             return None
 
 

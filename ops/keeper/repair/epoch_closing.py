@@ -25,7 +25,7 @@ from ops.keeper.repair.repair import RepairProgress
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, close_epochs
+from placement.map_changes import MapChangeError, close_epochs
 from placement.membership.records import DRIVES, DriveRecord, decode
 from placement.metastore.interface import Compare, Metastore, Range, prefix_end
 from storage_node.interface import LOST, DriveCondition, NodeInterface
@@ -119,12 +119,12 @@ class EpochClosing:
 
         def edit(now: ClusterMap) -> ClusterMap:
             if now.epoch != verified or not now.open_epochs:
-                raise MapRefused("nothing to close, or another change came")
+                raise MapChangeError("nothing to close, or another change came")
             return close_epochs(now)
 
         try:
             new = await self._maps.change(edit, self._led())
-        except (MapRefused, Refused):
+        except (MapChangeError, Refused):
             return
         self.closed += 1
         # The same placement under a new number: what was verified still holds.

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry
 from gateway.metadata.records import BlobRef
 from placement.codec import checksum_bytes, codec_for
-from placement.fragment_binding import belongs, place_of, seed_at
+from placement.fragment_binding import matches_checksum, shard_seed, stripe_seed
 from placement.ids import BlobId, DriveId
 from storage_node.interface import (
     SEGMENT_SHARD_SIZE_BYTES_MAX,
@@ -149,7 +149,7 @@ async def _stripes(
     for number, stripe in enumerate(range(first, last)):
         have: dict[int, Buffer] = {index: views[number] for index, views in good.items()}
         rebuilt = codec.reconstruct(have, [wanted], geometry.stripe_bytes(stripe))[wanted]
-        seed = seed_at(place_of(ref.blob, wanted, ref.k) if is_placed else None, stripe)
+        seed = stripe_seed(shard_seed(ref.blob, wanted, ref.k) if is_placed else None, stripe)
         pieces += (checksum_bytes(rebuilt, seed), rebuilt)
     return b"".join(pieces)
 
@@ -158,7 +158,7 @@ def verified_fragments(
     geometry: Geometry, body: Buffer, first: int, last: int, shard: ShardId
 ) -> list[memoryview] | None:
     """The fragments in a run of a shard, or None when one fails its checksum."""
-    place, of_many = place_of(shard.blob, shard.index, geometry.k), geometry.stripes > 1
+    place, of_many = shard_seed(shard.blob, shard.index, geometry.k), geometry.stripes > 1
     view = memoryview(body)
     fragments = []
     position = 0
@@ -169,7 +169,7 @@ def verified_fragments(
         if position > len(view):
             return None
         stored = int.from_bytes(view[start - CHECKSUM_SIZE_BYTES : start], "little")
-        if not belongs(fragment, stored, place, stripe, of_many=of_many):
+        if not matches_checksum(fragment, stored, place, stripe, is_multi_stripe=of_many):
             return None
         fragments.append(fragment)
     return fragments

@@ -28,8 +28,8 @@ from gateway.domain.replication import (
     ReplicationRule,
     ReplicationStatus,
 )
-from gateway.http_client.s3_client import RemoteFailed, S3Client
-from gateway.kms.port import KeyServiceError
+from gateway.http_client.s3_client import RemoteRequestError, S3Client
+from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import (
     ExistingRecord,
@@ -252,7 +252,7 @@ class Replications:
                 await queue_existing(self._metastore, entry, begun, keeps_ids=keeps_ids)
         except NoSuchBucket:
             return True  # what is left of it is forgotten
-        except (RemoteFailed, *_UNREADABLE) as error:
+        except (RemoteRequestError, *_UNREADABLE) as error:
             failure = str(error)
         await self._count(entry, queue, headway, is_more=is_more)
         name = queue.hex()
@@ -354,7 +354,7 @@ class Replications:
         """Raises RemoteFailed when the destination is in no store that the operator knows."""
         remote = await self._metadata.remotes.read(_store_in(destination))
         if remote is None or not remote.is_for(entry.record.owner):
-            raise RemoteFailed("the operator has named no such store")
+            raise RemoteRequestError("the operator has named no such store")
         known = self._stores.get(remote.name)
         if known is None or known[0] != remote:
             if known is not None:
@@ -399,7 +399,7 @@ class Replications:
                         for each in line:
                             await self._send(entry, sender, each, headway)
                     failed_keys.discard(key)
-                except (RemoteFailed, PlacementError, *_UNREADABLE) as error:
+                except (RemoteRequestError, PlacementError, *_UNREADABLE) as error:
                     if len(failed_keys) < _FAILED_KEYS_MAX:
                         failed_keys.add(key)
                     failures.append(error)

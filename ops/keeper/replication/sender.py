@@ -12,7 +12,7 @@ from gateway.context import Context
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
 from gateway.domain.versions import version_text
 from gateway.http.response_head import SERVER_NAME
-from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed
+from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.manifest import parts_of
@@ -77,7 +77,7 @@ class Store(Protocol):
         headers: Mapping[str, str] | None = None,
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         """Raises RemoteFailed when there is no answer."""
         ...
 
@@ -157,7 +157,7 @@ class ReplicaSender:
             if found.status < 300 or refusal.code not in _DELETED_THERE:
                 raise
 
-    async def _look_at(self, key: str, query: Query) -> RemoteAnswer:
+    async def _look_at(self, key: str, query: Query) -> RemoteResponse:
         found = await self._store.ask("HEAD", self._bucket, key, query)
         _demand_well(found)
         if found.status < 300 and "etag" not in found.headers:
@@ -223,7 +223,7 @@ class ReplicaSender:
             done = await self._ask("POST", key, upload, body, says.replica_header(record))
             _text_in(done, "CompleteMultipartUploadResult", "ETag")
         except Exception:  # who breaks it off cannot wait for a store
-            with contextlib.suppress(RemoteFailed):
+            with contextlib.suppress(RemoteRequestError):
                 await self.end_upload(key, upload_id)
             raise
 
@@ -245,7 +245,7 @@ class ReplicaSender:
                     record, key, query, headers, offset, part.size_bytes
                 )
                 break
-            except RemoteFailed:
+            except RemoteRequestError:
                 if (seconds := next(pauses, None)) is None:
                     raise
                 await self._context.clock.sleep(seconds)
@@ -261,7 +261,7 @@ class ReplicaSender:
         headers: Mapping[str, str],
         offset: int,
         size_bytes: int,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         data_key = await source_key(self._context, record.encryption, None)
         stream = await stream_range(self._context, record, offset, size_bytes, data_key)
 
@@ -289,21 +289,21 @@ class ReplicaSender:
         query: Query = (),
         body: bytes = b"",
         headers: Mapping[str, str] | None = None,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         said = {**(headers or {}), **says.proof_of(body)}
         answer = await self._store.ask(method, self._bucket, key, query, said, body, len(body))
         _demand_taken(answer)
         return answer
 
 
-def _demand_well(answer: RemoteAnswer) -> None:
+def _demand_well(answer: RemoteResponse) -> None:
     is_unable = answer.status >= 500 and answer.status != HTTPStatus.NOT_IMPLEMENTED
     is_elsewhere = 300 <= answer.status < 400
     if is_unable or is_elsewhere or answer.status in _TRY_AGAIN:
-        raise RemoteFailed(f"it answered {answer.status} {_code_of(answer.body)}".strip())
+        raise RemoteRequestError(f"it answered {answer.status} {_code_of(answer.body)}".strip())
 
 
-def _demand_taken(answer: RemoteAnswer) -> None:
+def _demand_taken(answer: RemoteResponse) -> None:
     """Raises Refused, RemoteFailed, _IsThere."""
     _demand_well(answer)
     if answer.status == HTTPStatus.PRECONDITION_FAILED:  # the only condition is `REPLICA_HEADER`
@@ -314,15 +314,15 @@ def _demand_taken(answer: RemoteAnswer) -> None:
             raise _no_answer_of_s3(answer)
         told = f"it answered {answer.status} {code}".strip()
         if code in _OF_EVERY_VERSION:
-            raise RemoteFailed(told)
+            raise RemoteRequestError(told)
         raise (_InvalidRequest if code == "InvalidRequest" else Refused)(told, code)
 
 
-def _no_answer_of_s3(answer: RemoteAnswer) -> RemoteFailed:
-    return RemoteFailed(f"it answered {answer.status}, and not as a store of S3 does")
+def _no_answer_of_s3(answer: RemoteResponse) -> RemoteRequestError:
+    return RemoteRequestError(f"it answered {answer.status}, and not as a store of S3 does")
 
 
-def _text_in(answer: RemoteAnswer, root: str, name: str) -> str:
+def _text_in(answer: RemoteResponse, root: str, name: str) -> str:
     """The text of an element in the answer. One of success may hold an error after all (S3 API
     Reference, CompleteMultipartUpload)."""
     try:
@@ -332,7 +332,7 @@ def _text_in(answer: RemoteAnswer, root: str, name: str) -> str:
         if not code:
             raise _no_answer_of_s3(answer) from error
         if code in ("InternalError", "ServiceUnavailable", "SlowDown"):
-            raise RemoteFailed(f"it answered {code}") from error
+            raise RemoteRequestError(f"it answered {code}") from error
         raise Refused(f"it answered what is no {root}: {code}", code) from error
     for child in tree:
         if name_of(child) == name:

@@ -9,7 +9,7 @@ from pathlib import Path
 from ops.admin.drive_successor import AdoptionRefused, DeadDrive, Owner, prepare
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.membership.drive_paths import served_from
+from placement.membership.drive_paths import last_drive_at
 from placement.metastore.interface import Metastore
 from placement.rpc.server import Request
 from storage_node.node import Node
@@ -28,7 +28,7 @@ def adoption_of(
         found = next((report for report in node.reports() if report.drive == dead), None)
         if found is None:
             raise AdoptionRefused("this machine has no such drive any more")
-        served = await served_from(metastore, name, found.path)
+        served = await last_drive_at(metastore, name, found.path)
         if served is None or served.drive != dead:
             raise AdoptionRefused(
                 f"{found.path} was given up already: start the node again, and it takes the new drive"

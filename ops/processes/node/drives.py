@@ -15,8 +15,8 @@ from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId, Slot
 from placement.map_changes import replace
-from placement.membership.drive_paths import Served, bound
-from placement.membership.records import DriveRecord, MembershipRefused
+from placement.membership.drive_paths import ServedDrive, expected_drives
+from placement.membership.records import DriveRecord, MembershipError
 from placement.metastore.interface import Metastore
 from storage_node.drive.lock import in_use_message, is_in_use
 from storage_node.drive.supervisor import DriveConfig
@@ -40,7 +40,7 @@ class ServedBefore:
     """`held`: the drives that the node served from its folders, and that are missed. `mapped`: all drives of the
     cluster map."""
 
-    held: Mapping[str, Served]
+    held: Mapping[str, ServedDrive]
     mapped: Collection[DriveId]
 
 
@@ -89,8 +89,8 @@ async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -
         try:
             now, _ = await MapStore(metastore).current()
             mapped = frozenset(drive.drive_id for drive in now.drives) if now else frozenset()
-            return ServedBefore(await bound(metastore, now, name, paths), mapped)
-        except MembershipRefused as error:
+            return ServedBefore(await expected_drives(metastore, now, name, paths), mapped)
+        except MembershipError as error:
             raise Refused(str(error)) from error
         except MetastoreUnavailable as error:
             log.warning("cannot read what was served before (trying on): %s", error)
@@ -139,8 +139,8 @@ def _require_no_duplicates(probes: Mapping[str, Probe]) -> None:
 
 
 def _missed_drives(
-    identities: Mapping[str, DriveIdentity | None], held: Mapping[str, Served]
-) -> dict[str, Served]:
+    identities: Mapping[str, DriveIdentity | None], held: Mapping[str, ServedDrive]
+) -> dict[str, ServedDrive]:
     """Return the drive to wait for in each folder that has none.
 
     A folder whose drive is now mounted elsewhere is free for a new drive, unless that drive took the folder of a
@@ -178,7 +178,7 @@ def _identity_in(path: str, probe: Probe) -> DriveIdentity | None:
 def _drive_at(
     path: str,
     identity: DriveIdentity | None,
-    missed: Mapping[str, Served],
+    missed: Mapping[str, ServedDrive],
     mapped: Collection[DriveId],
 ) -> DriveConfig:
     """The drive as its folder says it is; an empty one is made a drive unless another is missed

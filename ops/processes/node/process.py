@@ -30,14 +30,14 @@ from ops.store.drive_probe import run_on_drives
 from ops.store.metadata_age import MetadataAge
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
-from placement.membership.drive_paths import Served, remember
-from placement.membership.records import ClusterRecord, DriveRecord, MembershipRefused, NodeRecord
+from placement.membership.drive_paths import ServedDrive, record_drive_path
+from placement.membership.records import ClusterRecord, DriveRecord, MembershipError, NodeRecord
 from placement.membership.registrar import Registrar
 from placement.metastore.interface import Metastore
 from placement.rpc.handshake import ClusterKey, format_address
 from placement.rpc.server import RpcServer
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 from placement.runtime.tls import server_context
 from storage_node.drive.recovery import read_boot_id
 from storage_node.drive.supervisor import DriveConfig, NodeConfig, OnAdopted
@@ -104,7 +104,7 @@ async def _serve(
         metastore, cluster = await open_cluster(
             options.cluster, clock, randomness, cluster_id=await cluster_of(options.drives)
         )
-    except (MembershipRefused, MetastoreUnavailable) as error:
+    except (MembershipError, MetastoreUnavailable) as error:
         raise Refused(str(error)) from error
     node: Node | None = None
     server: RpcServer | None = None
@@ -150,7 +150,7 @@ async def _serve(
         registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True
         ready(record.name)
-        remembering = supervised(
+        remembering = start_supervised(
             partial(_remember, metastore, name, node, drives), clock, "remembering the drives"
         )
         age.start()
@@ -158,7 +158,7 @@ async def _serve(
     finally:
         health.registered = False
         if remembering is not None:
-            await end(remembering)
+            await cancel_and_wait(remembering)
         if age is not None:
             await age.close()
         if registrar is not None:
@@ -176,7 +176,7 @@ async def _patiently(work: Callable[[], Awaitable[None]]) -> None:
     while True:
         try:
             return await work()
-        except MembershipRefused as error:
+        except MembershipError as error:
             raise Refused(str(error)) from error
         except MetastoreUnavailable as error:
             log.warning("cannot tell how old the metadata is (trying on): %s", error)
@@ -195,7 +195,7 @@ async def _register(
         try:
             await registrar.start(_records(record, node.reports(), {}))
             return registrar
-        except MembershipRefused as error:
+        except MembershipError as error:
             raise Refused(str(error)) from error
         except MetastoreUnavailable as error:
             log.warning("cannot register (trying on): %s", error)
@@ -214,7 +214,7 @@ async def _tell_until(
         if registrar.failed.done():
             try:
                 registrar.failed.result()
-            except MembershipRefused as error:
+            except MembershipError as error:
                 raise Refused(str(error)) from error
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REPORT_SECONDS):
@@ -230,9 +230,9 @@ async def _remember(
     while True:
         for report in node.reports():
             if report.condition not in LOST and written.get(report.path) != report.drive:
-                served = Served(report.drive, slots[report.path])
+                served = ServedDrive(report.drive, slots[report.path])
                 with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
-                    await remember(metastore, name, report.path, served)
+                    await record_drive_path(metastore, name, report.path, served)
                     written[report.path] = report.drive
         await asyncio.sleep(REPORT_SECONDS)
 

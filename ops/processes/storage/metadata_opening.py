@@ -35,7 +35,7 @@ from ops.store.survey import Survey
 from placement.errors import MetastoreUnavailable
 from placement.membership.records import (
     CLUSTER,
-    MembershipRefused,
+    MembershipError,
     WrongClusterKey,
     cluster_record,
     join_cluster,
@@ -196,7 +196,7 @@ async def _open(
         raise Refused(
             f"{key} is damaged, or that of another store: {key_remedy(settings.directory)}"
         ) from error
-    except MembershipRefused as error:
+    except MembershipError as error:
         await owner.close()
         raise Refused(str(error)) from error
     except BaseException:

@@ -19,7 +19,7 @@ from ops.errors import Refused
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable, NewerFormat, PlacementError
 from placement.ids import Epoch, Slot
-from placement.membership.records import CLUSTER, ClusterRecord, MembershipRefused
+from placement.membership.records import CLUSTER, ClusterRecord, MembershipError
 from placement.membership.records import decode as decode_membership
 from placement.metastore.interface import Metastore
 from placement.metastore.sqlite.log_state import LogPosition
@@ -93,7 +93,7 @@ async def _is_sound(owner: Metastore, access_key: str) -> bool:
                 ClusterMap.decode(found.value)
     except NewerFormat:
         return True  # who opens it says so
-    except (MembershipRefused, RecordError, ValueError):
+    except (MembershipError, RecordError, ValueError):
         return False
     return True
 
@@ -205,7 +205,7 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
         row = connection.execute("SELECT value FROM kv WHERE key = ?", (CLUSTER,)).fetchone()
     try:
         return row is None or newest >= decode_membership(ClusterRecord, row[0]).incarnation
-    except MembershipRefused:
+    except MembershipError:
         return True
 
 

@@ -19,15 +19,15 @@ from ops.config.process_settings import NODE, DriveEntry, ProcessSettings, drive
 from ops.processes.storage.metadata_recovery import identities
 from ops.store.directory import DirectoryRefused, load_directory
 from ops.store.map_store import RACES_MAX, MapStore
-from placement.balance import balanced, balanced_again
+from placement.balance import balance_map, rebalance_with_drives
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.errors import Compacted, MetastoreUnavailable
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import LINEAGE_MAX, succeeded, weight_of
+from placement.map_changes import LINEAGE_MAX, replace_in_slot, weight_of
 from placement.metastore.interface import Metastore
 from placement.rpc.server import Request
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import end, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
 from placement.schemes import Scheme, default_scheme
 from storage_node.drive.supervisor import DriveConfig
 from storage_node.metadata_log.log import MetadataLog
@@ -50,7 +50,7 @@ class MapKeeper(MapStore):
         now, _ = await self.current()
         if now is None:
             return
-        await self.change(lambda current: succeeded(current, slot, new))
+        await self.change(lambda current: replace_in_slot(current, slot, new))
         log.info("slot %d: drive %s takes over from %s", slot, new.hex(), old.hex())
 
 
@@ -114,17 +114,17 @@ def next_map(
     new = {slot: drive for slot, drive in drives.items() if drive is not None and slot not in slots}
     added = _weighted(new, known, sizes or {})
     if now is None:
-        return balanced(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
+        return balance_map(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
     kept = tuple(d for d in now.drives if d.slot not in removed or d.state is DriveState.UP)
     # Every process here is of this version: a map of version 0.1.0 gets the newest form at once.
     updated = dataclasses.replace(
-        now, scheme=asked or now.scheme, drives=kept, fragments_placed=now.balanced
+        now, scheme=asked or now.scheme, drives=kept, binds_fragments=now.balanced
     )
     if not added and updated == now:
         return None
     now = updated
     return dataclasses.replace(
-        balanced_again(now, now.drives + added) if added else now,
+        rebalance_with_drives(now, now.drives + added) if added else now,
         epoch=Epoch(now.epoch + 1),
         open_epochs=(now.epoch, *now.open_epochs) if added else now.open_epochs,
         lineage=(*now.lineage, now.epoch)[-LINEAGE_MAX:] if added else now.lineage,
@@ -187,12 +187,12 @@ class StoreDrives:
         """From now on the metadata's log follows the map: it does without drives that are being emptied. Raises
         MetastoreUnavailable."""
         await self._fit_log()
-        self._following = supervised(self._follow, self._clock, "following the cluster map")
+        self._following = start_supervised(self._follow, self._clock, "following the cluster map")
 
     async def close(self) -> None:
         """End it."""
         if self._following is not None:
-            await end(self._following)
+            await cancel_and_wait(self._following)
 
     async def _fit_log(self) -> None:
         now, _ = await self._maps.current()

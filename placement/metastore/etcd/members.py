@@ -20,8 +20,14 @@ from placement.metastore.etcd.errors import CallFailed, Verdict, failure_of, ref
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock, Randomness
-from placement.runtime.supervised_tasks import is_given_up
-from placement.runtime.tls import Renewed, TlsFiles, client_context, system_authorities, watched
+from placement.runtime.supervised_tasks import is_being_cancelled
+from placement.runtime.tls import (
+    FileReloader,
+    TlsFiles,
+    client_context,
+    system_ca_bundle,
+    watched_paths,
+)
 
 Attempt = Callable[["Member", Metadata, float], Awaitable[Any]]
 """One try at a member within so many seconds."""
@@ -89,7 +95,9 @@ class Channel:
     """What streams to one member go by. Certificates that were renewed count for the streams that begin
     after it: those begin on a channel of their own."""
 
-    def __init__(self, address: str, credentials: Renewed[grpc.ChannelCredentials] | None) -> None:
+    def __init__(
+        self, address: str, credentials: FileReloader[grpc.ChannelCredentials] | None
+    ) -> None:
         self._address = address
         self._credentials = credentials
         self._used = credentials.get() if credentials is not None else None
@@ -146,7 +154,7 @@ class Members:
         self._tls = client_context(options.files, alpn=["h2"]) if options.tls else None
         self._credentials = _credentials(options.files) if options.tls else None
         self._listed = (
-            Renewed([options.endpoints_file], options.newest_addresses)
+            FileReloader([options.endpoints_file], options.newest_addresses)
             if options.endpoints_file
             else None
         )
@@ -349,7 +357,7 @@ class Members:
         except grpc.aio.AioRpcError as error:
             raise failure_of(error) from error
         except (asyncio.CancelledError, grpc.aio.UsageError) as error:
-            if is_given_up():
+            if is_being_cancelled():
                 raise
             if self._closed:
                 raise OutcomeUnknown("closed while a request was under way") from error
@@ -410,18 +418,18 @@ async def _close(member: Member) -> None:
     await member.channel.close()
 
 
-def _credentials(files: TlsFiles) -> Renewed[grpc.ChannelCredentials]:
+def _credentials(files: TlsFiles) -> FileReloader[grpc.ChannelCredentials]:
     """The same trust as that of the unary calls: grpcio would take authorities of its own."""
 
     def read() -> grpc.ChannelCredentials:
         client_context(files)  # refuses a key that is not the certificate's, as grpcio does not
         return grpc.ssl_channel_credentials(
-            _content(files.authorities) or system_authorities(),
+            _content(files.ca_file) or system_ca_bundle(),
             _content(files.key),
             _content(files.certificate),
         )
 
-    return Renewed(watched(files), read)
+    return FileReloader(watched_paths(files), read)
 
 
 def _content(path: str) -> bytes | None:

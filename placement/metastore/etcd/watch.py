@@ -28,7 +28,7 @@ from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.interface import Event, WatchBatch
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import is_given_up
+from placement.runtime.supervised_tasks import is_being_cancelled
 
 _log = logging.getLogger("ostraka.etcd")
 
@@ -164,7 +164,7 @@ async def _follow(members: Members, options: EtcdOptions, changes: Changes, posi
         members.avoid(member)
         raise _Lost(f"{member.address} does not answer") from error
     except (asyncio.CancelledError, grpc.aio.UsageError) as error:
-        if is_given_up():
+        if is_being_cancelled():
             raise
         if members.closed:
             raise MetastoreUnavailable("closed") from error

@@ -12,7 +12,7 @@ import os
 import tempfile
 from collections.abc import Callable
 
-from placement.errors import NO_SPACE
+from placement.errors import NO_SPACE_ERRNOS
 from placement.metastore.interface import DeleteRange, Txn
 
 _log = logging.getLogger("ostraka.metadata")
@@ -56,7 +56,7 @@ class SpaceReserve:
         """Whether there is no room for a small file either, as where a quota is used up: of that the free space
         says nothing."""
         refusal = self._try_allocate(SCARCE_SIZE_BYTES)
-        return refusal is not None and refusal.errno in NO_SPACE
+        return refusal is not None and refusal.errno in NO_SPACE_ERRNOS
 
     def _try_allocate(self, size_bytes: int) -> OSError | None:
         try:

@@ -89,7 +89,7 @@ def delete_before_a_move_is_verified(world: World) -> None:
 def answers_unchecked(world: World) -> None:
     """Readers trust the bytes that come."""
     gateway.objects.reader.verified = lambda geometry, step, run, place: True
-    gateway.objects.local_small_reads.checked = lambda stored: memoryview(stored)[
+    gateway.objects.local_small_reads.verify_fragment = lambda stored: memoryview(stored)[
         CHECKSUM_SIZE_BYTES:
     ]
 
@@ -269,13 +269,13 @@ def renewed_wherever_they_lie(world: World) -> None:
 @rule("one planned move at a time", "moves")
 def moves_do_not_wait_for_each_other(world: World) -> None:
     """A drive may be removed while it is still being emptied."""
-    placement.map_changes._demand_quiet = lambda now: None
+    placement.map_changes._require_no_open_epochs = lambda now: None
 
 
 @rule("nobody is put out while two failure domains are missing", "absent drives")
 def put_out_in_twos(world: World) -> None:
     """Whoever is away for long is put out."""
-    ops.keeper.repair.absent_drives.may_put_out = lambda now, lost: None
+    ops.keeper.repair.absent_drives.auto_out_blocker = lambda now, lost: None
 
 
 @rule("grace counts only while etcd is well", "absent drives")

@@ -15,7 +15,7 @@ from gateway.domain.replication import (
     parse_replica,
 )
 from gateway.domain.versions import version_text
-from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed
+from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import ExistingRecord, pack_replication
 from gateway.metadata.records import BucketRecord, ObjectRecord, encode
@@ -42,8 +42,8 @@ class FakeRemoteStore:
         self.is_down = False
         self.refused: set[str] = set()
         self.failing: set[str] = set()
-        self.response: RemoteAnswer | None = None
-        self.unseen: dict[str, RemoteAnswer] = {}
+        self.response: RemoteResponse | None = None
+        self.unseen: dict[str, RemoteResponse] = {}
         """The response to every request for a key. HEAD requests get it without the body."""
         self.server = "Ostraka"
         self.kept: dict[str, str] = {}
@@ -63,32 +63,32 @@ class FakeRemoteStore:
         headers: Mapping[str, str] | None = None,
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         assert bucket == "copies"
         await asyncio.sleep(0)
         if self.is_down:
-            raise RemoteFailed("down")
+            raise RemoteRequestError("down")
         if self.before is not None:
             before, self.before = self.before, None
             await before()
         if key in self.refused:
-            return RemoteAnswer(403, {}, b"<Error><Code>AccessDenied</Code></Error>")
+            return RemoteResponse(403, {}, b"<Error><Code>AccessDenied</Code></Error>")
         if key in self.failing:
-            return RemoteAnswer(500, {}, b"")
+            return RemoteResponse(500, {}, b"")
         if self.response is not None:
             return self.response
         if key in self.unseen:
             response = self.unseen[key]
             return response._replace(body=b"") if method == "HEAD" else response
         if method == "PUT" and not query and key in self.known:
-            return RemoteAnswer(412, {}, b"")
+            return RemoteResponse(412, {}, b"")
         if method != "HEAD":
             self.tags[key] = (headers or {}).get("x-amz-tagging", "")
             replica = parse_replica((headers or {}).get("x-ostraka-replica", ""))
             version = "" if replica is None else version_text(replica.version_id)
             self.taken.append((method + "".join(f"?{name}" for name, _ in query), key, version))
         status = 204 if method == "DELETE" else 200
-        return RemoteAnswer(status, {"server": self.server, "etag": '"e"', **self.kept}, b"")
+        return RemoteResponse(status, {"server": self.server, "etag": '"e"', **self.kept}, b"")
 
     def close(self) -> None: ...
 

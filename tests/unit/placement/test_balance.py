@@ -11,21 +11,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from placement import partition_tables
-from placement.balance import balanced, balanced_again, spread_of
+from placement.balance import balance_map, measure_imbalance, rebalance_with_drives
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
 from placement.fair_shares import fair_shares
-from placement.hashing import BULK_DRIVES, Field, Placement, order_of
+from placement.hashing import BULK_DRIVES, DriveRanking, Placement, order_of
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.map_changes import (
     LINEAGE_MAX,
-    MapRefused,
+    MapChangeError,
     add_drives,
     balance,
     close_epochs,
     drain,
     first_map,
-    put_out,
-    weighed_by_size,
+    mark_out,
+    scale_weights_to_capacity,
 )
 from placement.map_changes import replace as replace_drive
 from placement.membership.records import DriveRecord
@@ -98,7 +98,7 @@ def test_drives_of_a_new_map_are_within_5_percent_of_their_weights(
     count: int, hosts: int, zones: int, scheme: Scheme
 ) -> None:
     made = cluster_of(count, hosts, zones, scheme)
-    assert max(spread_of(made)) <= 0.05
+    assert max(measure_imbalance(made)) <= 0.05
     assert made.balanced
 
 
@@ -110,14 +110,14 @@ def test_after_changes_they_still_are_and_changes_move_little(
     chance = Random(count)
     for number in range(2 if count <= 100 else 1):
         grown = add_drives(now, [record(1000 + number, f"h{number}", f"z{number % zones}")])
-        assert max(spread_of(grown)) <= 0.05
+        assert max(measure_imbalance(grown)) <= 0.05
         share = fair_shares(grown.drives, scheme.width)[-1] / scheme.width
         assert 0.9 * share <= moved_share(now, grown) <= 1.3 * share + 0.002
         now = close_epochs(grown)
         gone = chance.choice(now.drives)
         fair = fair_shares(now.drives, scheme.width)[now.drives.index(gone)] / scheme.width
         drained = drain(now, [gone.drive_id])
-        assert max(spread_of(drained)) <= 0.05
+        assert max(measure_imbalance(drained)) <= 0.05
         # What it held goes; where hosts and zones must stay even, others of them give something too.
         assert moved_share(now, drained) <= 1.1 * fair + 0.02
         now = close_epochs(drained)
@@ -132,7 +132,7 @@ def test_the_seventh_of_six_equal_nodes_is_given_a_seventh(partitions: int) -> N
     by_index = Placement(seven, [six])
     changed = total = 0
     for partition in map(Partition, range(0, partitions, 7)):
-        old, new = Placement(six).homes(partition, 6), by_index.homes(partition, 6)
+        old, new = Placement(six).preferred_drives(partition, 6), by_index.homes(partition, 6)
         changed += sum(a.slot != b.slot for a, b in zip(old, new, strict=True))
         total += 6
     assert changed / total <= 1.3 / 7
@@ -141,7 +141,7 @@ def test_the_seventh_of_six_equal_nodes_is_given_a_seventh(partitions: int) -> N
 def test_a_map_of_version_0_1_0_stays_readable_to_it_until_an_operator_has_it_balanced() -> None:
     made = cluster_of(8, 8, 1, Scheme(4, 2))
     assert made.encode()[0] == 3
-    old = replace(made, fragments_placed=False)
+    old = replace(made, binds_fragments=False)
     grown = close_epochs(add_drives(old, [record(77)]))
     assert grown.encode()[0] == 2
     assert balance(grown).encode()[0] == 3
@@ -149,47 +149,47 @@ def test_a_map_of_version_0_1_0_stays_readable_to_it_until_an_operator_has_it_ba
 
 def test_a_map_of_before_keeps_its_rule_until_an_operator_has_it_balanced() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
-    plain = tuple(replace(drive, tuned_pull=None) for drive in made.drives)
+    plain = tuple(replace(drive, tuned_weight=None) for drive in made.drives)
     old = ClusterMap.decode(replace(made, drives=plain, balanced=False).encode())
     assert not old.balanced
     grown = add_drives(old, [record(77)])
     assert not grown.balanced
-    assert all(drive.tuned_pull is None for drive in grown.drives)
-    with pytest.raises(MapRefused, match="still being moved"):
+    assert all(drive.tuned_weight is None for drive in grown.drives)
+    with pytest.raises(MapChangeError, match="still being moved"):
         balance(grown)
     quiet = close_epochs(grown)
     after = balance(quiet)
     assert after.balanced
     assert (after.open_epochs, after.lineage[-1]) == ((quiet.epoch,), quiet.epoch)
-    assert max(spread_of(after)) <= 0.03 < max(spread_of(quiet))
+    assert max(measure_imbalance(after)) <= 0.03 < max(measure_imbalance(quiet))
     assert moved_share(quiet, after) < 0.03
-    with pytest.raises(MapRefused, match="already balanced"):
+    with pytest.raises(MapChangeError, match="already balanced"):
         balance(close_epochs(after))
 
 
 def test_what_is_urgent_moves_nothing_for_balance() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
     lost = made.drives[3]
-    after = put_out(made, [lost.drive_id])
-    before = {drive.slot: drive.pull for drive in made.drives}
-    assert {drive.slot: drive.pull for drive in after.drives} == before
+    after = mark_out(made, [lost.drive_id])
+    before = {drive.slot: drive.effective_weight for drive in made.drives}
+    assert {drive.slot: drive.effective_weight for drive in after.drives} == before
     for old, new in zip(homes(made), homes(after), strict=True):
         assert old - new <= {lost.slot}
 
 
 def test_a_replacement_and_other_units_of_weight_move_nothing() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
-    assert any(drive.tuned_pull is not None for drive in made.drives)
+    assert any(drive.tuned_weight is not None for drive in made.drives)
     swapped = replace_drive(made, made.drives[5].drive_id, record(99, zone="z0", tib=9))
     assert homes(swapped) == homes(made)
-    assert homes(weighed_by_size(made, 17.3 * TIB)) == homes(made)
+    assert homes(scale_weights_to_capacity(made, 17.3 * TIB)) == homes(made)
 
 
 def test_a_drive_that_grows_is_given_what_it_grew_by() -> None:
     made = cluster_of(30, 30, 1, Scheme(4, 2))
     heavier = (replace(made.drives[0], weight=2.0), *made.drives[1:])
-    after = balanced_again(made, heavier)
-    assert max(spread_of(after)) <= 0.05
+    after = rebalance_with_drives(made, heavier)
+    assert max(measure_imbalance(after)) <= 0.05
     grown = sum(Slot(0) in slots for slots in homes(after))
     before = sum(Slot(0) in slots for slots in homes(made))
     share = (grown - before) / made.partition_count / 6
@@ -206,7 +206,7 @@ def test_in_any_topology_shares_add_up_and_balancing_brings_no_drive_farther_off
     assert all(-1e-9 <= share <= 1 + 1e-9 for share in shares)
     scheme = Scheme(width, 0)
     plain = ClusterMap(Epoch(1), drives, scheme, 256)
-    tuned = balanced(plain)
+    tuned = balance_map(plain)
 
     def worst(cluster: ClusterMap) -> float:
         held = Counter(slot for slots in homes(cluster) for slot in slots)
@@ -232,7 +232,7 @@ def large_topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
             f"h{chance.randrange(hosts)}",
             f"z{chance.randrange(zones)}",
             chance.choice([0.5, 1.0, 1.0, 7.3]),
-            tuned_pull=chance.choice([None, 0.7, 1.1]),
+            tuned_weight=chance.choice([None, 0.7, 1.1]),
         )
         for i in range(count)
     )
@@ -253,8 +253,8 @@ def test_many_partitions_at_once_are_ordered_as_one_alone(
 
 def alone(drives: Sequence[MapDrive], partition: Partition) -> tuple[Slot, ...]:
     """By the rule itself."""
-    field = Field(drives)
-    return tuple(field.drives[place].slot for place in field._spread(field._ranked(partition)))
+    field = DriveRanking(drives)
+    return tuple(field.drives[place].slot for place in field._spread(field._rank(partition)))
 
 
 def test_partitions_with_draws_too_near_to_tell_are_left_to_the_rule(
@@ -263,7 +263,7 @@ def test_partitions_with_draws_too_near_to_tell_are_left_to_the_rule(
     drives = tuple(
         MapDrive(Slot(i), DriveId(i.to_bytes(16)), "n", f"h{i % 9}", f"z{i % 4}") for i in range(70)
     )
-    monkeypatch.setattr(partition_tables, "NEAR", 1e-3)
+    monkeypatch.setattr(partition_tables, "NEAR_TIE", 1e-3)
     placement = Placement(ClusterMap(Epoch(1), drives, Scheme(4, 2)))
     for partition in map(Partition, range(200)):
         slots = tuple(drive.slot for drive in placement.write_order_of(partition))
@@ -289,7 +289,7 @@ def test_what_is_taken_over_from_an_earlier_map_changes_no_order(changes: list[s
         if change == "add":
             maps += [now, add_drives(now, [record(200 + number)])]
         elif change == "out":
-            maps += [now, put_out(now, up[:1])]
+            maps += [now, mark_out(now, up[:1])]
         else:
             maps.append(now)
 

@@ -42,7 +42,7 @@ def test_a_map_reads_back_equal(value: ClusterMap) -> None:
 @given(maps, st.floats(0.1, 9.0))
 def test_a_balanced_map_reads_back_with_its_pulls(value: ClusterMap, pull: float) -> None:
     drives = tuple(
-        replace(d, tuned_pull=d.weight * pull)
+        replace(d, tuned_weight=d.weight * pull)
         if d.weight > 1 and d.weight * pull != d.weight
         else d
         for d in value.drives
@@ -59,9 +59,9 @@ def test_what_a_balanced_map_says_is_checked() -> None:
         )
     for pull in (0.0, -1.0, float("nan"), float("inf")):
         with pytest.raises(ValueError, match="effective weight"):
-            replace(tuned, drives=(replace(DRIVE, tuned_pull=pull),))
+            replace(tuned, drives=(replace(DRIVE, tuned_weight=pull),))
     with pytest.raises(ValueError, match="effective weight"):
-        replace(MAP, drives=(replace(DRIVE, tuned_pull=1.0),))
+        replace(MAP, drives=(replace(DRIVE, tuned_weight=1.0),))
 
 
 @given(maps, st.data())

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from placement.cluster_map import ClusterMap, DriveState, MapDrive
-from placement.hashing import Field, Placement, order_of, partition_of
+from placement.hashing import DriveRanking, Placement, order_of, partition_of
 from placement.ids import BlobId, DriveId, Epoch, Partition, Slot
 from placement.schemes import Scheme
 
@@ -40,7 +40,7 @@ def topologies(draw: st.DrawFn) -> tuple[MapDrive, ...]:
 
 def orders(drives: Sequence[MapDrive], count: int) -> list[tuple[Slot, ...]]:
     """As `order_of` says, of so many partitions."""
-    field = Field(drives)
+    field = DriveRanking(drives)
     return [tuple(d.slot for d in field.order(Partition(each))) for each in range(count)]
 
 

@@ -13,18 +13,18 @@ from placement.hashing import Placement
 from placement.ids import BlobId, Partition
 from placement.map_changes import (
     OPEN_EPOCHS_MAX,
-    MapRefused,
+    MapChangeError,
     add_drives,
+    auto_out_blocker,
     close_epochs,
     domain_of,
     drain,
     first_map,
-    may_put_out,
-    put_out,
+    mark_out,
     remove,
     replace,
-    take_back,
-    weighed_by_size,
+    return_to_service,
+    scale_weights_to_capacity,
     weight_of,
     with_scheme,
 )
@@ -37,7 +37,7 @@ def cluster(count: int = 6, scheme: Scheme | None = None) -> ClusterMap:
 
 
 def untuned(count: int) -> tuple[MapDrive, ...]:
-    return tuple(dataclasses.replace(d, tuned_pull=None) for d in cluster(count).drives)
+    return tuple(dataclasses.replace(d, tuned_weight=None) for d in cluster(count).drives)
 
 
 def test_the_first_map_gives_slots_in_a_stable_order() -> None:
@@ -45,9 +45,9 @@ def test_the_first_map_gives_slots_in_a_stable_order() -> None:
     assert first_map(records, None, 256) == first_map(records[::-1], None, 256)
     assert [d.slot for d in cluster().drives] == list(range(6))
     assert cluster().scheme == Scheme(4, 2)
-    with pytest.raises(MapRefused, match="start the nodes first"):
+    with pytest.raises(MapChangeError, match="start the nodes first"):
         first_map([], None, 256)
-    with pytest.raises(MapRefused, match="needs 6 drives, but only 5"):
+    with pytest.raises(MapChangeError, match="needs 6 drives, but only 5"):
         first_map(records[:5], Scheme(4, 2), 256)
 
 
@@ -60,7 +60,7 @@ def test_weights_follow_sizes() -> None:
 def test_a_map_of_relative_weights_is_weighed_by_size_and_nothing_moves() -> None:
     records = [record(number) for number in range(1, 7)]
     before = first_map(records, Scheme(4, 2), 64)
-    after = weighed_by_size(before, 16.3 * TIB)
+    after = scale_weights_to_capacity(before, 16.3 * TIB)
     assert {drive.weight for drive in after.drives} == {16.3}
     for partition in map(Partition, range(64)):
         old, new = (
@@ -68,7 +68,7 @@ def test_a_map_of_relative_weights_is_weighed_by_size_and_nothing_moves() -> Non
             for cluster in (before, after)
         )
         assert old == new
-    assert weighed_by_size(before, 0) == before
+    assert scale_weights_to_capacity(before, 0) == before
 
 
 def test_adding_opens_the_epoch_before_and_one_move_runs_at_a_time() -> None:
@@ -76,37 +76,37 @@ def test_adding_opens_the_epoch_before_and_one_move_runs_at_a_time() -> None:
     assert grown.epoch == 2
     assert grown.open_epochs == (1,)
     assert [d.slot for d in grown.drives] == list(range(8))
-    with pytest.raises(MapRefused, match="still being moved"):
+    with pytest.raises(MapChangeError, match="still being moved"):
         add_drives(grown, [record(9)])
-    with pytest.raises(MapRefused, match="still being moved"):
+    with pytest.raises(MapChangeError, match="still being moved"):
         drain(grown, ids(1))
     quiet = close_epochs(grown)
     assert (quiet.epoch, quiet.open_epochs) == (3, ())
-    with pytest.raises(MapRefused, match="in use already"):
+    with pytest.raises(MapChangeError, match="in use already"):
         add_drives(quiet, [record(7)])
     # What is lost is put out at once.
-    assert put_out(grown, ids(1)).open_epochs == (2, 1)
+    assert mark_out(grown, ids(1)).open_epochs == (2, 1)
 
 
 def test_draining_keeps_what_writes_need() -> None:
-    with pytest.raises(MapRefused, match="5 drives would be left, fewer than the 6"):
+    with pytest.raises(MapChangeError, match="5 drives would be left, fewer than the 6"):
         drain(cluster(), ids(1))
-    with pytest.raises(MapRefused, match="not in the map"):
+    with pytest.raises(MapChangeError, match="not in the map"):
         drain(cluster(7), ids(99))
     drained = drain(cluster(7), ids(3))
     assert [d.state for d in drained.drives if d.drive_id in ids(3)] == [DriveState.DRAINING]
-    with pytest.raises(MapRefused, match="still being moved"):
+    with pytest.raises(MapChangeError, match="still being moved"):
         remove(drained, ids(3))
     gone = remove(close_epochs(drained), ids(3))
     assert len(gone.drives) == 6
-    with pytest.raises(MapRefused, match="drain it first"):
+    with pytest.raises(MapChangeError, match="drain it first"):
         remove(cluster(7), ids(3))
     # A slot is not given twice.
     assert max(d.slot for d in add_drives(gone, [record(9)]).drives) == 7
 
 
 def test_a_drive_that_was_put_out_may_come_back_to_its_slot() -> None:
-    out = close_epochs(put_out(cluster(7), ids(2)))
+    out = close_epochs(mark_out(cluster(7), ids(2)))
     slot = next(d.slot for d in out.drives if d.drive_id in ids(2))
     back = add_drives(out, [record(2)])
     again = next(d for d in back.drives if d.drive_id in ids(2))
@@ -115,10 +115,10 @@ def test_a_drive_that_was_put_out_may_come_back_to_its_slot() -> None:
 
 def test_a_drive_that_is_taken_back_has_its_old_places() -> None:
     before = cluster(8)
-    out = put_out(before, ids(2, 3), awaited=ids(2))
+    out = mark_out(before, ids(2, 3), awaited=ids(2))
     assert ClusterMap.decode(out.encode()) == out
     assert [d.slot for d in out.drives if d.awaited] == [2]
-    back = take_back(out, ids(2, 3))
+    back = return_to_service(out, ids(2, 3))
     assert back.open_epochs == (2, 1)
     assert not any(d.awaited for d in back.drives)
     old, new = Placement(before), Placement(back)
@@ -131,9 +131,9 @@ def test_a_drive_that_is_taken_back_has_its_old_places() -> None:
 def test_drives_that_come_and_go_push_no_epoch_out_of_the_open_ones() -> None:
     now = cluster(8)
     while len(now.open_epochs) < OPEN_EPOCHS_MAX // 2:
-        now = take_back(put_out(now, ids(2)), ids(2))
-    with pytest.raises(MapRefused, match="still being moved"):
-        take_back(put_out(now, ids(2)), ids(2))
+        now = return_to_service(mark_out(now, ids(2)), ids(2))
+    with pytest.raises(MapChangeError, match="still being moved"):
+        return_to_service(mark_out(now, ids(2)), ids(2))
     assert 1 in now.open_epochs
 
 
@@ -145,27 +145,29 @@ def test_a_replacement_takes_over_the_slot_and_moves_nothing_else() -> None:
         pairs = zip(old.write_order_of(partition), new.write_order_of(partition), strict=True)
         for a, b in pairs:
             assert a.slot == b.slot
-    with pytest.raises(MapRefused, match="in use already"):
+    with pytest.raises(MapChangeError, match="in use already"):
         replace(before, ids(2)[0], record(3))
 
 
 def test_another_scheme_needs_its_drives() -> None:
     assert with_scheme(cluster(), Scheme(3, 2)).scheme == Scheme(3, 2)
-    with pytest.raises(MapRefused, match="needs 7 drives"):
+    with pytest.raises(MapChangeError, match="needs 7 drives"):
         with_scheme(cluster(), Scheme(5, 2))
 
 
 def test_nobody_is_put_out_while_two_domains_are_missing_or_too_few_would_be_left() -> None:
     seven = cluster(7)
-    assert may_put_out(seven, ids(1)) is None
-    assert may_put_out(seven, ids(1, 2)) == "more than one failure domain is missing"
-    assert may_put_out(cluster(6), ids(1)) == ("5 drives are left, fewer than the 6 of scheme 4+2")
+    assert auto_out_blocker(seven, ids(1)) is None
+    assert auto_out_blocker(seven, ids(1, 2)) == "more than one failure domain is missing"
+    assert auto_out_blocker(cluster(6), ids(1)) == (
+        "5 drives are left, fewer than the 6 of scheme 4+2"
+    )
     hosts = first_map([record(i, host=f"h{i % 5}") for i in range(10)], Scheme(4, 2), 256)
-    assert may_put_out(hosts, ids(0, 5)) is None
+    assert auto_out_blocker(hosts, ids(0, 5)) is None
     zones = first_map(
         [record(i, host=f"h{i}", zone=f"z{i % 3}") for i in range(9)], Scheme(4, 2), 256
     )
-    assert may_put_out(zones, ids(0, 3, 6)) is None
+    assert auto_out_blocker(zones, ids(0, 3, 6)) is None
     assert domain_of(zones, zones.drives[0]) == ("z0",)
 
 
@@ -196,7 +198,7 @@ def test_later_versions_may_append_to_the_map() -> None:
     assert ClusterMap.decode(later) == balanced
     later = b"\1" + msgspec.msgpack.encode(appended)
     assert ClusterMap.decode(later) == dataclasses.replace(
-        balanced, balanced=False, fragments_placed=False
+        balanced, balanced=False, binds_fragments=False
     )
 
 
@@ -215,7 +217,7 @@ def test_drives_that_stay_keep_their_indexes(changes: list[str], width: int) -> 
         elif change == "drain":
             new = drain(now, up[:1])
         else:
-            new = put_out(now, up[-1:])
+            new = mark_out(now, up[-1:])
         history += [now, new]
     by_epoch = {one.epoch: one for one in history}
     tables = [Placement(one, [by_epoch[epoch] for epoch in one.lineage]) for one in history]
@@ -235,6 +237,6 @@ def test_drives_that_stay_keep_their_indexes(changes: list[str], width: int) -> 
 def test_a_lineage_is_stored_and_bounded() -> None:
     now = cluster(7)
     for _ in range(40):
-        now = close_epochs(put_out(now, ids(1)))
+        now = close_epochs(mark_out(now, ids(1)))
     assert len(now.lineage) == 16
     assert ClusterMap.decode(now.encode()) == now

@@ -10,7 +10,7 @@ from gateway.http_client.webhook import TIMEOUT_SECONDS, DeliveryFailed
 from ops.keeper.notifications.brokers.clients import ClientMissing, client_of
 from ops.keeper.notifications.brokers.interface import Client, Login, Publisher, Target
 from placement.runtime.clock import Clock
-from placement.runtime.supervised_tasks import is_given_up
+from placement.runtime.supervised_tasks import is_being_cancelled
 from placement.runtime.tls import client_context
 
 IDLE_SECONDS: Final = 60.0
@@ -46,7 +46,7 @@ class _Connection:
         except self._failures as error:
             self.failure = f"{type(error).__name__}: {error}"
         except asyncio.CancelledError:
-            if is_given_up():
+            if is_being_cancelled():
                 raise
             self.failure = "the connection was broken off"  # by the client itself
         else:
@@ -65,7 +65,7 @@ class _Connection:
         except self._failures as error:
             log.debug("a connection to a broker did not end well: %r", error)
         except asyncio.CancelledError:
-            if is_given_up():
+            if is_being_cancelled():
                 raise
 
     async def _opened(self) -> Publisher:

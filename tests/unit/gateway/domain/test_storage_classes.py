@@ -12,7 +12,7 @@ from gateway.domain.storage_classes import (
 )
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import MapRefused, drain, with_class, without_class
+from placement.map_changes import MapChangeError, drain, with_class, without_class
 from placement.schemes import Scheme, Schemes
 
 SCHEMES = Schemes(Scheme(4, 2), (("COLD", Scheme(8, 2)), ("SAFE", Scheme(4, 4))))
@@ -77,12 +77,12 @@ def test_the_map_gives_classes_their_schemes() -> None:
     assert now.epoch == 3
     again = ClusterMap.decode(now.encode())
     assert again == now
-    assert again.schemes.of_class("A") == Scheme(5, 1)
-    assert with_class(now, "A", Scheme(3, 3)).schemes.of_class("A") == Scheme(3, 3)
+    assert again.schemes.for_class("A") == Scheme(5, 1)
+    assert with_class(now, "A", Scheme(3, 3)).schemes.for_class("A") == Scheme(3, 3)
     left = without_class(now, "A")
     assert left.classes == (("B", Scheme(2, 1)),)
-    assert left.schemes.of_class("A") is None
-    with pytest.raises(MapRefused):
+    assert left.schemes.for_class("A") is None
+    with pytest.raises(MapChangeError):
         without_class(left, "A")
 
 
@@ -93,10 +93,10 @@ def test_a_map_without_classes_is_stored_as_ever() -> None:
 
 
 def test_a_class_must_fit_the_drives_in_use_and_a_drain_must_leave_enough() -> None:
-    with pytest.raises(MapRefused):
+    with pytest.raises(MapChangeError):
         with_class(_map(6), "A", Scheme(5, 2))
     now = with_class(_map(7), "A", Scheme(5, 2))
-    with pytest.raises(MapRefused, match="5\\+2"):
+    with pytest.raises(MapChangeError, match="5\\+2"):
         drain(now, [now.drives[0].drive_id])
     drained = drain(without_class(now, "A"), [now.drives[0].drive_id])
     assert drained.drives[0].state is DriveState.DRAINING
@@ -106,7 +106,7 @@ def test_classes_are_bounded() -> None:
     now = _map(6)
     for number in range(CLASSES_MAX):
         now = with_class(now, f"C{number}", Scheme(2, 1))
-    with pytest.raises(MapRefused):
+    with pytest.raises(MapChangeError):
         with_class(now, "ONE_MORE", Scheme(2, 1))
 
 

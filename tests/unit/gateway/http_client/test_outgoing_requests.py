@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from gateway.domain.identity.web_tokens import read_token
-from gateway.http_client.webhook import Webhook, Webhooks
+from gateway.http_client.webhook import Webhook, WebhookClient
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.kms.settings import VaultSettings
 from gateway.kms.vault import VaultTransit
@@ -91,7 +91,7 @@ async def call_vault(server, folder, times=1):
 
 
 async def call_webhook(server, folder, times=1):
-    webhooks = Webhooks()
+    webhooks = WebhookClient()
     try:
         for _ in range(times):
             await webhooks.post(Webhook(server.url), b"{}")

@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 from gateway.http_client import s3_client
-from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed, S3Client
+from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse, S3Client
 from gateway.s3.signing import SigningCredentials
 from placement.runtime.clock import SystemClock
 from tests.support.doubles.certificates import certificate_for_loopback
@@ -142,8 +142,8 @@ async def reused(size_bytes: int) -> AsyncIterator[memoryview]:
         memory[:] = b"x" * len(memory)
 
 
-def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> RemoteAnswer:
-    async def run() -> RemoteAnswer:
+def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> RemoteResponse:
+    async def run() -> RemoteResponse:
         async with asking(Store(*scripts), stall_seconds) as client:
             return await client.ask("GET", "b", "k", body=body)
 
@@ -180,7 +180,7 @@ def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
             b"HTTP/1.1 301 Moved\r\nLocation: /x\r\nA: 1\r\na: 2\r\nContent-Length: 0\r\n\r\n"
         )
     )
-    assert told == RemoteAnswer(301, {"location": "/x", "a": "1, 2", "content-length": "0"}, b"")
+    assert told == RemoteResponse(301, {"location": "/x", "a": "1, 2", "content-length": "0"}, b"")
 
 
 @pytest.mark.parametrize(
@@ -201,7 +201,7 @@ def test_what_is_no_whole_answer_is_a_failure(answer: bytes, why: str) -> None:
         writer.write(answer)
         await writer.drain()
 
-    with pytest.raises(RemoteFailed) as raised:
+    with pytest.raises(RemoteRequestError) as raised:
         got(script)
     assert why in str(raised.value)
     assert str(raised.value).isprintable()
@@ -340,7 +340,7 @@ def test_who_refuses_amid_the_body_and_closes_is_heard(blocks: bool) -> None:
         finally:
             closed += 1
 
-    async def run(port: int) -> RemoteAnswer:
+    async def run(port: int) -> RemoteResponse:
         client = S3Client(f"http://127.0.0.1:{port}", SIGNATORY, SystemClock())
         return await client.ask("PUT", "b", "k", body=body(), size_bytes=64 << 20)
 
@@ -385,7 +385,7 @@ def test_a_body_of_another_length_never_arrives(given: tuple[bytes, ...], size_b
     async def run() -> None:
         async with asking(Store(script)) as client:
             assert (await client.ask("GET", "b")).status == 200
-            with pytest.raises(RemoteFailed, match="bytes"):
+            with pytest.raises(RemoteRequestError, match="bytes"):
                 await client.ask("PUT", "b", "k", body=pieces(*given), size_bytes=size_bytes)
             assert (await client.ask("PUT", "b", "k", body=pieces(b"", b"1", b""), size_bytes=1))[
                 0
@@ -436,7 +436,7 @@ def test_only_who_moves_nothing_is_given_up() -> None:
             client.close()
             for body, size_bytes in ((reused(64 << 20), 64 << 20), (pieces(b"1"), 1)):
                 began = time.monotonic()
-                with pytest.raises(RemoteFailed, match="no data was transferred"):
+                with pytest.raises(RemoteRequestError, match="no data was transferred"):
                     await client.ask("PUT", "b", "k", body=body, size_bytes=size_bytes)
                 assert time.monotonic() - began < 5
 
@@ -451,9 +451,9 @@ def test_servers_that_are_not_there_or_not_who_they_say(
             assert (await client.ask("GET", "b")).status == 200
             client.close()
             monkeypatch.delenv("SSL_CERT_FILE")
-            with pytest.raises(RemoteFailed, match="certificate"):
+            with pytest.raises(RemoteRequestError, match="certificate"):
                 await client.ask("GET", "b")
-        with pytest.raises(RemoteFailed, match="Connect"):
+        with pytest.raises(RemoteRequestError, match="Connect"):
             await client.ask("GET", "b")
 
     running(run())
@@ -463,13 +463,13 @@ def test_headers_that_would_be_others_are_refused() -> None:
     async def run() -> None:
         async with asking(Store(answering(OK))) as client:
             for headers in ({"a": "b\r\nc: d"}, {"a b": "c"}, {"a": "€"}):
-                with pytest.raises(RemoteFailed):
+                with pytest.raises(RemoteRequestError):
                     await client.ask("GET", "b", headers=headers)
             assert "olive" not in repr(vars(client))
         store = Store(answering(OK))
         for who in (("AK\r\nc: d", "s", "r"), ("AK", "s", "r", "t\r\nc: d")):
             async with asking(store, signatory=SigningCredentials(*who)) as client:
-                with pytest.raises(RemoteFailed, match="cannot be sent"):
+                with pytest.raises(RemoteRequestError, match="cannot be sent"):
                     await client.ask("GET", "b")
 
     running(run())

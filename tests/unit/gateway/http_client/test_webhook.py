@@ -9,7 +9,7 @@ import pytest
 import uvloop
 
 from gateway.http_client import webhook
-from gateway.http_client.webhook import DeliveryFailed, Webhook, Webhooks
+from gateway.http_client.webhook import DeliveryFailed, Webhook, WebhookClient
 from tests.support.waiting import eventually_async
 
 TAKEN = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -61,7 +61,7 @@ class Server:
 async def posting(server: Server) -> AsyncIterator[Callable[[], Coroutine[Any, Any, None]]]:
     listening = await asyncio.start_server(server.serve, "127.0.0.1", 0)
     port = listening.sockets[0].getsockname()[1]
-    webhooks = Webhooks()
+    webhooks = WebhookClient()
     try:
         to = Webhook(f"http://127.0.0.1:{port}/a?b=c", "Bearer olive")
         yield lambda: webhooks.post(to, b"hello")

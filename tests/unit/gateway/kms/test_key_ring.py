@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 import pytest
 
 from gateway.domain.encryption import CustomerKey, Kind, Wanted
-from gateway.kms.customer import new_customer_data_key, open_customer_data_key
-from gateway.kms.port import KeyExists, KeyIdInvalid, KeyNotFound, KeyUnusable
+from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
+from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyUnusable
 from gateway.kms.ring import STORE_KEY, KeyRing
 from gateway.metadata.errors import SealBroken
 from gateway.metadata.records import EncryptionEnvelope, KmsKeyRecord, decode
@@ -49,7 +49,7 @@ def test_a_data_key_opens_with_its_key_and_context_alone() -> None:
         await ring.create("b")
         made = await ring.new_data_key("a", b"context")
         assert made.key not in made.wrapped
-        assert await other.open_data_key("a", made.wrapped, b"context") == made.key
+        assert await other.unwrap_data_key("a", made.wrapped, b"context") == made.key
         flipped = made.wrapped[:-1] + bytes([made.wrapped[-1] ^ 1])
         for key_id, wrapped, context in (
             ("a", made.wrapped, b""),
@@ -59,11 +59,11 @@ def test_a_data_key_opens_with_its_key_and_context_alone() -> None:
             ("a", b"\0\0\0\x09" + made.wrapped[4:], b"context"),
         ):
             with pytest.raises(KeyUnusable):
-                await other.open_data_key(key_id, wrapped, context)
+                await other.unwrap_data_key(key_id, wrapped, context)
         with pytest.raises(KeyNotFound):
             await ring.new_data_key("c", b"")
         with pytest.raises(KeyNotFound):
-            await ring.open_data_key("c", made.wrapped, b"")
+            await ring.unwrap_data_key("c", made.wrapped, b"")
 
     run(scenario)
 
@@ -77,13 +77,13 @@ def test_rotation_keeps_what_was_wrapped_before() -> None:
         new = await ring.new_data_key("a", b"")
         assert (old.wrapped[:4], new.wrapped[:4]) == (b"\0\0\0\x01", b"\0\0\0\x02")
         for made in (old, new):  # the other ring has cached one version
-            assert await other.open_data_key("a", made.wrapped, b"") == made.key
+            assert await other.unwrap_data_key("a", made.wrapped, b"") == made.key
         assert [(info.key_id, info.versions) for info in await other.list()] == [("a", 2)]
         with pytest.raises(KeyNotFound):
             await ring.rotate("b")
         again = await ring.wrap_data_key("a", old.key, b"")
         assert again[:4] == b"\0\0\0\x02"
-        assert await other.open_data_key("a", again, b"") == old.key
+        assert await other.unwrap_data_key("a", again, b"") == old.key
 
     run(scenario)
 
@@ -106,7 +106,7 @@ def test_the_stores_own_key_is_made_once_by_many_gateways() -> None:
         several = [rings.ring() for _ in range(8)]
         made = await asyncio.gather(*(ring.new_data_key(STORE_KEY, b"") for ring in several))
         for one in made:
-            assert await several[0].open_data_key(STORE_KEY, one.wrapped, b"") == one.key
+            assert await several[0].unwrap_data_key(STORE_KEY, one.wrapped, b"") == one.key
         (info,) = await several[0].list()
         assert (info.key_id, info.versions) == (STORE_KEY, 1)
 
@@ -128,7 +128,7 @@ def test_master_keys_are_sealed_with_the_cluster_key() -> None:
         await rings.ring().create("a")
         made = await rings.ring().new_data_key("a", b"")
         with pytest.raises(SealBroken):
-            await rings.ring(b"d" * 32).open_data_key("a", made.wrapped, b"")
+            await rings.ring(b"d" * 32).unwrap_data_key("a", made.wrapped, b"")
         (stored,) = (await rings.metastore.range(Range(b"e/a"))).kvs
         record = decode(KmsKeyRecord, stored.value)
         assert len(record.versions[0].sealed) == 12 + 32 + 16
@@ -193,14 +193,14 @@ def test_a_key_that_is_rotated_while_it_is_read_is_read_again() -> None:
 
 def test_a_customers_key_wraps_and_only_it_opens() -> None:
     made = new_customer_data_key(b"k" * 32, SystemRandomness())
-    assert open_customer_data_key(b"k" * 32, made.wrapped) == made.key
+    assert unwrap_customer_data_key(b"k" * 32, made.wrapped) == made.key
     for key, wrapped in (
         (b"l" * 32, made.wrapped),
         (b"k" * 32, made.wrapped[:-1]),
         (b"k" * 32, b""),
     ):
         with pytest.raises(KeyUnusable):
-            open_customer_data_key(key, wrapped)
+            unwrap_customer_data_key(key, wrapped)
 
 
 CUSTOMER = CustomerKey(b"k" * 32, "md5")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from gateway.kms import vault
-from gateway.kms.port import (
+from gateway.kms.interface import (
     DataKey,
     KeyNotFound,
     KeyServiceDenied,
@@ -34,7 +34,7 @@ class Elsewhere:
     async def wrap_data_key(self, key_id: str, key: bytes, context: bytes) -> bytes:
         raise AssertionError("new keys are Vault's")
 
-    async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
+    async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
         return b"elsewhere"
 
 
@@ -122,10 +122,10 @@ def test_a_data_key_is_wrapped_and_opened_by_vault(double: FakeVault, tmp_path: 
         made = await bench.vault.new_data_key("team-a", b'{"a":"b"}')
         assert made.wrapped.startswith(b"vault:v1:")
         fresh = Bench(double, tmp_path)
-        opened = await fresh.vault.open_data_key("team-a", made.wrapped, b'{"a":"b"}')
+        opened = await fresh.vault.unwrap_data_key("team-a", made.wrapped, b'{"a":"b"}')
         assert opened == made.key
         with pytest.raises(KeyUnusable):
-            await fresh.vault.open_data_key("team-a", made.wrapped, b"")
+            await fresh.vault.unwrap_data_key("team-a", made.wrapped, b"")
         await fresh.vault.close()
         path, body = double.requests[0]
         assert path == "/v1/transit/encrypt/team-a"
@@ -143,7 +143,7 @@ def test_requests_without_a_key_use_one_that_vault_can_have(
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("aws/s3", b"")
         bench.clock.seconds += 61
-        assert await bench.vault.open_data_key("aws/s3", made.wrapped, b"") == made.key
+        assert await bench.vault.unwrap_data_key("aws/s3", made.wrapped, b"") == made.key
         assert {path.rpartition("/")[2] for path, _ in double.requests} == {"aws-s3"}
 
     run(double, tmp_path, scenario)
@@ -156,7 +156,7 @@ def test_a_standby_sends_us_to_the_active_server(double: FakeVault, tmp_path: Pa
         async def scenario(bench: Bench) -> None:
             made = await bench.vault.new_data_key("team-a", b"")
             bench.clock.seconds += 61
-            assert await bench.vault.open_data_key("team-a", made.wrapped, b"") == made.key
+            assert await bench.vault.unwrap_data_key("team-a", made.wrapped, b"") == made.key
             assert len(double.requests) == len(standby.requests) == 2
             # Neither in circles, nor in the clear to another host.
             for elsewhere in (standby.url, "http://vault.example.com", "https://127.0.0.1:9", ""):
@@ -171,10 +171,10 @@ def test_an_opened_key_serves_again_for_a_minute(double: FakeVault, tmp_path: Pa
     async def scenario(bench: Bench) -> None:
         made = await bench.vault.new_data_key("team-a", b"")
         for _ in range(3):
-            assert await bench.vault.open_data_key("team-a", made.wrapped, b"") == made.key
+            assert await bench.vault.unwrap_data_key("team-a", made.wrapped, b"") == made.key
         assert len(double.requests) == 1
         bench.clock.seconds += 61
-        await bench.vault.open_data_key("team-a", made.wrapped, b"")
+        await bench.vault.unwrap_data_key("team-a", made.wrapped, b"")
         assert [path for path, _ in double.requests][1:] == ["/v1/transit/decrypt/team-a"]
 
     run(double, tmp_path, scenario)
@@ -191,7 +191,7 @@ def test_a_closed_connection_is_made_anew(double: FakeVault, tmp_path: Path) -> 
 
 def test_what_the_ring_wrapped_is_opened_by_the_ring(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
-        assert await bench.vault.open_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
+        assert await bench.vault.unwrap_data_key("a", b"\0\0\0\x01rest", b"") == b"elsewhere"
         assert double.requests == []
 
     run(double, tmp_path, scenario)

@@ -25,7 +25,7 @@ from gateway.objects.staging import StagedFiles
 from gateway.s3.checksums import Digests
 from gateway.s3.errors import ErrorCode, S3Error
 from placement.codec import checksum_bytes, codec_for
-from placement.fragment_binding import place_of, seed_at
+from placement.fragment_binding import shard_seed, stripe_seed
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare
 from placement.schemes import Scheme
@@ -84,8 +84,8 @@ def expected_shards(data: bytes, scheme: Scheme) -> list[bytes]:
     for start in range(0, len(data), size):
         fragments = codec.encode(data[start : start + size])
         for index, fragment in enumerate(fragments):
-            place = place_of(BLOB, index, scheme.k) if len(data) > size else None
-            seed = seed_at(place, start // size)
+            place = shard_seed(BLOB, index, scheme.k) if len(data) > size else None
+            seed = stripe_seed(place, start // size)
             shards[index] += checksum_bytes(fragment, seed) + bytes(fragment)
     return [bytes(shard) for shard in shards]
 

@@ -9,7 +9,7 @@ import pytest
 from gateway.objects import reader
 from gateway.objects.errors import BlobOutOfReach
 from gateway.objects.reader import STEP_SIZE_BYTES
-from placement.rpc.frames import AnswerLate
+from placement.rpc.frames import ResponseTimeout
 from tests.support.doubles.object_store import Fixture, run, three_nodes
 
 
@@ -36,7 +36,7 @@ def test_calls_that_are_late_keep_no_drive_from_writes(monkeypatch: pytest.Monke
     """They have as much time as the read itself: now and then they were the first to give up."""
 
     async def late(_: object) -> Any:
-        raise AnswerLate("no answer in time")
+        raise ResponseTimeout("no answer in time")
 
     async def scenario(f: Fixture) -> None:
         stored = await f.write(bytes(50_000))

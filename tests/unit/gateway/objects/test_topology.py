@@ -18,7 +18,7 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import KeyValue, Put, Txn, WatchBatch
 from placement.metastore.memory import MemoryMetastore
 from placement.rpc.client import Reply, RpcClient
@@ -186,7 +186,7 @@ def test_who_goes_while_its_index_is_made_anew_is_away_like_any_other() -> None:
             drive=drive, node="n", address="", host="h", zone="z", path="/d",
             condition="recovering", capacity_bytes=1,
         )  # fmt: skip
-        view = LiveView(metastore, SystemClock())
+        view = MembershipView(metastore, SystemClock())
         view.drives[drive] = record
         node = RecoveringNode([drive])
         topology = Topology({"n": node}, metastore, SystemClock(), view=view)

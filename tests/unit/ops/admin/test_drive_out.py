@@ -7,7 +7,7 @@ import pytest
 from ops.admin.cluster import DriveView, demand_empty
 from ops.admin.drive_out import plan_out
 from placement.cluster_map import ClusterMap, DriveState
-from placement.map_changes import MapRefused, drain, first_map, put_out
+from placement.map_changes import MapChangeError, drain, first_map, mark_out
 from placement.schemes import Scheme
 from tests.support.doubles.cluster_maps import ids, record
 
@@ -37,7 +37,7 @@ def seven() -> ClusterMap:
 
 @pytest.mark.parametrize("condition", ["up", "full", "recovering"])
 def test_a_drive_that_is_there_is_not_given_up(condition: str) -> None:
-    with pytest.raises(MapRefused, match="is there: drain it"):
+    with pytest.raises(MapChangeError, match="is there: drain it"):
         plan_out(seven(), views(seven(), {3: condition}), ["3"])
 
 
@@ -69,7 +69,7 @@ def test_what_cannot_be_rebuilt_or_read_is_said_before() -> None:
 
 
 def test_giving_up_what_is_out_already_changes_no_map() -> None:
-    now = put_out(seven(), ids(3))
+    now = mark_out(seven(), ids(3))
     assert plan_out(now, views(now, {3: "away"}), ["3"]).new == now
 
 
@@ -97,5 +97,5 @@ def test_a_drive_is_forgotten_when_it_is_known_to_hold_nothing(
     if why is None:
         demand_empty(drive)
     else:
-        with pytest.raises(MapRefused, match=why):
+        with pytest.raises(MapChangeError, match=why):
             demand_empty(drive)

@@ -13,7 +13,7 @@ from ops.admin.drive_shares import (
 )
 from placement.cluster_map import ClusterMap
 from placement.hashing import Placement
-from placement.map_changes import drain, first_map, put_out
+from placement.map_changes import drain, first_map, mark_out
 from placement.schemes import Scheme
 from tests.support.doubles.cluster_maps import TIB, ids, record
 
@@ -62,5 +62,5 @@ def test_what_could_not_be_read_without_some_drives() -> None:
     assert unreadable_without(homes, one, 2) == 0
     assert unreadable_without(homes, two, 2) > 0.5
     assert unreadable_without(homes, ids(*range(12)), 2) == 1
-    rebuilt = plan_of(now, put_out(now, one), [])
+    rebuilt = plan_of(now, mark_out(now, one), [])
     assert rebuilt.moved_share == pytest.approx(1 / 4, abs=0.02)

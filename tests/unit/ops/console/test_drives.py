@@ -18,7 +18,7 @@ from ops.store.directory import DirectoryRefused, refuse_unfit
 from ops.text.language import FIRST, speak
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import MapRefused, drain
+from placement.map_changes import MapChangeError, drain
 from placement.schemes import Scheme
 from storage_node.drive.slot import IDENTITY_REPAIRED, INDEX_REBUILDING, INDEX_REBUILT
 
@@ -136,7 +136,7 @@ def test_what_the_store_says_of_drives_is_translated(tmp_path: Path) -> None:
         lambda: demand_empty(dataclasses.replace(seen[0], state="draining", shards=0)),
         lambda: drain(dataclasses.replace(lone, open_epochs=(Epoch(0),), scheme=Scheme(2, 1)), []),
     ):
-        with pytest.raises(MapRefused) as not_done:
+        with pytest.raises(MapChangeError) as not_done:
             refusing()
         said.append(str(not_done.value))
     said += [IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING]

@@ -5,7 +5,7 @@ import shutil
 
 from ops.store.map_store import MapStore
 from ops.store.metadata_age import MetadataAge, present
-from placement.balance import balanced
+from placement.balance import balance_map
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import Epoch, Slot
 from placement.membership.records import CLUSTER, cluster_record, encode
@@ -33,7 +33,7 @@ def test_deletion_is_held_once_restored_drives_exceed_the_tolerance(tmp_path):
     async def scene():
         store = MemoryMetastore(SystemClock())
         await store.txn(Txn((), (Put(CLUSTER, encode(cluster_record(CLUSTER_ID, 1, KEY))),)))
-        await MapStore(store).replace(balanced(ClusterMap(Epoch(1), drives, Scheme(4, 2))), 0)
+        await MapStore(store).replace(balance_map(ClusterMap(Epoch(1), drives, Scheme(4, 2))), 0)
 
         async def is_held_after_running(*hosts):
             for host in hosts:

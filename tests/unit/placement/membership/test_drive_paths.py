@@ -10,8 +10,13 @@ import pytest
 from ops.processes.node.process import _remember
 from placement.cluster_map import DriveState
 from placement.ids import DriveId, Slot
-from placement.map_changes import close_epochs, first_map, put_out, remove
-from placement.membership.drive_paths import Served, bound, release, remember
+from placement.map_changes import close_epochs, first_map, mark_out, remove
+from placement.membership.drive_paths import (
+    ServedDrive,
+    expected_drives,
+    record_drive_path,
+    release_drive_paths,
+)
 from placement.membership.records import DriveRecord, drive_key, encode
 from placement.metastore.interface import DeleteRange, Put, Txn
 from placement.metastore.memory import MemoryMetastore
@@ -45,8 +50,8 @@ MAP = first_map([record(n) for n in range(1, 8)], Scheme(4, 2), 16)
 async def served() -> MemoryMetastore:
     """Node n1 served drive 1 from /a and drive 2 from /b; both leases ended."""
     store = MemoryMetastore(SystemClock())
-    await remember(store, "n1", "/a", Served(drive(1), Slot(4)))
-    await remember(store, "n1", "/b", Served(drive(2), Slot(5)))
+    await record_drive_path(store, "n1", "/a", ServedDrive(drive(1), Slot(4)))
+    await record_drive_path(store, "n1", "/b", ServedDrive(drive(2), Slot(5)))
     return store
 
 
@@ -57,11 +62,15 @@ def run(scene: Coroutine[Any, Any, None]) -> None:
 def test_a_folder_is_bound_to_the_drive_that_its_node_served_from_it() -> None:
     async def scene() -> None:
         store = await served()
-        assert await bound(store, MAP, "n1", ["/a", "/c"]) == {"/a": Served(drive(1), Slot(4))}
-        assert await bound(store, MAP, "n2", ["/a"]) == {}
-        assert await bound(store, None, "n1", ["/a"]) == {}
-        await remember(store, "n1", "/a", Served(drive(3), Slot(0)))
-        assert await bound(store, MAP, "n1", ["/a"]) == {"/a": Served(drive(3), Slot(0))}
+        assert await expected_drives(store, MAP, "n1", ["/a", "/c"]) == {
+            "/a": ServedDrive(drive(1), Slot(4))
+        }
+        assert await expected_drives(store, MAP, "n2", ["/a"]) == {}
+        assert await expected_drives(store, None, "n1", ["/a"]) == {}
+        await record_drive_path(store, "n1", "/a", ServedDrive(drive(3), Slot(0)))
+        assert await expected_drives(store, MAP, "n1", ["/a"]) == {
+            "/a": ServedDrive(drive(3), Slot(0))
+        }
 
     run(scene())
 
@@ -71,14 +80,14 @@ def test_a_drive_that_is_out_binds_its_folder_until_an_operator_gives_it_up() ->
 
     async def scene() -> None:
         store = await served()
-        out = put_out(MAP, [drive(1)])
+        out = mark_out(MAP, [drive(1)])
         assert [d.state for d in out.drives if d.drive_id == drive(1)] == [DriveState.OUT]
-        assert set(await bound(store, out, "n1", ["/a", "/b"])) == {"/a", "/b"}
+        assert set(await expected_drives(store, out, "n1", ["/a", "/b"])) == {"/a", "/b"}
         gone = remove(close_epochs(out), [drive(1)])
-        assert set(await bound(store, gone, "n1", ["/a", "/b"])) == {"/b"}
-        assert await release(store, [drive(2)]) == 1
-        assert set(await bound(store, MAP, "n1", ["/a", "/b"])) == {"/a"}
-        assert await release(store, [drive(2)]) == 0
+        assert set(await expected_drives(store, gone, "n1", ["/a", "/b"])) == {"/b"}
+        assert await release_drive_paths(store, [drive(2)]) == 1
+        assert set(await expected_drives(store, MAP, "n1", ["/a", "/b"])) == {"/a"}
+        assert await release_drive_paths(store, [drive(2)]) == 0
 
     run(scene())
 
@@ -92,9 +101,9 @@ def test_a_drive_that_was_carried_away_has_left_its_folder_free() -> None:
             (record(1, "n2", "/a"), True),
         ):
             await store.txn(Txn((), (Put(drive_key(drive(1)), encode(at)),)))
-            assert (await bound(store, MAP, "n1", ["/a"]) == {}) is free
+            assert (await expected_drives(store, MAP, "n1", ["/a"]) == {}) is free
         await store.txn(Txn((), (DeleteRange(drive_key(drive(1))),)))
-        assert await bound(store, MAP, "n1", ["/a"]) != {}
+        assert await expected_drives(store, MAP, "n1", ["/a"]) != {}
 
     run(scene())
 
@@ -111,6 +120,6 @@ def test_a_node_remembers_every_drive_that_is_there(condition: DriveCondition) -
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(_remember(store, "n1", node, drives), 0.05)
         is_there = condition not in (DriveCondition.FAILED, DriveCondition.MISSING)
-        assert ("/a" in await bound(store, MAP, "n1", ["/a"])) is is_there
+        assert ("/a" in await expected_drives(store, MAP, "n1", ["/a"])) is is_there
 
     run(scene())

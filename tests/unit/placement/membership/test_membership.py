@@ -16,7 +16,7 @@ from placement.membership.records import (
     NODES,
     ClusterRecord,
     DriveRecord,
-    MembershipRefused,
+    MembershipError,
     NodeRecord,
     decode,
     drive_key,
@@ -25,7 +25,7 @@ from placement.membership.records import (
     node_key,
 )
 from placement.membership.registrar import Registrar
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import (
     DeleteRange,
     Put,
@@ -52,7 +52,7 @@ def test_records_survive_and_others_are_refused() -> None:
     assert decode(NodeRecord, encode(node())) == node()
     assert decode(DriveRecord, encode(drive())) == drive()
     for odd in (b"", b"\x02" + encode(node())[1:], b"\x01\xc0", b"\x01\x91\x01"):
-        with pytest.raises(MembershipRefused):
+        with pytest.raises(MembershipError):
             decode(NodeRecord, odd)
 
 
@@ -74,7 +74,7 @@ def test_the_first_process_names_the_cluster_and_a_wrong_key_is_refused() -> Non
         assert isinstance(first, ClusterRecord)
         assert first == second
         assert len(first.cluster_id) == 16
-        with pytest.raises(MembershipRefused, match="does not match this cluster"):
+        with pytest.raises(MembershipError, match="does not match this cluster"):
             await join_cluster(metastore, bytes(32), SystemRandomness())
 
     run(scene())
@@ -162,7 +162,7 @@ def test_what_a_node_registers_is_seen_and_goes_when_it_leaves() -> None:
     async def scene() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
-        view = LiveView(metastore, clock)
+        view = MembershipView(metastore, clock)
         changes: list[int] = []
         view.changed.append(lambda: changes.append(len(view.drives)))
         await view.start()
@@ -188,7 +188,7 @@ def test_a_node_that_says_nothing_more_is_forgotten_and_comes_back() -> None:
     async def scene() -> None:
         clock = SystemClock()
         metastore = MemoryMetastore(clock)
-        view = LiveView(metastore, clock)
+        view = MembershipView(metastore, clock)
         await view.start()
         registrar = Registrar(metastore, node(), clock, lease_seconds=2)
         await registrar.start([drive()])
@@ -218,7 +218,7 @@ def test_a_second_process_of_the_same_name_ends_the_first() -> None:
         second = Registrar(metastore, node(run=b"run-2"), clock, lease_seconds=2)
         await second.start([])
         async with asyncio.timeout(5):
-            with pytest.raises(MembershipRefused, match="another process has registered"):
+            with pytest.raises(MembershipError, match="another process has registered"):
                 await first.failed
         await first.close()
         await second.close()
@@ -420,7 +420,7 @@ def test_the_view_reads_anew_when_its_watch_lost_history() -> None:
     async def scene() -> None:
         clock = SystemClock()
         metastore = ForgetfulWatches(clock)
-        view = LiveView(metastore, clock)
+        view = MembershipView(metastore, clock)
         await view.start()
         registrar = Registrar(metastore, node(), clock)
         await registrar.start([drive()])

@@ -20,12 +20,12 @@ from placement.rpc.client import RpcClient
 from placement.rpc.frame_streams import FramedProtocol
 from placement.rpc.frames import (
     FRAME_HEADER,
-    AnswerLost,
     ErrorCode,
+    FrameKind,
     Hello,
-    Kind,
     NotSent,
     RemoteError,
+    ResponseLost,
     decode_error,
     decode_hello,
     encode_error,
@@ -163,7 +163,7 @@ def test_a_call_past_its_time_is_lost_and_cancelled_at_the_peer(folder: str) -> 
             call = client.call(NEVER, b"", timeout_seconds=0.08)
             await eventually_async(lambda: bool(seen))
             seen[0].on_cancel = lambda: cancelled.append(True)
-            with pytest.raises(AnswerLost):
+            with pytest.raises(ResponseLost):
                 await call
             await eventually_async(lambda: bool(cancelled))
             assert not seen[0].open
@@ -210,7 +210,7 @@ def test_a_consumer_that_falls_behind_loses_its_stream(folder: str) -> None:
             stream = client.stream(COUNT, b"9000")
             await anext(stream)
             await asyncio.sleep(0.2)
-            with pytest.raises(AnswerLost):
+            with pytest.raises(ResponseLost):
                 async for _ in stream:
                     pass
 
@@ -226,7 +226,7 @@ def test_a_broken_connection_fails_open_calls_and_comes_back(folder: str) -> Non
             call = client.call(NEVER, b"")
             await eventually_async(lambda: bool(seen))
             await server.close(drain_seconds=0)
-            with pytest.raises(AnswerLost):
+            with pytest.raises(ResponseLost):
                 await call
             assert down == [True]
             assert not client.connected
@@ -308,10 +308,10 @@ def test_too_large_a_request_is_refused_and_too_large_an_answer_is_an_error(fold
     "garbage",
     [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
-        FRAME_HEADER.pack(5, 1, 1, Kind.CALL, 0, 5, 0) + b"hello",
-        FRAME_HEADER.pack((16 << 20) + 1, 0, 0, Kind.HELLO, 0, 20, 0),
-        FRAME_HEADER.pack(20, 0, 0, Kind.HELLO, 0, 20, 0) + bytes(20),
-        FRAME_HEADER.pack(3, 0, 0, Kind.HELLO, 0, 9, 0) + bytes(9),
+        FRAME_HEADER.pack(5, 1, 1, FrameKind.CALL, 0, 5, 0) + b"hello",
+        FRAME_HEADER.pack((16 << 20) + 1, 0, 0, FrameKind.HELLO, 0, 20, 0),
+        FRAME_HEADER.pack(20, 0, 0, FrameKind.HELLO, 0, 20, 0) + bytes(20),
+        FRAME_HEADER.pack(3, 0, 0, FrameKind.HELLO, 0, 9, 0) + bytes(9),
     ],
 )
 def test_a_peer_that_does_not_speak_the_protocol_is_cut_off(folder: str, garbage: bytes) -> None:
@@ -337,11 +337,13 @@ def test_a_peer_that_does_not_read_is_not_read_from(folder: str) -> None:
             header, payload = encode_hello("mute")
             size = len(header) + len(payload)
             writer.write(
-                FRAME_HEADER.pack(size, 0, 0, Kind.HELLO, 0, len(header), 0) + header + payload
+                FRAME_HEADER.pack(size, 0, 0, FrameKind.HELLO, 0, len(header), 0) + header + payload
             )
             call = bytes(256 << 10)
             for index in range(1, 200):
-                writer.write(FRAME_HEADER.pack(len(call), index, ECHO, Kind.CALL, 0, 0, 0) + call)
+                writer.write(
+                    FRAME_HEADER.pack(len(call), index, ECHO, FrameKind.CALL, 0, 0, 0) + call
+                )
             await asyncio.sleep(0.3)
             mute = next(c for c in server.connections if c.peer_name == "mute")
             assert not mute._reading
@@ -419,22 +421,22 @@ def test_frames_are_the_same_however_the_bytes_arrive(
     messages: list[tuple[bytes, int]], pieces: list[int]
 ) -> None:
     header, payload = encode_hello("peer")
-    stream = FRAME_HEADER.pack(len(header) + len(payload), 0, 0, Kind.HELLO, 0, len(header), 0)
+    stream = FRAME_HEADER.pack(len(header) + len(payload), 0, 0, FrameKind.HELLO, 0, len(header), 0)
     stream += header + payload
     expected = []
     for index, (head, size) in enumerate(messages, 1):
         body = bytes([index]) * size
-        stream += FRAME_HEADER.pack(len(head) + size, index, 7, Kind.CALL, 0, len(head), 0)
+        stream += FRAME_HEADER.pack(len(head) + size, index, 7, FrameKind.CALL, 0, len(head), 0)
         stream += head + body
         expected.append((index, 7, head, body))
-    trailing = FRAME_HEADER.pack(50, 99, 7, Kind.CALL, 0, 0, 0)
+    trailing = FRAME_HEADER.pack(50, 99, 7, FrameKind.CALL, 0, 0, 0)
     assert _cut(stream + trailing, pieces) == expected
     if len(stream) < 2000:
         assert _cut(stream, [1]) == expected
 
 
 def test_frame_hello_and_error_have_their_golden_bytes() -> None:
-    assert FRAME_HEADER.pack(7, 2, 3, Kind.CALL, 1, 4, 5).hex() == (
+    assert FRAME_HEADER.pack(7, 2, 3, FrameKind.CALL, 1, 4, 5).hex() == (
         "070000000200000000000000030001010400000005000000"
     )
     header, payload = encode_hello("node")

@@ -24,9 +24,9 @@ from placement.rpc.frames import (
     AUTHENTICATES,
     FRAME_HEADER,
     HANDSHAKE_FRAME_SIZE_BYTES_MAX,
-    AnswerLost,
-    Kind,
+    FrameKind,
     NotSent,
+    ResponseLost,
     encode_hello,
 )
 from placement.rpc.handshake import (
@@ -99,34 +99,37 @@ def test_a_wrong_key_is_one_clear_error_on_both_ends(caplog: pytest.LogCaptureFi
     run(scene())
     said = [record.getMessage() for record in caplog.records]
     assert sum("cannot connect" in words for words in said) == 1
-    assert any("an unauthenticated peer closed: the peer has a different cluster key" in words for words in said)
+    assert any(
+        "an unauthenticated peer closed: the peer has a different cluster key" in words
+        for words in said
+    )
 
 
 def test_an_end_without_a_key_is_refused_by_both() -> None:
     with pytest.raises(ProtocolError, match="does not authenticate"):
-        Handshake("a", Role.LISTENS, KEY).greeted(*encode_hello("b"))
+        Handshake("a", Role.LISTENS, KEY).receive_hello(*encode_hello("b"))
     with pytest.raises(ProtocolError, match="requires a cluster key"):
-        Handshake("a").greeted(*Handshake("b", Role.LISTENS, KEY).hello)
+        Handshake("a").receive_hello(*Handshake("b", Role.LISTENS, KEY).hello)
     with pytest.raises(ProtocolError, match="does not authenticate"):
-        Handshake("a", Role.LISTENS, KEY).greeted(*encode_hello("b", AUTHENTICATES, b"short"))
+        Handshake("a", Role.LISTENS, KEY).receive_hello(*encode_hello("b", AUTHENTICATES, b"short"))
 
 
 def test_a_proof_is_good_for_one_connection_and_one_direction() -> None:
     dialer, listener = Handshake("d", Role.DIALS, KEY), Handshake("l", Role.LISTENS, KEY)
-    _, dialers_proof = dialer.greeted(*listener.hello)
-    _, listeners_proof = listener.greeted(*dialer.hello)
+    _, dialers_proof = dialer.receive_hello(*listener.hello)
+    _, listeners_proof = listener.receive_hello(*dialer.hello)
     assert dialers_proof is not None
     assert listeners_proof is not None
-    assert dialer.proved(listeners_proof).name == "l"
-    assert listener.proved(dialers_proof).name == "d"
+    assert dialer.verify_proof(listeners_proof).name == "l"
+    assert listener.verify_proof(dialers_proof).name == "d"
     with pytest.raises(ProtocolError, match="a different cluster key"):
-        dialer.proved(dialers_proof)  # reflected
+        dialer.verify_proof(dialers_proof)  # reflected
     again = Handshake("l", Role.LISTENS, KEY)
-    again.greeted(*dialer.hello)
+    again.receive_hello(*dialer.hello)
     with pytest.raises(ProtocolError, match="a different cluster key"):
-        again.proved(dialers_proof)  # replayed
+        again.verify_proof(dialers_proof)  # replayed
     with pytest.raises(ProtocolError, match="not a hello"):
-        Handshake("l", Role.LISTENS, KEY).proved(dialers_proof)
+        Handshake("l", Role.LISTENS, KEY).verify_proof(dialers_proof)
 
 
 def test_keys_of_another_length_and_odd_addresses_are_refused() -> None:
@@ -166,20 +169,20 @@ def _speak(data: bytes, caplog: pytest.LogCaptureFixture) -> str:
     [
         (b"GET / HTTP/1.1\r\nHost: node\r\n\r\n", "does not speak this protocol"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + bytes(60), "not speak this protocol"),
-        (frame(Kind.HELLO, b"", size=HANDSHAKE_FRAME_SIZE_BYTES_MAX + 1), "not speak this"),
-        (frame(Kind.HELLO, b"OSTRAKA"), "too short"),
-        (frame(Kind.HELLO, b"OSTRAKB\x00" + bytes(12)), "does not speak this protocol"),
+        (frame(FrameKind.HELLO, b"", size=HANDSHAKE_FRAME_SIZE_BYTES_MAX + 1), "not speak this"),
+        (frame(FrameKind.HELLO, b"OSTRAKA"), "too short"),
+        (frame(FrameKind.HELLO, b"OSTRAKB\x00" + bytes(12)), "does not speak this protocol"),
         (
-            frame(Kind.HELLO, b"OSTRAKA\x00\x02\x00\x03\x00" + bytes(8)),
+            frame(FrameKind.HELLO, b"OSTRAKA\x00\x02\x00\x03\x00" + bytes(8)),
             "speaks versions 2 to 3 of this protocol, this end 1 to 1",
         ),
-        (frame(Kind.CALL, b"x"), "first frame is not a hello"),
-        (frame(Kind.PING, b""), "first frame is not a hello"),
-        (frame(Kind.PROOF, bytes(32)), "first frame is not a hello"),
-        (frame(Kind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))) * 2, "second hello"),
+        (frame(FrameKind.CALL, b"x"), "first frame is not a hello"),
+        (frame(FrameKind.PING, b""), "first frame is not a hello"),
+        (frame(FrameKind.PROOF, bytes(32)), "first frame is not a hello"),
+        (frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))) * 2, "second hello"),
         (
-            frame(Kind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32)))
-            + frame(Kind.PROOF, bytes(32)),
+            frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32)))
+            + frame(FrameKind.PROOF, bytes(32)),
             "a different cluster key",
         ),
     ],
@@ -198,7 +201,7 @@ def test_no_bytes_of_a_stranger_reach_a_handler(pieces: list[bytes], greet: bool
         async with listening(seen) as (server, port):
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             if greet:
-                writer.write(frame(Kind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))))
+                writer.write(frame(FrameKind.HELLO, *encode_hello("x", AUTHENTICATES, bytes(32))))
             # The listener may close at any moment; uvloop says so with RuntimeError.
             with suppress(RuntimeError, ConnectionError):
                 for piece in pieces:
@@ -241,7 +244,7 @@ def test_a_peer_that_never_introduces_itself_is_cut(monkeypatch: pytest.MonkeyPa
 
 
 def test_strangers_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(server_module, "STRANGERS_MAX", 3)
+    monkeypatch.setattr(server_module, "UNAUTHENTICATED_MAX", 3)
 
     async def scene() -> None:
         async with listening() as (server, port):
@@ -314,7 +317,7 @@ def test_a_background_request_that_waits_beyond_its_time_never_begins() -> None:
                 for _ in range(server_module.BACKGROUND_MAX)
             ]
             late = client.call(NEVER, b"late", background=True, timeout_seconds=0.05)
-            with pytest.raises(AnswerLost):
+            with pytest.raises(ResponseLost):
                 await late
             # The server counts from the arrival: an answered call shows that "late" has arrived,
             # and the time after it that its own has passed.
@@ -393,7 +396,7 @@ def test_tls_goes_under_it(tmp_path: Path) -> None:
 def test_connections_whose_tls_fails_keep_nobody_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_module, "STRANGERS_MAX", 3)
+    monkeypatch.setattr(server_module, "UNAUTHENTICATED_MAX", 3)
     certificate, key = certificate_for_loopback(tmp_path)
     serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     serving.load_cert_chain(certificate, key)
@@ -437,7 +440,7 @@ def test_a_peer_that_stands_still_is_given_up(monkeypatch: pytest.MonkeyPatch) -
         await asyncio.sleep(0.8)
         assert client.connected
         os.kill(peer.pid, signal.SIGSTOP)
-        with pytest.raises(AnswerLost, match="silent"):
+        with pytest.raises(ResponseLost, match="silent"):
             await client.call(ECHO, b"")
         os.kill(peer.pid, signal.SIGCONT)
         await eventually_async(lambda: client.connected)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from placement.runtime import malloc
-from placement.runtime.malloc import LOOKS, SpareHeap
+from placement.runtime.malloc import SAMPLES, HeapTrimmer
 
 MIB = 1 << 20
 
@@ -17,33 +17,33 @@ def kept_of(tops: Sequence[int]) -> list[int]:
     """What is kept, each time something is given back, where looks find these tops."""
     kept: list[int] = []
     left = iter(tops)
-    heap = SpareHeap(lambda: next(left), kept.append)
+    heap = HeapTrimmer(lambda: next(left), kept.append)
     for _ in tops:
-        heap.look()
+        heap.sample()
     return kept
 
 
 def test_what_every_look_finds_free_is_given_back() -> None:
-    assert kept_of([9 * MIB] * LOOKS) == [0]
-    assert kept_of([9 * MIB] * (LOOKS - 1)) == []
-    assert kept_of([9 * MIB] * 2 * LOOKS) == [0, 0]
+    assert kept_of([9 * MIB] * SAMPLES) == [0]
+    assert kept_of([9 * MIB] * (SAMPLES - 1)) == []
+    assert kept_of([9 * MIB] * 2 * SAMPLES) == [0, 0]
 
 
 def test_what_comes_and_goes_is_kept() -> None:
-    assert kept_of([16 * MIB] * (LOOKS - 3) + [5 * MIB, 7 * MIB, 14 * MIB]) == [9 * MIB]
-    assert kept_of([16 * MIB, 0] * 2 * LOOKS) == []
+    assert kept_of([16 * MIB] * (SAMPLES - 3) + [5 * MIB, 7 * MIB, 14 * MIB]) == [9 * MIB]
+    assert kept_of([16 * MIB, 0] * 2 * SAMPLES) == []
 
 
 def test_little_is_not_worth_it() -> None:
-    assert kept_of([malloc.GIVE_BACK_SIZE_BYTES_MIN - 1] * 9 * LOOKS) == []
+    assert kept_of([malloc.RELEASE_SIZE_BYTES_MIN - 1] * 9 * SAMPLES) == []
 
 
 def test_a_loop_looks_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(malloc, "LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(malloc, "SAMPLE_INTERVAL_SECONDS", 0.001)
 
     async def scenario() -> None:
         given_back = asyncio.Semaphore(0)
-        SpareHeap(lambda: 5 * MIB, lambda _: given_back.release()).watch()
+        HeapTrimmer(lambda: 5 * MIB, lambda _: given_back.release()).watch()
         for _ in range(3):
             await given_back.acquire()
 
@@ -52,20 +52,20 @@ def test_a_loop_looks_again_and_again(monkeypatch: pytest.MonkeyPatch) -> None:
 
 PROGRAM = """
 from pathlib import Path
-from placement.runtime.malloc import LOOKS, SpareHeap, tune_allocator
+from placement.runtime.malloc import SAMPLES, HeapTrimmer, tune_allocator
 
 def resident():
     return int(Path("/proc/self/statm").read_text().split()[1]) * 4096
 
 tune_allocator()
-heap = SpareHeap.of_process()
+heap = HeapTrimmer.for_process()
 assert heap is not None
 for kept in [bytes(range(256)) * 4000 for _ in range(12)]:
     pass
 del kept
 full = resident()
-for _ in range(LOOKS):
-    heap.look()
+for _ in range(SAMPLES):
+    heap.sample()
 print(full - resident())
 """
 

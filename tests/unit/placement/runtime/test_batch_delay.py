@@ -16,7 +16,7 @@ from placement.metastore.interface import Put, Txn
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.sqlite.batches import BACKGROUND_TXNS_MIN
 from placement.runtime import batch_delay, cpu_pressure
-from placement.runtime.batch_delay import BatchDelay, batch_delay_seconds, expected_next
+from placement.runtime.batch_delay import BatchDelay, batch_delay_seconds, next_expected_size
 from placement.runtime.cpu_pressure import RunQueueDelay
 from storage_node.metadata_log.log import MetadataLog
 from storage_node.node import Node
@@ -99,9 +99,13 @@ def test_those_who_do_not_come_are_waited_for_briefly_and_ever_less() -> None:
 
 
 def test_what_is_expected_follows_growth_at_once_and_decline_by_halves() -> None:
-    assert expected_next(4, 9) == 9
-    assert [expected_next(16, 1), expected_next(8, 1), expected_next(3, 1)] == [8, 4, 2]
-    assert expected_next(1, 1) == 1
+    assert next_expected_size(4, 9) == 9
+    assert [next_expected_size(16, 1), next_expected_size(8, 1), next_expected_size(3, 1)] == [
+        8,
+        4,
+        2,
+    ]
+    assert next_expected_size(1, 1) == 1
 
 
 def test_the_scarcer_processors_are_the_longer_a_group_waits() -> None:
@@ -125,7 +129,7 @@ def test_the_scarcer_processors_are_the_longer_a_group_waits() -> None:
 def test_cpu_pressure_is_what_a_thread_waited_of_its_time_with_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cpu_pressure, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(cpu_pressure, "SAMPLE_INTERVAL_SECONDS", 0)
     account = tmp_path / "schedstat"
     account.write_text("1000 1000 7")
     share = RunQueueDelay(account)

@@ -10,11 +10,11 @@ from gateway.metadata.watch import Watcher
 from gateway.metadata.watched_cache import WatchedCache
 from placement.membership.records import node_key
 from placement.membership.registrar import Registrar
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.supervised_tasks import end, gather_all, supervised
+from placement.runtime.supervised_tasks import cancel_and_wait, gather_all, start_supervised
 from tests.support.doubles.membership import drive, node
 from tests.support.doubles.object_store import Fixture, one_node
 from tests.support.doubles.object_store import run as run_store
@@ -45,9 +45,9 @@ def test_work_that_a_fault_ends_is_told_and_begins_anew(caplog: pytest.LogCaptur
             fault()
             await hangs.wait()
 
-        task = supervised(work, SystemClock(), "some work")
+        task = start_supervised(work, SystemClock(), "some work")
         await eventually_async(lambda: fault.calls == 2)
-        await end(task)
+        await cancel_and_wait(task)
         assert task.cancelled()
 
     asyncio.run(scene())
@@ -64,7 +64,7 @@ def test_what_follows_the_metadata_outlives_a_fault() -> None:
         watcher = Watcher(
             metastore, (b"a/",), clock=clock, randomness=randomness, changed=lost, lost=lost
         )
-        view = LiveView(metastore, clock)
+        view = MembershipView(metastore, clock)
         await view.start()
         view.changed.append(seen)
         mirror.start()

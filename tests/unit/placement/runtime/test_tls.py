@@ -15,7 +15,7 @@ import pytest
 
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
-from gateway.http_client.client import Place, connect
+from gateway.http_client.client import Origin, connect
 from ops.admin.api.app import health_app
 from ops.admin.api.server import AdminPort
 from ops.processes.node.process import server_tls
@@ -23,7 +23,7 @@ from placement.rpc.handshake import ClusterKey
 from placement.rpc.server import RpcServer
 from placement.runtime import tls
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.tls import TlsFiles, client_context, server_context, system_authorities
+from placement.runtime.tls import TlsFiles, client_context, server_context, system_ca_bundle
 from tests.support.doubles.certificates import documented_certificates
 from tests.support.etcd_operator import write_certificates
 
@@ -202,10 +202,10 @@ def test_a_certificate_may_vouch_for_itself(tmp_path: Path) -> None:
         listener = socket.create_server(("127.0.0.2", 0))
         port = listener.getsockname()[1]
         async with s3_port(listener, certificate, key):
-            connection = await connect(Place("https", "127.0.0.2", port), certificate)
+            connection = await connect(Origin("https", "127.0.0.2", port), certificate)
             connection.close()
             with pytest.raises(ssl.SSLCertVerificationError):
-                await connect(Place("https", "127.0.0.2", port), str(tmp_path / "client.pem"))
+                await connect(Origin("https", "127.0.0.2", port), str(tmp_path / "client.pem"))
 
     asyncio.run(scene())
 
@@ -220,7 +220,7 @@ def test_the_systems_authorities_are_found_in_file_and_folder(
     subprocess.run(["openssl", "rehash", str(in_folder.parent)], check=True, capture_output=True)
     monkeypatch.setenv("SSL_CERT_FILE", str(in_file))
     monkeypatch.setenv("SSL_CERT_DIR", str(in_folder.parent))
-    found = system_authorities()
+    found = system_ca_bundle()
     for file in (in_file, in_folder):
         assert found.count(file.read_bytes().strip()) == 1
-    assert tls.watched(TlsFiles())[0] == str(in_file)
+    assert tls.watched_paths(TlsFiles())[0] == str(in_file)

@@ -12,7 +12,7 @@ from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord, NodeRecord
 from placement.membership.registrar import Registrar
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
@@ -59,7 +59,7 @@ class Rig:
             Scheme(2, 1),
         )
         await self.put_map(cluster)
-        self.view = LiveView(self.metastore, self.clock)
+        self.view = MembershipView(self.metastore, self.clock)
         await self.view.start()
         self.connected: list[str] = []
 

@@ -15,7 +15,7 @@ class Client(S3Client):
     def __init__(self, stored: set[str]) -> None:
         self.stored = stored
 
-    def ask(self, method: str, path: str, body: bytes = b"") -> None:
+    def request(self, method: str, path: str, body: bytes = b"") -> None:
         if method == "DELETE":
             self.stored.discard(path)
             return

@@ -21,9 +21,9 @@ from ops.store.map_store import MapStore
 from placement.cluster_map import DriveState
 from placement.errors import Compacted, MetastoreUnavailable
 from placement.ids import DriveId
-from placement.map_changes import MapRefused, add_drives, drain, first_map, put_out
+from placement.map_changes import MapChangeError, add_drives, drain, first_map, mark_out
 from placement.membership.records import DriveRecord, drive_key, encode
-from placement.membership.view import LiveView
+from placement.membership.view import MembershipView
 from placement.metastore.interface import DeleteRange, Put, Range, RangeResult, Txn, absent
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock
@@ -83,7 +83,7 @@ class Rig:
         self.clock = HandClock()
         self.metastore = Fallible(SystemClock())
         self.maps = MapStore(self.metastore)
-        view = LiveView(self.metastore, self.clock)
+        view = MembershipView(self.metastore, self.clock)
         self.departures = AbsentDrives(self.metastore, self.maps, view, self.clock, 10.0)
 
     async def open(self, count: int = 7) -> "Rig":
@@ -378,7 +378,7 @@ def test_on_one_machine_a_drive_that_cannot_be_used_holds_an_epoch_open() -> Non
         moves = EpochClosing(reported_conditions(node), rig.maps, lambda: progress, tuple)
         await moves.work()
         assert moves.told() == {"closed": 0, "waits_for": [away.hex()]}
-        await rig.maps.change(lambda now: put_out(now, [away]))
+        await rig.maps.change(lambda now: mark_out(now, [away]))
         progress.epoch = 3
         await moves.work()
         assert moves.told() == {"closed": 1, "waits_for": []}
@@ -438,7 +438,7 @@ def test_a_change_of_the_map_is_made_once_and_on_the_newest() -> None:
             rig.maps.change(lambda now: add_drives(now, [record(21)])),
             return_exceptions=True,
         )
-        refused = [result for result in results if isinstance(result, MapRefused)]
+        refused = [result for result in results if isinstance(result, MapChangeError)]
         assert len(refused) == 1  # the second saw that shards are still moving
         now, _ = await rig.maps.current()
         assert now is not None

@@ -20,7 +20,7 @@ from ops.keeper.repair.scheme_change import SchemeChange
 from ops.keeper.repair.width_restoration import FUTILE_SECONDS, WidthRestoration
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
-from placement.map_changes import put_out
+from placement.map_changes import mark_out
 from placement.metastore.interface import Put, Range, Txn, prefix_end
 from placement.schemes import Scheme, Schemes
 from storage_node.interface import Outcome
@@ -262,7 +262,7 @@ def test_a_drive_that_is_there_but_out_by_the_map_makes_no_object_wider(run: Run
     async def scenario(service: Service) -> None:
         await put_narrow(service, "key")
         lost = service.map.drives[0].drive_id
-        await MapStore(service.rig.memory).change(lambda now: put_out(now, [lost]))
+        await MapStore(service.rig.memory).change(lambda now: mark_out(now, [lost]))
         await service.topology.refresh()
         clients = SimpleNamespace(topology=service.topology)
         duties = cast("Duties", SimpleNamespace(_clients=clients, _waits=frozenset))

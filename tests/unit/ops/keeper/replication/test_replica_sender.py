@@ -11,7 +11,7 @@ import pytest
 
 from gateway.domain.multipart import etag_of_parts
 from gateway.domain.replication import ReplicationRule
-from gateway.http_client.s3_client import RemoteAnswer
+from gateway.http_client.s3_client import RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
 from gateway.s3.message import Buffer
@@ -49,9 +49,9 @@ class FarStore:
         headers: Mapping[str, str] | None = None,
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         self.asked.append(method + "".join(f"?{name}" for name, _ in query))
-        return RemoteAnswer(200, {"etag": '"00"'}, BEGUN if method == "POST" else b"")
+        return RemoteResponse(200, {"etag": '"00"'}, BEGUN if method == "POST" else b"")
 
     def close(self) -> None:
         """Nothing to end."""
@@ -89,10 +89,10 @@ class BusyStore(FarStore):
         headers: Mapping[str, str] | None = None,
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         is_first = len(self.asked) == 1
         answer = await super().ask(method, bucket, key, query)
-        return RemoteAnswer(503, {}, b"") if is_first else answer
+        return RemoteResponse(503, {}, b"") if is_first else answer
 
 
 def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
@@ -119,16 +119,16 @@ class LockedStore(FarStore):
         headers: Mapping[str, str] | None = None,
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
-    ) -> RemoteAnswer:
+    ) -> RemoteResponse:
         await super().ask(method, bucket, key, query)
         if method != "PUT":
             completed = (
                 b"<CompleteMultipartUploadResult><ETag>e</ETag></CompleteMultipartUploadResult>"
             )
-            return RemoteAnswer(200, {}, BEGUN if query == (("uploads", ""),) else completed)
+            return RemoteResponse(200, {}, BEGUN if query == (("uploads", ""),) else completed)
         if "x-amz-checksum-crc64nvme" not in (headers or {}):
-            return RemoteAnswer(400, {}, b"<Error><Code>InvalidRequest</Code></Error>")
-        return RemoteAnswer(200, {"etag": f'"{b"p".hex()}"'}, b"")
+            return RemoteResponse(400, {}, b"<Error><Code>InvalidRequest</Code></Error>")
+        return RemoteResponse(200, {"etag": f'"{b"p".hex()}"'}, b"")
 
 
 def test_a_bucket_that_locks_what_comes_is_sent_checksums_of_parts() -> None:

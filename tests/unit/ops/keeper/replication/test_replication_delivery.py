@@ -10,7 +10,7 @@ import pytest
 from gateway.domain.notifications import NotificationRule, destination_arn
 from gateway.domain.replication import REPLICA_HEADER, ReplicationRule
 from gateway.domain.versions import version_text
-from gateway.http_client.s3_client import RemoteAnswer
+from gateway.http_client.s3_client import RemoteResponse
 from gateway.metadata import keys
 from gateway.metadata.buckets.notifications import pack_notifications
 from gateway.metadata.buckets.replication import ReplicationTask
@@ -341,7 +341,7 @@ def test_however_many_never_go_the_others_do() -> None:
 )
 def test_what_is_wrong_with_every_version_refuses_none(status: int, code: str, told: str) -> None:
     async def scene(it: ReplicatedBucket) -> None:
-        it.far.response = RemoteAnswer(status, {}, f"<Error><Code>{code}</Code></Error>".encode())
+        it.far.response = RemoteResponse(status, {}, f"<Error><Code>{code}</Code></Error>".encode())
         await it.put("a")
         await it.later()
         assert await it.status("a") == told
@@ -365,7 +365,7 @@ def test_what_answers_in_place_of_the_store_takes_and_refuses_nothing(
         await it.put("a")
         await it.put("marked")
         await it.delete("marked")
-        it.far.response = RemoteAnswer(status, {"server": "proxy"}, b"<html>Back soon</html>")
+        it.far.response = RemoteResponse(status, {"server": "proxy"}, b"<html>Back soon</html>")
         await it.later()
         assert await it.status("a") == told
         assert await it.waiting() == 3
@@ -394,7 +394,7 @@ def test_a_change_of_what_cannot_be_looked_at_is_told_all_the_same(
         await it.later()
         await it.tag("a")
         it.far.server = server
-        it.far.unseen["a"] = RemoteAnswer(
+        it.far.unseen["a"] = RemoteResponse(
             status, {}, f"<Error><Code>{code}</Code></Error>".encode() if code else b"gone"
         )
         await it.later()

@@ -8,7 +8,7 @@ import pytest
 
 from gateway.domain.replication import destination_id
 from gateway.domain.versions import version_text
-from gateway.http_client.s3_client import RemoteAnswer, RemoteFailed
+from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
 from ops.keeper.replication import replicator as replication
 from ops.keeper.target_workers import PAUSE_SECONDS
@@ -99,7 +99,7 @@ def test_a_condition_that_nobody_made_and_fails_refuses_the_version() -> None:
         await it.put("a")
         await it.later()
         await it.tag("a")
-        it.far.unseen["a"] = RemoteAnswer(412, {}, b"")
+        it.far.unseen["a"] = RemoteResponse(412, {}, b"")
         await it.later()
         assert await it.status("a") == "FAILED"
 
@@ -149,7 +149,7 @@ def test_a_version_that_takes_long_holds_up_no_later_one(
             begun.set()
             await is_there.wait()
             if fails:
-                raise RemoteFailed("broken off")
+                raise RemoteRequestError("broken off")
 
         it.far.before = take_long
         made = [await it.put("huge")]
@@ -181,7 +181,7 @@ def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.M
         under_way = most = 0
         ask = it.far.ask
 
-        async def counted(*asked: Any, **more: Any) -> RemoteAnswer:
+        async def counted(*asked: Any, **more: Any) -> RemoteResponse:
             nonlocal under_way, most
             under_way += 1
             most = max(most, under_way)

@@ -13,7 +13,7 @@ from ops.processes.node.drives import ServedBefore, Successor, drives_of
 from ops.store.map_store import MapStore
 from placement.ids import DriveId, Slot
 from placement.map_changes import first_map
-from placement.membership.drive_paths import Served
+from placement.membership.drive_paths import ServedDrive
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
@@ -52,7 +52,9 @@ def test_a_dead_drive_keeps_no_other_back_and_is_waited_for(
             raise OSError(5, os.strerror(5))
 
     monkeypatch.setattr(node_drives, "read_identity", read)
-    held = {str(path): Served(DriveId(path.name.encode() * 4), Slot(1)) for path in (gone, dead)}
+    held = {
+        str(path): ServedDrive(DriveId(path.name.encode() * 4), Slot(1)) for path in (gone, dead)
+    }
     before = ServedBefore(held, {served.drive for served in held.values()})
     assert expected([there, gone, dead], before) == [None, b"gone" * 4, b"dead" * 4]
     assert asyncio.run(drives_of([str(there), str(gone)], ServedBefore({}, ())))[0].expected is None
@@ -92,7 +94,7 @@ def test_a_dead_drive_is_waited_for_although_the_mounts_were_swapped(tmp_path):
     first, second = tmp_path / "first", tmp_path / "second"
     alive = formatted(first)
     second.mkdir()
-    held = {str(first): Served(OLD, Slot(0)), str(second): Served(alive, Slot(0))}
+    held = {str(first): ServedDrive(OLD, Slot(0)), str(second): ServedDrive(alive, Slot(0))}
     assert expected([first, second], ServedBefore(held, {OLD, alive})) == [alive, OLD]
 
 

@@ -18,7 +18,7 @@ from ops.store.drive_list import with_drive, without_drives
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import MapRefused, close_epochs, drain, succeeded, with_scheme
+from placement.map_changes import MapChangeError, close_epochs, drain, replace_in_slot, with_scheme
 from placement.metastore.interface import Put, Txn
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -55,7 +55,7 @@ def test_a_drive_that_was_removed_from_the_list_is_forgotten_once_it_was_emptied
 
 def test_a_map_of_version_0_1_0_gets_the_newest_form_and_nothing_moves() -> None:
     now = map_of(*range(6))
-    new = next_map(dataclasses.replace(now, fragments_placed=False), ids(*range(6)))
+    new = next_map(dataclasses.replace(now, binds_fragments=False), ids(*range(6)))
     assert new == dataclasses.replace(now, epoch=Epoch(now.epoch + 1))
 
 
@@ -68,16 +68,18 @@ def test_a_drive_that_is_added_opens_the_epoch_before() -> None:
 
 def test_too_few_drives_are_left_to_drain_one_and_the_way_out_is_named() -> None:
     now = map_of(*range(6))
-    with pytest.raises(MapRefused, match=r"5 drives would be left.*add drives first.*drive adopt"):
+    with pytest.raises(
+        MapChangeError, match=r"5 drives would be left.*add drives first.*drive adopt"
+    ):
         drain(now, [DriveId(b"\x01" * 16)])
 
 
 def test_a_new_drive_in_the_place_of_one_that_was_being_emptied_is_in_use() -> None:
     now, new = map_of(*range(7)), DriveId(b"\xff" * 16)
-    same = succeeded(now, Slot(0), new)
+    same = replace_in_slot(now, Slot(0), new)
     assert (same.drives[0].drive_id, same.open_epochs) == (new, ())
     emptied = close_epochs(drain(now, [DriveId(b"\x01" * 16)]))
-    back = succeeded(emptied, Slot(0), new)
+    back = replace_in_slot(emptied, Slot(0), new)
     assert back.drives[0].state is DriveState.UP
     assert back.open_epochs == (emptied.epoch,), "shards lie where they were moved to"
 

@@ -64,6 +64,6 @@ class KeyService(Protocol):
         """Wrap an existing data key with the newest version of the master key."""
         ...
 
-    async def open_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
+    async def unwrap_data_key(self, key_id: str, wrapped: bytes, context: bytes) -> bytes:
         """Decrypt a data key that was wrapped with any version of the master key."""
         ...

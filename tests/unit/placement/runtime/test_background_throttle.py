@@ -10,8 +10,13 @@ import pytest
 from ops.keeper.metadata_snapshots import Snapshot
 from placement.ids import BlobId
 from placement.metastore.interface import Range, RangeResult
+from placement.runtime.background_throttle import (
+    BUSY_CALLS_PER_SECOND,
+    PAUSE_FACTOR,
+    PAUSE_SECONDS_MAX,
+    BackgroundThrottle,
+)
 from placement.runtime.clock import SystemClock, SystemRandomness
-from placement.runtime.yielding import CALLS_A_SECOND, REST_FACTOR, REST_SECONDS_MAX, Yielding
 from storage_node.interface import Outcome, ShardId
 from storage_node.io.files import RealFiles
 from storage_node.node import DELETE_BATCH_SIZE, Node
@@ -39,13 +44,13 @@ class SleeplessClock(SystemClock):
 
 @pytest.mark.parametrize(
     ("calls_a_second", "pressure", "rests"),
-    [(0, 0.0, False), (CALLS_A_SECOND / 2, 0.0, False), (500, 0.0, True), (0, 0.9, True)],
+    [(0, 0.0, False), (BUSY_CALLS_PER_SECOND / 2, 0.0, False), (500, 0.0, True), (0, 0.9, True)],
 )
 def test_background_work_rests_only_while_clients_are_served(
     calls_a_second: float, pressure: float, rests: bool
 ) -> None:
     clock = SleeplessClock()
-    yielding = Yielding(clock, lambda: pressure)
+    yielding = BackgroundThrottle(clock, lambda: pressure)
     yielding.calls = lambda: int(calls_a_second * clock.at)
 
     async def work(steps: int) -> float:
@@ -58,9 +63,9 @@ def test_background_work_rests_only_while_clients_are_served(
 
     asyncio.run(work(200))
     slept = asyncio.run(work(100))
-    assert slept == pytest.approx(100 * STEP_SECONDS * REST_FACTOR if rests else 0.0)
+    assert slept == pytest.approx(100 * STEP_SECONDS * PAUSE_FACTOR if rests else 0.0)
     clock.at += 60.0  # one long step: a disk that seeks
-    assert asyncio.run(work(1)) <= REST_SECONDS_MAX
+    assert asyncio.run(work(1)) <= PAUSE_SECONDS_MAX
 
 
 def test_a_page_of_blobs_is_looked_up_without_the_loops_connection(tmp_path: Path) -> None:

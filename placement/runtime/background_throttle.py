@@ -5,49 +5,49 @@ from collections.abc import Callable
 from placement.runtime.clock import Clock
 from placement.runtime.cpu_pressure import CpuPressure
 
-REST_FACTOR = 8.0
+PAUSE_FACTOR = 8.0
 """Length of a pause as a multiple of the step's duration, so the work gets a ninth of the time."""
-REST_SECONDS_MAX = 0.05
+PAUSE_SECONDS_MAX = 0.05
 """Cap on a pause, because a step may be slow only because the machine is busy."""
-CALLS_A_SECOND = 20.0
+BUSY_CALLS_PER_SECOND = 20.0
 """A process is busy above this request rate. Idle processes send fewer requests than this."""
-LOOK_SECONDS = 0.1
-CPU_PRESSURE = 0.2
+SAMPLE_INTERVAL_SECONDS = 0.1
+BUSY_CPU_PRESSURE = 0.2
 """Throttle above this CPU pressure too, because other processes on the machine may be serving
 clients.
 """
 
 
-def nobody_calls() -> int:
+def no_calls() -> int:
     """Return 0, the client request count of a node that has no RPC server."""
     return 0
 
 
-class Yielding:
+class BackgroundThrottle:
     """Throttles one process's background work in favor of clients. `calls` returns the number of
     client requests so far.
     """
 
     def __init__(self, clock: Clock, cpu_pressure: CpuPressure) -> None:
-        self.calls: Callable[[], int] = nobody_calls
+        self.calls: Callable[[], int] = no_calls
         self._clock = clock
         self._cpu_pressure = cpu_pressure
         self._counted = 0
         self._counted_at = clock.monotonic()
         self._busy = False
 
-    async def rest(self, began: float) -> None:
+    async def pause(self, began: float) -> None:
         """Pause after a step that started at the monotonic time `began`, if clients are being
         served.
         """
         now = self._clock.monotonic()
-        rest = min((now - began) * REST_FACTOR, REST_SECONDS_MAX)
-        await self._clock.sleep(rest if self._clients_wait(now) else 0.0)
+        seconds = min((now - began) * PAUSE_FACTOR, PAUSE_SECONDS_MAX)
+        await self._clock.sleep(seconds if self._is_serving_clients(now) else 0.0)
 
-    def _clients_wait(self, now: float) -> bool:
+    def _is_serving_clients(self, now: float) -> bool:
         passed = now - self._counted_at
-        if passed >= LOOK_SECONDS:
+        if passed >= SAMPLE_INTERVAL_SECONDS:
             calls = self.calls()
-            self._busy = calls - self._counted > CALLS_A_SECOND * passed
+            self._busy = calls - self._counted > BUSY_CALLS_PER_SECOND * passed
             self._counted, self._counted_at = calls, now
-        return self._busy or self._cpu_pressure() > CPU_PRESSURE
+        return self._busy or self._cpu_pressure() > BUSY_CPU_PRESSURE
