@@ -50,7 +50,7 @@ def tune_effective_weights(
     found.
     """
     simulation = _PlacementSimulation(DriveRanking(drives), width, partitions)
-    drives = simulation.field.drives
+    drives = simulation.ranking.drives
     wanted = np.array(fair_shares(drives, width)) * partitions
     tolerated = np.maximum(tolerance * wanted, 1.0)
     weights = np.array([drive.weight for drive in drives])
@@ -59,7 +59,7 @@ def tune_effective_weights(
     step = FIRST_STEP
     rounds = DRAWS_MAX // (partitions * len(drives))
     for _ in range(min(max(rounds, ROUNDS_MIN), ROUNDS_MAX)):
-        counts = simulation.held(effective_weights)
+        counts = simulation.count_partitions(effective_weights)
         deviations = np.abs(counts - wanted) / tolerated
         if deviations.max() < best_deviation:
             best_deviation, best = deviations.max(), effective_weights
@@ -111,7 +111,7 @@ class _PlacementSimulation:
 
     def _choose_drives(self, draws: partition_tables.Floats) -> NDArray[np.int64]:
         if self._hosts is not None:
-            return self._hosts.first(draws, self._width)
+            return self._hosts.choose_drives(draws, self._width)
         order, _ = partition_tables.rank_draws(draws)
         ranking = self.ranking
         if not ranking.is_flat:

@@ -157,7 +157,7 @@ class Placement:
         if preferred is None:
             preferred = self._writable.order(partition, width)
             if self._previous is not None:
-                previous = self._previous.homes(partition, width)
+                previous = self._previous.preferred_drives(partition, width)
                 preferred = _preserve_shard_indexes(
                     preferred, [drive.slot for drive in previous], width
                 )
@@ -170,7 +170,7 @@ class Placement:
         """
         placement: Placement | None = self
         while placement is not None:
-            yield placement.homes(self.partition(blob), width)
+            yield placement.preferred_drives(self.partition(blob), width)
             placement = placement._previous  # noqa: SLF001 - same class
 
     def reusable_ranking(self, drives: Sequence[MapDrive]) -> "DriveRanking | None":

@@ -460,7 +460,7 @@ class Node:
                         _make_shard_info(drive, key, decode_entry(data), b"")
                         for key, data in rows[blob]
                     ]
-                await self.yielding.rest(began)
+                await self.yielding.pause(began)
         return tuple([tuple(found[blob]) for blob in blobs])
 
     async def holders(self, blobs: Sequence[BlobId]) -> list[tuple[DriveId, bytes]]:
@@ -480,7 +480,7 @@ class Node:
                     found.append((drive.id, await drive.lookup.keys(page, bounds)))
                 except IndexDamaged as error:
                     drive.index_failed(error)
-                await self.yielding.rest(began)
+                await self.yielding.pause(began)
         return found
 
     def _locate_inline(self, blob: BlobId) -> tuple[ShardInfo, ...]:
@@ -565,7 +565,7 @@ class Node:
                 envelope = b""
             results.append(_make_shard_info(drive, row_key, entry, envelope))
             if number % ENVELOPE_BATCH_SIZE == ENVELOPE_BATCH_SIZE - 1:
-                await self.yielding.rest(began)
+                await self.yielding.pause(began)
                 began = self._clock.monotonic()
         return tuple(results)
 

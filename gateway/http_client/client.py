@@ -231,7 +231,7 @@ class Connection(asyncio.Protocol):
 
     def eof_received(self) -> None:
         if self._response is not None:
-            self._response.end()
+            self._response.feed_eof()
         self._fail(ConnectionError("the server closed the connection without a complete response"))
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -250,7 +250,7 @@ class Connection(asyncio.Protocol):
             with contextlib.suppress(*REQUEST_ERRORS):
                 while data := os.read(descriptor, _READ_SIZE_BYTES):
                     response.feed(data)
-                response.end()
+                response.feed_eof()
 
     def _fail(self, failure: Exception) -> None:
         self.is_open = False
@@ -295,7 +295,7 @@ class ConnectionPool:
         """Return a connection to the pool after a request, or close it if it cannot be reused."""
         is_quiet = connection.is_open and connection.is_writable
         if response.is_complete and response.keep_alive and is_quiet and not self._is_closed:
-            connection.rest()
+            connection.mark_idle()
             self._idle.append((origin, connection))
             if len(self._idle) > _IDLE_MAX:
                 self._idle.popleft()[1].close()

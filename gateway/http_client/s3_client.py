@@ -178,7 +178,7 @@ class S3Client:
 
     async def _send(self, request: _Request) -> RemoteResponse:
         while True:
-            idle = self._pool.kept(self._origin)
+            idle = self._pool.take_idle(self._origin)
             connection = idle or await self._connect()
             response = Response(
                 body_size_bytes_max=self._response_size_bytes_max, is_head=request.is_head
@@ -191,12 +191,12 @@ class S3Client:
                 was_closed = (
                     isinstance(error.__cause__, CONNECTION_CLOSED) and not response.size_bytes
                 )
-                if idle is None or not was_closed or request.is_begun:
+                if idle is None or not was_closed or request.body_started:
                     raise
                 # The store had closed this idle connection. Retry on another one.
             finally:
                 if is_reusable:
-                    self._pool.give_back(self._origin, connection, response)
+                    self._pool.release(self._origin, connection, response)
                 else:
                     connection.close()
 
@@ -225,14 +225,14 @@ class S3Client:
         )
         try:
             with _translate_errors():
-                await connection.until(
-                    lambda: response.is_complete or response.is_cut, stall_seconds
+                await connection.wait_until(
+                    lambda: response.is_complete or response.is_truncated, stall_seconds
                 )
         except RemoteRequestError:
             if response.status < 300:
                 raise
             return False  # The error status is enough, even without its body.
-        if response.status < 300 and (response.is_cut or not is_sent):
+        if response.status < 300 and (response.is_truncated or not is_sent):
             early = (
                 "before it had received the body"
                 if not is_sent
@@ -255,7 +255,7 @@ class S3Client:
         """
         if not await _wait_for_continue(connection, response):
             return False
-        request.is_begun = True
+        request.body_started = True
         sent_size_bytes, last = 0, b""
         async for piece in pieces:
             if response.status:
@@ -277,7 +277,7 @@ async def _wait_for_continue(connection: Connection, response: Response) -> bool
     """Wait briefly for 100 Continue. Return False if the store sent a final response instead."""
     with _translate_errors(), contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_CONTINUE_SECONDS):
-            await connection.until(lambda: response.may_continue or response.status)
+            await connection.wait_until(lambda: response.may_continue or response.status)
     return not response.status
 
 

@@ -62,7 +62,7 @@ class WebhookClient:
     async def _post(self, webhook: Webhook, message: bytes) -> int:
         place = Origin.from_url(webhook.url)
         request = _head(urlsplit(webhook.url), webhook.authorization, len(message)) + message
-        kept = self._connections.kept(place)
+        kept = self._connections.take_idle(place)
         if kept is not None:
             with contextlib.suppress(*CONNECTION_CLOSED):  # the message may arrive twice
                 return await self._over(kept, place, request)
@@ -73,12 +73,12 @@ class WebhookClient:
         try:
             connection.begin(answer)
             await connection.send(request)
-            await connection.until(lambda: answer.status)
+            await connection.wait_until(lambda: answer.status)
             with contextlib.suppress(*REQUEST_ERRORS):
                 async with asyncio.timeout(_BODY_SECONDS):
-                    await connection.until(lambda: _is_over(answer))
+                    await connection.wait_until(lambda: _is_over(answer))
         finally:
-            self._connections.give_back(place, connection, answer)
+            self._connections.release(place, connection, answer)
         return answer.status
 
 

@@ -264,11 +264,11 @@ async def _ask(
     lines += [f"{name}: {value}" for name, value in sent.items()]
     answer = Response(body_size_bytes_max=ANSWER_SIZE_BYTES_MAX)
     async with asyncio.timeout(TIMEOUT_SECONDS):
-        connection = await connect(Server.of(url), trusted)
+        connection = await connect(Server.from_url(url), trusted)
         try:
             connection.begin(answer)
             await connection.send("\r\n".join((*lines, "", "")).encode() + body)
-            await connection.until(lambda: answer.is_complete or answer.is_cut)
+            await connection.wait_until(lambda: answer.is_complete or answer.is_truncated)
         finally:
             connection.close()
     return answer.status, bytes(answer.body)

@@ -307,7 +307,7 @@ class Store:
         form = urlencode({"Action": action, "Version": version, **parameters}).encode()
         headers = {"content-type": "application/x-www-form-urlencoded"}
         try:
-            answer = await client.ask("POST", "", headers=headers, body=form)
+            answer = await client.request("POST", "", headers=headers, body=form)
         except RemoteRequestError as error:
             raise Refused(502, "", say("store_away", reason=error)) from error
         finally:
@@ -328,7 +328,7 @@ class Store:
         client = self._client(self._place.admin_url, signatory)
         body = b"" if told is None else json.dumps(told).encode()
         try:
-            answer = await client.ask(
+            answer = await client.request(
                 method, "api", path, query, {"content-type": "application/json"}, body
             )
         except RemoteRequestError as error:
@@ -357,7 +357,7 @@ class Store:
         """One request to S3. `bucket` and `key` are None where there is none, and never ""."""
         _demand_names(bucket, key)
         try:
-            answer = await self._s3.ask(
+            answer = await self._s3.request(
                 method, bucket or "", key or "", query, headers, body, size_bytes
             )
         except RemoteRequestError as error:

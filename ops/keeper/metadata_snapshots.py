@@ -449,7 +449,7 @@ class Snapshot:
             if page.kvs:
                 cursor = page.kvs[-1].key + b"\x00"
             if not ends:
-                await self._yielding.rest(began)
+                await self._yielding.pause(began)
         after = msgspec.structs.replace(
             state,
             cursor=cursor,

@@ -49,7 +49,7 @@ def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
         return False
     placement, scheme = Placement(cluster), cluster.scheme
     homes = (
-        placement.homes(Partition(partition), scheme.width)
+        placement.preferred_drives(Partition(partition), scheme.width)
         for partition in range(cluster.partition_count)
     )
     return any(

@@ -276,7 +276,7 @@ class Coalescer(Generic[Item]):
         if self._delay is None:
             self._schedule()
         else:
-            self._delay.waiting(len(self._waiting))
+            self._delay.schedule(len(self._waiting))
 
     def _schedule(self) -> None:
         """What is asked in the rest of this turn comes along."""
@@ -310,7 +310,7 @@ class Coalescer(Generic[Item]):
             batch = [item for item in self._take(self._waiting) if not _is_done(item)]
             if batch:
                 if self._delay is not None:
-                    self._delay.sent(len(batch))
+                    self._delay.record_sent(len(batch))
                 task = loop.create_task(self._carry_out(batch))
                 self._launched_at = loop.time()
                 self._tasks.add(task)

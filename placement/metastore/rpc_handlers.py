@@ -52,7 +52,7 @@ def _txn(owner: SqliteOwner, request: Request) -> None:
         txn = decode_txn(request.header)
     except ProtocolError as error:
         raise failure_of(error) from error
-    owner.submit_to(txn, TxnAnswer(request), is_background=request.is_duty)
+    owner.submit_to(txn, TxnAnswer(request), is_background=request.is_job)
 
 
 class TxnAnswer:
@@ -74,9 +74,9 @@ class TxnAnswer:
     def set_exception(self, error: Exception, /) -> None:
         """See Promise."""
         if isinstance(error, PlacementError | ValueError):
-            self._request.failed(failure_of(error))
+            self._request.fail_with_exception(failure_of(error))
         else:
-            self._request.failed(error)
+            self._request.fail_with_exception(error)
 
 
 async def _translated(

@@ -328,8 +328,8 @@ class RpcClient:
 
     def _ping(self, protocol: FramedProtocol) -> None:
         """Send a ping, or abort the connection if the peer has been silent for too long."""
-        if protocol.heard:
-            protocol.heard, self._silent_seconds = False, 0.0
+        if protocol.received_data:
+            protocol.received_data, self._silent_seconds = False, 0.0
         else:
             self._silent_seconds += PING_SECONDS
         if self._silent_seconds > SILENCE_SECONDS_MAX:

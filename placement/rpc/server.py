@@ -287,7 +287,7 @@ class Connection:
             if request.background:
                 self._server.dispatch_later(request)
             else:
-                self._server.calls += not request.is_duty
+                self._server.calls += not request.is_job
                 self._server.dispatch(request)
             if (
                 len(self._requests) >= REQUESTS_MAX
@@ -442,7 +442,7 @@ class RpcServer:
         try:
             work = handler(request)
         except Exception as error:  # Any handler error becomes the caller's response.
-            request.failed(error)
+            request.fail_with_exception(error)
             return
         if work is not None:
             request.run(work)
@@ -484,7 +484,7 @@ class RpcServer:
         """Register a new connection. Return False if the server is closing or has too many
         unauthenticated connections.
         """
-        unauthenticated = sum(not other.known for other in self._connections)
+        unauthenticated = sum(not other.is_authenticated for other in self._connections)
         if self._closing or unauthenticated >= UNAUTHENTICATED_MAX:
             return False
         self._connections.add(connection)

@@ -90,7 +90,7 @@ def server_context(certificate: str, key: str) -> ssl.SSLContext:
         return context
 
     context = _ReloadingContext(ssl.PROTOCOL_TLS_SERVER)
-    context.newest = FileReloader((certificate, key), build)
+    context.reloader = FileReloader((certificate, key), build)
     return context
 
 
@@ -99,7 +99,7 @@ def client_context(
 ) -> ssl.SSLContext:
     """Return a client context that verifies the server's certificate chain and host name.
 
-    With `pinned`, trust the certificate in `files.authorities` whatever its host name. Raise
+    With `pinned`, trust the certificate in `files.ca_file` whatever its host name. Raise
     OSError or ValueError if the files are unusable.
     """
     assert files.ca_file or not pinned
@@ -120,7 +120,7 @@ def client_context(
         return context
 
     context = _ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.newest = FileReloader(watched_paths(files), build)
+    context.reloader = FileReloader(watched_paths(files), build)
     return context
 
 

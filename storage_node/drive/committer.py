@@ -159,7 +159,7 @@ class Committer:
         self._waiting_bytes += size
         self._callers += 1
         if self._wake is not None:
-            self._delay.waiting(self._callers)
+            self._delay.schedule(self._callers)
 
     async def close(self) -> None:
         """Carry out what waits, then stop."""
@@ -182,12 +182,12 @@ class Committer:
             if not self._closing:
                 self._wake = self._loop.create_future()
                 if self._waiting:
-                    self._delay.waiting(self._callers)
+                    self._delay.schedule(self._callers)
                 await self._wake
                 self._wake = None
             if self._waiting:
                 group = self._take_group()
-                self._delay.sent(self._callers)
+                self._delay.record_sent(self._callers)
                 if not self._waiting:  # otherwise the rest sets out at once, too
                     self._callers = 0
                 await self._commit(group)

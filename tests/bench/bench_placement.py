@@ -53,7 +53,7 @@ def drive_of(number: int, hosts: int, zones: int, weight: float) -> MapDrive:
 def fill(placement: Placement) -> None:
     """Work out the homes of every partition."""
     for number in range(placement.map.partition_count):
-        placement.homes(Partition(number), placement.map.scheme.width)
+        placement.preferred_drives(Partition(number), placement.map.scheme.width)
 
 
 def cpu_ms(work: Callable[[], object]) -> float:
@@ -146,8 +146,8 @@ def _moved(before: ClusterMap, after: ClusterMap, share: float) -> float:
     old, new = Placement(before), Placement(after)
     moved = 0
     for partition in map(Partition, range(count)):
-        held = {drive.slot for drive in old.homes(partition, width)}
-        moved += sum(drive.slot not in held for drive in new.homes(partition, width))
+        held = {drive.slot for drive in old.preferred_drives(partition, width)}
+        moved += sum(drive.slot not in held for drive in new.preferred_drives(partition, width))
     return round(moved / (width * count) / share, 3)
 
 

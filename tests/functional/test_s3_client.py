@@ -43,15 +43,15 @@ def test_every_key_is_found_again(store: StoreProcess, s3: Any, bucket: str) -> 
     async def scene(client: S3Client) -> None:
         for number, key in enumerate(KEYS):
             body = str(number).encode()
-            assert (await client.ask("PUT", bucket, key, body=body)).status == 200
-            assert (await client.ask("GET", bucket, key)).body == body
-            head = await client.ask("HEAD", bucket, key)
+            assert (await client.request("PUT", bucket, key, body=body)).status == 200
+            assert (await client.request("GET", bucket, key)).body == body
+            head = await client.request("HEAD", bucket, key)
             assert (head.status, head.headers["content-length"]) == (200, str(len(body)))
         prefix = [("list-type", "2"), ("prefix", "a b+c%"), ("fetch-owner", "")]
-        assert b"<KeyCount>1<" in (await client.ask("GET", bucket, query=prefix)).body
-        assert (await client.ask("DELETE", bucket, KEYS[0])).status == 204
-        assert (await client.ask("GET", bucket, KEYS[0])).status == 404
-        assert bucket.encode() in (await client.ask("GET", "")).body
+        assert b"<KeyCount>1<" in (await client.request("GET", bucket, query=prefix)).body
+        assert (await client.request("DELETE", bucket, KEYS[0])).status == 204
+        assert (await client.request("GET", bucket, KEYS[0])).status == 404
+        assert bucket.encode() in (await client.request("GET", "")).body
 
     asked(store, scene)
     listed = s3.list_objects_v2(Bucket=bucket)["Contents"]
@@ -67,7 +67,7 @@ def test_a_long_body_is_streamed_with_what_is_said_of_it(
         headers = {"content-type": "text/plain", "x-amz-meta-note": "a  b é", "cache-control": "no"}
         size_bytes = 20 * MEBIBYTE
         for name in (bucket, "not-there", bucket):
-            answer = await client.ask(
+            answer = await client.request(
                 "PUT", name, "long", headers=headers, body=mebibytes(20), size_bytes=size_bytes
             )
             assert answer.status == (200 if name == bucket else 404)
@@ -82,7 +82,7 @@ def test_a_long_body_is_streamed_with_what_is_said_of_it(
 
 def test_parts_are_put_together(store: StoreProcess, s3: Any, bucket: str) -> None:
     async def scene(client: S3Client) -> None:
-        begun = await client.ask("POST", bucket, "parts", [("uploads", "")])
+        begun = await client.request("POST", bucket, "parts", [("uploads", "")])
         found = re.search(rb"<UploadId>(.+)</UploadId>", begun.body)
         assert found is not None
         upload = found[1].decode()
@@ -90,13 +90,13 @@ def test_parts_are_put_together(store: StoreProcess, s3: Any, bucket: str) -> No
         for number, count in ((1, 5), (2, 1)):
             query = [("partNumber", str(number)), ("uploadId", upload)]
             size_bytes = count * MEBIBYTE
-            put = await client.ask(
+            put = await client.request(
                 "PUT", bucket, "parts", query, body=mebibytes(count), size_bytes=size_bytes
             )
             etag = put.headers["etag"]
             parts += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
         document = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
-        done = await client.ask("POST", bucket, "parts", [("uploadId", upload)], body=document)
+        done = await client.request("POST", bucket, "parts", [("uploadId", upload)], body=document)
         assert done.status == 200
         assert b"<CompleteMultipartUploadResult" in done.body
 
@@ -108,7 +108,7 @@ def test_who_signs_with_another_secret_is_refused_before_the_body(store: StorePr
     async def run() -> None:
         signatory = SigningCredentials(store.credentials[0], "another", "us-east-1")
         client = S3Client(store.endpoint, signatory, SystemClock())
-        answer = await client.ask("PUT", "b", "k", body=mebibytes(20), size_bytes=20 * MEBIBYTE)
+        answer = await client.request("PUT", "b", "k", body=mebibytes(20), size_bytes=20 * MEBIBYTE)
         assert answer.status == 403
         assert b"SignatureDoesNotMatch" in answer.body
         client.close()

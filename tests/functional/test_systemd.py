@@ -38,7 +38,7 @@ class Client:
     def __init__(self, port: int) -> None:
         self._port = port
         self._end = threading.Event()
-        self._thread = threading.Thread(target=self._send)
+        self._thread = threading.Thread(target=self._ask)
         self.answers = 0
         self.failures: list[Exception] = []
 

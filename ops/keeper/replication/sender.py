@@ -68,7 +68,7 @@ class _IsThere(Refused):
 class Store(Protocol):
     """Another store, as `gateway.http_client.s3_client.S3Client` speaks to it."""
 
-    async def ask(
+    async def request(
         self,
         method: str,
         bucket: str,
@@ -121,12 +121,12 @@ class ReplicaSender:
     async def end_upload(self, key: str, upload_id: str) -> None:
         """One that will not be completed, if it is still there. Raises RemoteFailed."""
         query = (("uploadId", upload_id),)
-        _demand_well(await self._store.ask("DELETE", self._bucket, key, query))
+        _demand_well(await self._store.request("DELETE", self._bucket, key, query))
 
     async def keeps_ids(self) -> bool:
         """Whether versions have the same ids there, and so the same order, in whatever order they are
         sent. Raises as `send`."""
-        answer = await self._store.ask("HEAD", self._bucket)
+        answer = await self._store.request("HEAD", self._bucket)
         _demand_well(answer)
         if answer.status == HTTPStatus.NOT_FOUND:
             raise _no_answer_of_s3(answer)
@@ -158,7 +158,7 @@ class ReplicaSender:
                 raise
 
     async def _look_at(self, key: str, query: Query) -> RemoteResponse:
-        found = await self._store.ask("HEAD", self._bucket, key, query)
+        found = await self._store.request("HEAD", self._bucket, key, query)
         _demand_well(found)
         if found.status < 300 and "etag" not in found.headers:
             raise _no_answer_of_s3(found)
@@ -275,7 +275,9 @@ class ReplicaSender:
             body = pieces()
         else:
             body = b"".join([bytes(piece) async for piece in pieces()])
-        answer = await self._store.ask("PUT", self._bucket, key, query, headers, body, size_bytes)
+        answer = await self._store.request(
+            "PUT", self._bucket, key, query, headers, body, size_bytes
+        )
         _demand_taken(answer)
         if "etag" not in answer.headers:
             raise _no_answer_of_s3(answer)
@@ -291,7 +293,7 @@ class ReplicaSender:
         headers: Mapping[str, str] | None = None,
     ) -> RemoteResponse:
         said = {**(headers or {}), **says.proof_of(body)}
-        answer = await self._store.ask(method, self._bucket, key, query, said, body, len(body))
+        answer = await self._store.request(method, self._bucket, key, query, said, body, len(body))
         _demand_taken(answer)
         return answer
 

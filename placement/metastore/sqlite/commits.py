@@ -180,7 +180,7 @@ class GroupCommit:
             self._start_batch()
         elif self._waiting and not self._committing:
             if clients := count_client_txns(self._waiting):
-                self._delay.waiting(clients)
+                self._delay.schedule(clients)
             else:
                 self._start_batch()
 
@@ -192,7 +192,7 @@ class GroupCommit:
         if not waiting:
             return
         if clients := count_client_txns(waiting):
-            self._delay.sent(clients)
+            self._delay.record_sent(clients)
         durable = self._watches.revision
         self._batch = []
         record: LogRecord | None = None

@@ -54,7 +54,7 @@ class FakeRemoteStore:
         """The tagging header with which each key arrived."""
         self.before: Callable[[], Awaitable[None]] | None = None
 
-    async def ask(
+    async def request(
         self,
         method: str,
         bucket: str,

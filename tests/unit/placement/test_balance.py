@@ -132,7 +132,10 @@ def test_the_seventh_of_six_equal_nodes_is_given_a_seventh(partitions: int) -> N
     by_index = Placement(seven, [six])
     changed = total = 0
     for partition in map(Partition, range(0, partitions, 7)):
-        old, new = Placement(six).preferred_drives(partition, 6), by_index.homes(partition, 6)
+        old, new = (
+            Placement(six).preferred_drives(partition, 6),
+            by_index.preferred_drives(partition, 6),
+        )
         changed += sum(a.slot != b.slot for a, b in zip(old, new, strict=True))
         total += 6
     assert changed / total <= 1.3 / 7
@@ -308,4 +311,4 @@ def test_after_more_changes_than_a_lineage_names_all_processes_agree() -> None:
             ancestors = [by_epoch[epoch] for epoch in cluster.lineage]
             known, fresh = Placement(cluster, ancestors, known), Placement(cluster, ancestors)
             for partition in map(Partition, range(0, 1 << 12, 64)):
-                assert known.homes(partition, 6) == fresh.homes(partition, 6)
+                assert known.preferred_drives(partition, 6) == fresh.preferred_drives(partition, 6)

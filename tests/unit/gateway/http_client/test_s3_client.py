@@ -145,7 +145,7 @@ async def reused(size_bytes: int) -> AsyncIterator[memoryview]:
 def got(*scripts: Script, stall_seconds: float = 5.0, body: bytes = b"") -> RemoteResponse:
     async def run() -> RemoteResponse:
         async with asking(Store(*scripts), stall_seconds) as client:
-            return await client.ask("GET", "b", "k", body=body)
+            return await client.request("GET", "b", "k", body=body)
 
     return running(run())
 
@@ -230,7 +230,7 @@ def test_a_question_that_outlasts_its_client_leaves_no_connection_open() -> None
             left.set()
 
         async with asking(Store(script)) as client:
-            question = asyncio.create_task(client.ask("GET", "b", "k"))
+            question = asyncio.create_task(client.request("GET", "b", "k"))
             await asked.wait()
             client.close()
             closed.set()
@@ -251,11 +251,11 @@ def test_connections_are_kept_while_they_last() -> None:
         store = Store(once, answering(OK))
         async with asking(store) as client:
             for _ in range(4):
-                assert (await client.ask("PUT", "b", "k", body=b"12345")).status == 200
+                assert (await client.request("PUT", "b", "k", body=b"12345")).status == 200
             assert store.connections == 2
-            assert (await client.ask("HEAD", "b", "k")).body == b""
+            assert (await client.request("HEAD", "b", "k")).body == b""
             # The body that a server should not have sent after HEAD is no answer to the next.
-            assert (await client.ask("GET", "b", "k")).body == b"ok"
+            assert (await client.request("GET", "b", "k")).body == b"ok"
             assert store.connections == 3
 
     running(run())
@@ -281,7 +281,7 @@ def test_a_body_is_streamed_from_memory_that_is_used_again(
 
     async def run() -> None:
         async with asking(Store(slow), context=trusted if is_secure else None) as client:
-            answer = await client.ask(
+            answer = await client.request(
                 "PUT", "b", "k", body=reused(size_bytes), size_bytes=size_bytes
             )
             assert answer.status == 200
@@ -306,7 +306,7 @@ def test_a_body_that_is_refused_at_once_is_not_asked_for() -> None:
 
         async with asking(Store(script)) as client:
             for _ in range(2):
-                answer = await client.ask("PUT", "b", "k", body=body(), size_bytes=len(PIECE))
+                answer = await client.request("PUT", "b", "k", body=body(), size_bytes=len(PIECE))
                 assert answer[::2] == (403, b"no")
         assert asked == 0
 
@@ -342,7 +342,7 @@ def test_who_refuses_amid_the_body_and_closes_is_heard(blocks: bool) -> None:
 
     async def run(port: int) -> RemoteResponse:
         client = S3Client(f"http://127.0.0.1:{port}", SIGNATORY, SystemClock())
-        return await client.ask("PUT", "b", "k", body=body(), size_bytes=64 << 20)
+        return await client.request("PUT", "b", "k", body=body(), size_bytes=64 << 20)
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         server = threading.Thread(target=refuse_and_reset, args=(listening,))
@@ -361,9 +361,9 @@ def test_a_store_that_never_asks_for_a_body_gets_it(monkeypatch: pytest.MonkeyPa
 
     async def run() -> None:
         async with asking(Store(script)) as client:
-            assert (await client.ask("PUT", "b", "k", body=pieces(b"12", b"345"), size_bytes=5))[
-                0
-            ] == 200
+            assert (
+                await client.request("PUT", "b", "k", body=pieces(b"12", b"345"), size_bytes=5)
+            )[0] == 200
 
     running(run())
 
@@ -384,13 +384,15 @@ def test_a_body_of_another_length_never_arrives(given: tuple[bytes, ...], size_b
 
     async def run() -> None:
         async with asking(Store(script)) as client:
-            assert (await client.ask("GET", "b")).status == 200
+            assert (await client.request("GET", "b")).status == 200
             with pytest.raises(RemoteRequestError, match="bytes"):
-                await client.ask("PUT", "b", "k", body=pieces(*given), size_bytes=size_bytes)
-            assert (await client.ask("PUT", "b", "k", body=pieces(b"", b"1", b""), size_bytes=1))[
-                0
-            ] == 200
-            assert (await client.ask("PUT", "b", "k", body=pieces(b""), size_bytes=0)).status == 200
+                await client.request("PUT", "b", "k", body=pieces(*given), size_bytes=size_bytes)
+            assert (
+                await client.request("PUT", "b", "k", body=pieces(b"", b"1", b""), size_bytes=1)
+            )[0] == 200
+            assert (
+                await client.request("PUT", "b", "k", body=pieces(b""), size_bytes=0)
+            ).status == 200
 
     running(run())
     assert whole == [b"", b"1", b""]
@@ -411,7 +413,7 @@ def test_what_a_body_raises_is_raised_and_the_store_never_has_all_of_it() -> Non
 
         async with asking(Store(script)) as client:
             with pytest.raises(ConnectionError, match="a drive"):
-                await client.ask("PUT", "b", "k", body=damaged(), size_bytes=5)
+                await client.request("PUT", "b", "k", body=damaged(), size_bytes=5)
 
     running(run())
     assert whole == []
@@ -432,12 +434,12 @@ def test_only_who_moves_nothing_is_given_up() -> None:
 
     async def run() -> None:
         async with asking(Store(drips, hangs), stall_seconds=0.3) as client:
-            assert (await client.ask("GET", "b")).status == 200
+            assert (await client.request("GET", "b")).status == 200
             client.close()
             for body, size_bytes in ((reused(64 << 20), 64 << 20), (pieces(b"1"), 1)):
                 began = time.monotonic()
                 with pytest.raises(RemoteRequestError, match="no data was transferred"):
-                    await client.ask("PUT", "b", "k", body=body, size_bytes=size_bytes)
+                    await client.request("PUT", "b", "k", body=body, size_bytes=size_bytes)
                 assert time.monotonic() - began < 5
 
     running(run())
@@ -448,13 +450,13 @@ def test_servers_that_are_not_there_or_not_who_they_say(
 ) -> None:
     async def run() -> None:
         async with asking(Store(answering(OK)), context=trusted) as client:
-            assert (await client.ask("GET", "b")).status == 200
+            assert (await client.request("GET", "b")).status == 200
             client.close()
             monkeypatch.delenv("SSL_CERT_FILE")
             with pytest.raises(RemoteRequestError, match="certificate"):
-                await client.ask("GET", "b")
+                await client.request("GET", "b")
         with pytest.raises(RemoteRequestError, match="Connect"):
-            await client.ask("GET", "b")
+            await client.request("GET", "b")
 
     running(run())
 
@@ -464,12 +466,12 @@ def test_headers_that_would_be_others_are_refused() -> None:
         async with asking(Store(answering(OK))) as client:
             for headers in ({"a": "b\r\nc: d"}, {"a b": "c"}, {"a": "€"}):
                 with pytest.raises(RemoteRequestError):
-                    await client.ask("GET", "b", headers=headers)
+                    await client.request("GET", "b", headers=headers)
             assert "olive" not in repr(vars(client))
         store = Store(answering(OK))
         for who in (("AK\r\nc: d", "s", "r"), ("AK", "s", "r", "t\r\nc: d")):
             async with asking(store, signatory=SigningCredentials(*who)) as client:
                 with pytest.raises(RemoteRequestError, match="cannot be sent"):
-                    await client.ask("GET", "b")
+                    await client.request("GET", "b")
 
     running(run())

@@ -236,7 +236,7 @@ def test_two_drives_of_one_identity_are_not_both_registered(
         await first.start([drive()])
         second = Registrar(metastore, node("n2:9100", b"run-2"), clock)
         await second.start([drive("n2:9100")])
-        assert second.refused == {DRIVE}
+        assert second.duplicate_drives == {DRIVE}
         (found,) = await metastore.get_many([drive_key(DRIVE)])
         assert found is not None
         assert decode(DriveRecord, found.value).node == "n1:9100"
@@ -244,7 +244,7 @@ def test_two_drives_of_one_identity_are_not_both_registered(
         first.update([])
         await asyncio.sleep(0.05)
         second.update([drive("n2:9100"), drive("n2:9100", drive_id=b"e" * 16)])
-        await eventually_async(lambda: not second.refused, 10)
+        await eventually_async(lambda: not second.duplicate_drives, 10)
         await first.close()
         await second.close()
 

@@ -58,7 +58,7 @@ def test_background_work_rests_only_while_clients_are_served(
         for _ in range(steps):
             began = clock.at
             clock.at += STEP_SECONDS
-            await yielding.rest(began)
+            await yielding.pause(began)
         return clock.slept
 
     asyncio.run(work(200))

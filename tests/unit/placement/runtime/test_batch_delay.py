@@ -46,18 +46,18 @@ class Groups:
 
     def start(self) -> None:
         self.sizes.append(self.waiting)
-        self.delay.sent(self.waiting)
+        self.delay.record_sent(self.waiting)
         self.waiting = 0
 
     def come(self, count: int = 1) -> None:
         for _ in range(count):
             self.waiting += 1
-            self.delay.waiting(self.waiting)
+            self.delay.schedule(self.waiting)
 
     def come_together(self, count: int) -> None:
         """While another group is under way, say."""
         self.waiting += count
-        self.delay.waiting(self.waiting)
+        self.delay.schedule(self.waiting)
 
 
 def test_who_is_alone_or_one_of_two_waits_for_nobody() -> None:
@@ -116,11 +116,11 @@ def test_the_scarcer_processors_are_the_longer_a_group_waits() -> None:
     async def scene() -> None:
         started = asyncio.Event()
         patient = BatchDelay(started.set, lambda: 1000.0)
-        patient.sent(8)
-        patient.waiting(1)
+        patient.record_sent(8)
+        patient.schedule(1)
         await asyncio.sleep(0.1)
         assert not started.is_set()
-        patient.waiting(8)
+        patient.schedule(8)
         assert started.is_set()
 
     run(scene())

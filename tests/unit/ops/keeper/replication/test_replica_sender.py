@@ -40,7 +40,7 @@ class FarStore:
     def __init__(self) -> None:
         self.asked: list[str] = []
 
-    async def ask(
+    async def request(
         self,
         method: str,
         bucket: str,
@@ -80,7 +80,7 @@ def test_parts_that_are_others_there_are_not_completed() -> None:
 class BusyStore(FarStore):
     """Takes a part only when it comes again."""
 
-    async def ask(
+    async def request(
         self,
         method: str,
         bucket: str,
@@ -91,7 +91,7 @@ class BusyStore(FarStore):
         size_bytes: int = 0,
     ) -> RemoteResponse:
         is_first = len(self.asked) == 1
-        answer = await super().ask(method, bucket, key, query)
+        answer = await super().request(method, bucket, key, query)
         return RemoteResponse(503, {}, b"") if is_first else answer
 
 
@@ -110,7 +110,7 @@ def test_a_part_that_fails_is_sent_again_without_the_others() -> None:
 class LockedStore(FarStore):
     """Takes parts only with a checksum, as AWS does where what comes is locked."""
 
-    async def ask(
+    async def request(
         self,
         method: str,
         bucket: str,
@@ -120,7 +120,7 @@ class LockedStore(FarStore):
         body: bytes | AsyncIterator[Buffer] = b"",
         size_bytes: int = 0,
     ) -> RemoteResponse:
-        await super().ask(method, bucket, key, query)
+        await super().request(method, bucket, key, query)
         if method != "PUT":
             completed = (
                 b"<CompleteMultipartUploadResult><ETag>e</ETag></CompleteMultipartUploadResult>"

@@ -179,7 +179,7 @@ def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.M
 
     async def scene(it: ReplicatedBucket) -> None:
         under_way = most = 0
-        ask = it.far.ask
+        ask = it.far.request
 
         async def counted(*asked: Any, **more: Any) -> RemoteResponse:
             nonlocal under_way, most
@@ -192,7 +192,7 @@ def test_not_all_buckets_are_replicated_to_a_store_at_once(monkeypatch: pytest.M
             finally:
                 under_way -= 1
 
-        monkeypatch.setattr(it.far, "ask", counted)
+        monkeypatch.setattr(it.far, "request", counted)
         rules = (await it.rig.metadata.bucket("bucket", OWNER)).record
         for number in range(12):
             name = f"bucket{number}"
