@@ -6,6 +6,18 @@ NO_SPACE_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 """The errno values of a write that hits a full disk, a quota or the file size limit."""
 
 
+class CodedError(Exception):
+    """An error for operators, with an English message and optionally a stable code.
+
+    `values` are the parameters of the message. Clients match the code, and the console translates
+    it, so the message can be reworded freely.
+    """
+
+    def __init__(self, message: str = "", code: str = "", /, **values: int | str) -> None:
+        super().__init__(message)
+        self.code, self.values = code, values
+
+
 class PlacementError(Exception):
     """Base class of this package's errors."""
 

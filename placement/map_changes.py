@@ -13,6 +13,7 @@ from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
+from placement.errors import CodedError
 
 WEIGHT_UNIT_BYTES = 1 << 40
 """A drive of 1 TiB has weight 1."""
@@ -27,7 +28,7 @@ extra moves but is safe.
 """
 
 
-class MapChangeError(Exception):
+class MapChangeError(CodedError):
     """The requested change to the cluster map is not possible. The message is for the operator."""
 
 
@@ -60,11 +61,16 @@ def first_map(
 ) -> ClusterMap:
     """Build the balanced map of a new cluster from its registered drives."""
     if not records:
-        raise MapChangeError("no drive is registered: start the nodes first")
+        raise MapChangeError(
+            "no drive is registered: start the nodes first", "no_drives_registered"
+        )
     scheme = scheme or default_scheme(len(records))
     if scheme.width > len(records):
         raise MapChangeError(
-            f"scheme {scheme} needs {scheme.width} drives, but only {len(records)} are registered"
+            f"scheme {scheme} needs {scheme.width} drives, but only {len(records)} are registered",
+            "scheme_too_wide",
+            scheme=str(scheme),
+            drives=len(records),
         )
     drives = [
         _new_map_drive(Slot(slot), record) for slot, record in enumerate(_sort_by_location(records))
@@ -88,7 +94,7 @@ def add_drives(current: ClusterMap, records: Sequence[DriveRecord]) -> ClusterMa
             drives[drives.index(before)] = _new_map_drive(before.slot, record)
         changed = True
     if not changed:
-        raise MapChangeError("these drives are in use already")
+        raise MapChangeError("these drives are in use already", "drives_already_in_use")
     return _with_drives(current, drives)
 
 
@@ -105,7 +111,11 @@ def drain(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
     if left < widest.width:
         raise MapChangeError(
             f"{left} drives would be left, fewer than the {widest.width} of scheme {widest}: add drives first,"
-            " or put a new one in the old one's place (`ostraka admin drive adopt`)"
+            " or put a new one in the old one's place (`ostraka admin drive adopt`)",
+            "too_few_drives_left",
+            left=left,
+            width=widest.width,
+            scheme=str(widest),
         )
     return _with_drives(current, after)
 
@@ -142,7 +152,11 @@ def remove(current: ClusterMap, drive_ids: Collection[DriveId]) -> ClusterMap:
     _require_in_map(current, drive_ids)
     for drive in current.drives:
         if drive.drive_id in drive_ids and drive.state is DriveState.UP:
-            raise MapChangeError(f"drive {drive.drive_id.hex()} is in use: drain it first")
+            raise MapChangeError(
+                f"drive {drive.drive_id.hex()} is in use: drain it first",
+                "drive_not_drained",
+                drive=drive.drive_id.hex(),
+            )
     _require_no_open_epochs(current)
     left = tuple(drive for drive in current.drives if drive.drive_id not in drive_ids)
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), drives=left)
@@ -152,7 +166,11 @@ def replace(current: ClusterMap, old: DriveId, record: DriveRecord) -> ClusterMa
     """Return a map in which a new drive takes over an old drive's slot and exactly its shards."""
     _require_in_map(current, [old])
     if any(drive.drive_id == record.drive for drive in current.drives):
-        raise MapChangeError(f"drive {record.drive.hex()} is in use already")
+        raise MapChangeError(
+            f"drive {record.drive.hex()} is in use already",
+            "drive_already_in_use",
+            path=record.path,
+        )
     drives = []
     for drive in current.drives:
         if drive.drive_id == old:
@@ -192,7 +210,7 @@ def balance(current: ClusterMap) -> ClusterMap:
     _require_no_open_epochs(current)
     after = balance_map(current)
     if after == current:
-        raise MapChangeError("the map is already balanced")
+        raise MapChangeError("the map is already balanced", "already_balanced")
     return _advance_epoch(current, after)
 
 
@@ -206,11 +224,13 @@ def reweight(current: ClusterMap, capacities: Mapping[DriveId, int]) -> ClusterM
         if not capacities.get(drive.drive_id):
             raise MapChangeError(
                 f"the size of drive {drive.drive_id.hex()} is unknown because it is offline: bring it back,"
-                " or declare it lost with `ostraka admin drive out`"
+                " or declare it lost with `ostraka admin drive out`",
+                "drive_size_unknown",
+                drive=drive.drive_id.hex(),
             )
     factors = {d.slot: weight_of(capacities[d.drive_id]) / d.weight for d in used if d.weight}
     if not factors or max(factors.values()) <= min(factors.values()) * REWEIGHT_RATIO_MIN:
-        raise MapChangeError("the drives are already weighted by size")
+        raise MapChangeError("the drives are already weighted by size", "already_weighted")
     # Drives that are not in use keep their proportion, in case they return to service.
     mean = sum(factors.values()) / len(factors)
     drives = [
@@ -235,7 +255,11 @@ def with_class(current: ClusterMap, name: str, scheme: Scheme) -> ClusterMap:
     require_scheme_fits(current, scheme)
     classes = {**dict(current.classes), name: scheme}
     if len(classes) > CLASSES_MAX:
-        raise MapChangeError(f"at most {CLASSES_MAX} storage classes can have a scheme")
+        raise MapChangeError(
+            f"at most {CLASSES_MAX} storage classes can have a scheme",
+            "too_many_classes",
+            most=CLASSES_MAX,
+        )
     return dataclasses.replace(
         current, epoch=Epoch(current.epoch + 1), classes=tuple(sorted(classes.items()))
     )
@@ -247,7 +271,9 @@ def without_class(current: ClusterMap, name: str) -> ClusterMap:
     """
     left = tuple(item for item in current.classes if item[0] != name)
     if left == current.classes:
-        raise MapChangeError(f"storage class {name} has no scheme")
+        raise MapChangeError(
+            f"storage class {name} has no scheme", "class_without_scheme", name=name
+        )
     return dataclasses.replace(current, epoch=Epoch(current.epoch + 1), classes=left)
 
 
@@ -255,7 +281,12 @@ def require_scheme_fits(current: ClusterMap, scheme: Scheme) -> None:
     """Raise MapRefused if the scheme needs more drives than are up."""
     up = sum(drive.state is DriveState.UP for drive in current.drives)
     if scheme.width > up:
-        raise MapChangeError(f"scheme {scheme} needs {scheme.width} drives, but only {up} are up")
+        raise MapChangeError(
+            f"scheme {scheme} needs {scheme.width} drives, but only {up} are up",
+            "scheme_too_wide",
+            scheme=str(scheme),
+            drives=up,
+        )
 
 
 def domain_of(cluster: ClusterMap, drive: MapDrive) -> tuple[str, ...]:
@@ -306,7 +337,8 @@ def _advance_epoch(current: ClusterMap, after: ClusterMap) -> ClusterMap:
 def _require_no_open_epochs(current: ClusterMap) -> None:
     if current.open_epochs:
         raise MapChangeError(
-            "shards are still being moved after the last change: wait for it to end"
+            "shards are still being moved after the last change: wait for it to end",
+            "shards_still_moving",
         )
 
 
@@ -314,7 +346,9 @@ def _require_in_map(current: ClusterMap, drive_ids: Collection[DriveId]) -> None
     known = {drive.drive_id for drive in current.drives}
     for drive in drive_ids:
         if drive not in known:
-            raise MapChangeError(f"drive {drive.hex()} is not in the map")
+            raise MapChangeError(
+                f"drive {drive.hex()} is not in the map", "drive_not_in_map", drive=drive.hex()
+            )
 
 
 def _with_state(

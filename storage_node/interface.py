@@ -132,6 +132,16 @@ LOST: Final = frozenset((DriveCondition.FAILED, DriveCondition.MISSING))
 """Its own node cannot use such a drive."""
 
 
+# Texts in a drive's report that the admin API recognizes and gives a code to.
+DIRECTORY_MISSING = "its directory is missing"
+DIRECTORY_EMPTY = "its directory is missing or unexpectedly empty"
+DIRECTORY_REPLACED = "its directory was replaced by another"
+IDENTITY_REPAIRED = "its identity file was damaged or missing and has been rewritten"
+INDEX_REBUILT = "its index was damaged, missing or unreliable and has been rebuilt"
+INDEX_REBUILDING = "its index was damaged, missing or unreliable and is being rebuilt"
+SEGMENT_HEADER_REPAIRED = "a segment header was damaged and has been rewritten"
+
+
 class DriveReport(msgspec.Struct, frozen=True, gc=False):
     """State, space and error counts of one drive."""
 

@@ -191,7 +191,7 @@ class DriveMap:
             except PeerUnavailable as error:
                 raise AdoptionRefused(str(error)) from error
             if reason:
-                raise AdoptionRefused(reason)
+                raise AdoptionRefused(str(reason), reason.code, **reason.values)
         return await self._refilled(dead, seen, await self._stored_bytes(seen))
 
     async def _refilled(

@@ -31,6 +31,7 @@ from ops.store.drive_matching import (
 )
 from ops.store.drive_probe import Probe, probe_drives, run_on_drives
 from ops.store.lost_directory import Secrets, drop_secrets, keep_secrets, read_secrets
+from placement.errors import CodedError
 from placement.runtime.clock import Randomness
 from storage_node.drive.lock import in_use_message, is_in_use
 from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
@@ -66,7 +67,7 @@ class Stage(Enum):
     """A cluster has taken over its metadata and its drives."""
 
 
-class DirectoryRefused(Exception):
+class DirectoryRefused(CodedError):
     """The folder cannot be served. The message is one sentence for a person."""
 
 
@@ -345,14 +346,24 @@ def refuse_unfit(drive: DriveSetting, cluster_id: bytes = b"") -> None:
     if not path.is_dir():
         if drive.may_adopt and not os.path.lexists(path):
             return
-        raise DirectoryRefused(f"drive {path} is not a folder: name the mount of a drive")
+        raise DirectoryRefused(
+            f"drive {path} is not a folder: name the mount of a drive",
+            "not_a_directory",
+            path=str(path),
+        )
     if not drive.may_adopt and (point := missing_mount(path)) is not None:
-        raise DirectoryRefused(f"drive {path} is not mounted: `mount {point}` first")
+        raise DirectoryRefused(
+            f"drive {path} is not mounted: `mount {point}` first",
+            "drive_not_mounted",
+            path=str(path),
+        )
     if holds_drive(path):
         if cluster_id and _cluster_of(drive) == cluster_id:
             return  # from a start that was cut short
         raise DirectoryRefused(
-            f"drive {path} belongs to another store: serve that store's folder, or name an empty drive"
+            f"drive {path} belongs to another store: serve that store's folder, or name an empty drive",
+            "drive_of_another_store",
+            path=str(path),
         )
 
 
@@ -361,13 +372,23 @@ def holds_drive(path: Path) -> bool:
     try:
         names = set(os.listdir(path))
     except OSError as error:
-        raise DirectoryRefused(f"drive {path} cannot be read: {error.strerror}") from error
+        raise DirectoryRefused(
+            f"drive {path} cannot be read: {error.strerror}", "drive_unreadable", path=str(path)
+        ) from error
     if IDENTITY_NAME in names:
         return True
     if names - ALLOWED_IN_EMPTY_DRIVE:
-        raise DirectoryRefused(f"drive {path} is not empty: name an empty folder on it")
+        raise DirectoryRefused(
+            f"drive {path} is not empty: name an empty folder on it",
+            "drive_not_empty",
+            path=str(path),
+        )
     if not os.access(path, os.W_OK | os.X_OK):
-        raise DirectoryRefused(f"drive {path} cannot be written to: `chown` it to the store's user")
+        raise DirectoryRefused(
+            f"drive {path} cannot be written to: `chown` it to the store's user",
+            "drive_not_writable",
+            path=str(path),
+        )
     return False
 
 

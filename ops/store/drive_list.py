@@ -19,13 +19,19 @@ def with_drive(store: Directory, folder: str | Path) -> Directory:
     if any(os.path.realpath(drive.path) == os.path.realpath(path) for drive in store.drives):
         return store
     if len(store.drives) >= DRIVES_MAX:
-        raise DirectoryRefused(f"this store has {DRIVES_MAX} drives, and cannot have more")
+        raise DirectoryRefused(
+            f"this store has {DRIVES_MAX} drives, and cannot have more",
+            "too_many_drives",
+            most=DRIVES_MAX,
+        )
     slot = 1 + max(drive.slot for drive in (*store.drives, *store.removed))
     drive = DriveSetting(path, may_adopt=False, by_command=True, slot=slot)
     refuse_unfit(drive, store.cluster_id)
     if _held_slot(path) not in (None, slot):
         raise DirectoryRefused(
-            f"{path} was a drive of this store, and its old files are still there: delete them first"
+            f"{path} was a drive of this store, and its old files are still there: delete them first",
+            "drive_has_old_files",
+            path=path,
         )
     return replace(store, drives=(*store.drives, drive))
 

@@ -28,7 +28,7 @@ class MapStore:
         epoch = Epoch(decode(MapCurrent, current.value).epoch)
         (found,) = await self._metastore.get_many([keys.map_epoch(epoch)])
         if found is None:
-            raise Refused("the metadata names a cluster map that is not there")
+            raise Refused("the metadata names a cluster map that is not there", "map_missing")
         try:
             return ClusterMap.decode(found.value), current.mod_revision
         except NewerFormat as error:
@@ -64,8 +64,8 @@ class MapStore:
         for _ in range(RACES_MAX):
             now, revision = await self.current()
             if now is None:
-                raise Refused("there is no cluster map yet: run `ostraka admin init`")
+                raise Refused("there is no cluster map yet: run `ostraka admin init`", "no_map")
             new = edit(now)
             if await self.replace(new, revision, compares):
                 return new
-        raise Refused("the cluster map changes too fast: try again")
+        raise Refused("the cluster map changes too fast: try again", "map_contended")

@@ -46,7 +46,14 @@ from storage_node.index.index import (
 )
 from storage_node.index.shard_location import Pread, locate_span, read_envelope
 from storage_node.index.trust import IndexFlusher
-from storage_node.interface import Buffer, DriveCondition, Outcome, ShardId
+from storage_node.interface import (
+    DIRECTORY_MISSING,
+    DIRECTORY_REPLACED,
+    Buffer,
+    DriveCondition,
+    Outcome,
+    ShardId,
+)
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import FileLayer, FileStatus
@@ -226,7 +233,7 @@ class Drive:
         try:
             return self._proven_by(self.files.stat(self._identity_path))
         except OSError as error:
-            self.vanished(f"the folder is gone: {error}")
+            self.vanished(f"{DIRECTORY_MISSING}: {error}")
         return False
 
     def is_in_place(self) -> bool:
@@ -244,14 +251,14 @@ class Drive:
         except TimeoutError as error:
             self.fail(str(error))
         except OSError as error:
-            self.vanished(f"the folder is gone: {error}")
+            self.vanished(f"{DIRECTORY_MISSING}: {error}")
         return False
 
     def _proven_by(self, status: FileStatus) -> bool:
         active = self.log.active
         try:
             if (status.st_dev, status.st_ino) != self._identity_place:
-                self.vanished("the folder was replaced by another")
+                self.vanished(DIRECTORY_REPLACED)
             elif active is not None and self.files.fstat(active.fd).st_nlink == 0:
                 self.vanished("its open segment was removed")
         except OSError as error:

@@ -8,13 +8,9 @@ from placement.ids import DriveId, Slot
 from storage_node.drive.drive import Drive
 from storage_node.drive.lock import DriveLock
 from storage_node.index.shard_count import ShardCounter
-from storage_node.interface import DriveCondition, DriveReport
+from storage_node.interface import INDEX_REBUILDING, INDEX_REBUILT, DriveCondition, DriveReport
 
 REOPEN_SECONDS_MIN = 0.5
-
-IDENTITY_REPAIRED = "its identity file was damaged or gone, and was written anew"
-INDEX_REBUILT = "its index was damaged, gone or in doubt, and was made anew"
-INDEX_REBUILDING = "its index was damaged, gone or in doubt, and is being made anew"
 
 
 @dataclass(slots=True)

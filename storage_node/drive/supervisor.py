@@ -39,7 +39,7 @@ from storage_node.drive.segments import (
     SegmentLog,
     list_segments,
 )
-from storage_node.drive.slot import IDENTITY_REPAIRED, INDEX_REBUILT, REOPEN_SECONDS_MIN, DriveSlot
+from storage_node.drive.slot import REOPEN_SECONDS_MIN, DriveSlot
 from storage_node.formats.bad_sectors import probe_drive
 from storage_node.formats.identity import (
     IDENTITY_NAME,
@@ -54,7 +54,14 @@ from storage_node.formats.layout import SEGMENTS, ShardDirectories, empty_tmp, m
 from storage_node.index.index import IndexDamaged
 from storage_node.index.shard_count import ShardCounter
 from storage_node.index.trust import IndexTrust, make_boot_name
-from storage_node.interface import DriveCondition, DriveReport
+from storage_node.interface import (
+    DIRECTORY_EMPTY,
+    IDENTITY_REPAIRED,
+    INDEX_REBUILT,
+    SEGMENT_HEADER_REPAIRED,
+    DriveCondition,
+    DriveReport,
+)
 from storage_node.io.files import FileLayer, fsync_directory
 from storage_node.io.offload import Offload
 
@@ -377,7 +384,7 @@ class DriveSupervisor:
         if segments and repair_segment_header(
             self._files, place.path, identity.drive, segments[-1]
         ):
-            place.repairs["the header of a segment was damaged, and was written anew"] += 1
+            place.repairs[SEGMENT_HEADER_REPAIRED] += 1
 
     # -- opening --------------------------------------------------------------------------------
 
@@ -389,7 +396,7 @@ class DriveSupervisor:
                 self._mark_offline(
                     place,
                     DriveCondition.MISSING,
-                    "the folder is not there, or empty though it was not",
+                    DIRECTORY_EMPTY,
                 )
                 return
             old = place.expected

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from placement.errors import PeerUnavailable, ProtocolError
+from placement.errors import CodedError, PeerUnavailable, ProtocolError
 from placement.ids import BlobId, DriveId
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import ErrorCode, RemoteError
@@ -35,6 +35,7 @@ _read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wi
 _read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
 _read_reports: MessageDecoder[list[wire.ReportMessage]] = MessageDecoder(list[wire.ReportMessage])
 _read_reason: MessageDecoder[str] = MessageDecoder(str)
+_read_error_code = Reader[tuple[str, dict[str, int | str]]](tuple[str, dict[str, int | str]])
 _read_counters: MessageDecoder[dict[str, Any]] = MessageDecoder(dict[str, Any])
 
 TIMEOUT_SECONDS = 30.0
@@ -242,12 +243,18 @@ class NodeClient:
         reply = await self._call(NodeVerb.DELETE_SURPLUS, message)
         return wire.decode_outcomes(reply.header, len(shards))
 
-    async def adopt(self, dead: DriveId, *, no_mount: bool) -> str:
-        """Let the new drive that lies where a dead one was take its place; why that cannot be, or "".
-        `no_mount`: the folder never was a mount point. Raises PeerUnavailable."""
+    async def adopt(self, dead: DriveId, *, no_mount: bool) -> CodedError | None:
+        """Ask the node to use the new drive at a dead drive's path. Return its rejection, if any.
+
+        `no_mount` states that the path never was a mount point. Raises PeerUnavailable.
+        """
         message = wire.encode((dead, no_mount))
         reply = await self._call(NodeVerb.ADOPT, message, timeout_seconds=SLOW_TIMEOUT_SECONDS)
-        return _read_reason(reply.header)
+        if not (reason := _read_reason(reply.header)):
+            return None
+        # Nodes of earlier releases send no code.
+        code, values = _read_error_code(reply.payload) if reply.payload else ("", {})
+        return CodedError(reason, code, **values)
 
     async def list(
         self, drive: DriveId, after: ShardId | None, limit: int

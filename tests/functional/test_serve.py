@@ -264,7 +264,7 @@ def test_given_drives_are_not_adopted_when_they_come_back_empty(tmp_path: Path) 
         assert 0 < time.time() - away["last_seen_seconds"] < 120
         assert list(mounts[1].iterdir()) == []
         shown = store.run_admin("status").output
-        assert f"{mounts[1]}: the folder is not there, or empty though it was not" in shown
+        assert f"{mounts[1]}: its directory is missing or unexpectedly empty" in shown
         assert "ostraka admin drive adopt" in shown
         # It is a new one: an operator says so, and what the old one held is rebuilt there.
         adopt = ("drive", "adopt", "--dir", str(store.directory))

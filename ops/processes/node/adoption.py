@@ -27,11 +27,13 @@ def adoption_of(
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:
         found = next((report for report in node.reports() if report.drive == dead), None)
         if found is None:
-            raise AdoptionRefused("this machine has no such drive any more")
+            raise AdoptionRefused("this machine has no such drive any more", "drive_not_on_node")
         served = await last_drive_at(metastore, name, found.path)
         if served is None or served.drive != dead:
             raise AdoptionRefused(
-                f"{found.path} was given up already: start the node again, and it takes the new drive"
+                f"{found.path} was given up already: start the node again, and it takes the new drive",
+                "drive_path_released",
+                path=found.path,
             )
         told = DeadDrive(
             dead,
@@ -44,11 +46,13 @@ def adoption_of(
 
     async def handle(request: Request) -> None:
         drive, no_mount = _read(request.header)
-        reason = ""
         try:
             await adopt(DriveId(drive), no_mount=no_mount)
-        except (AdoptionRefused, MetastoreUnavailable) as error:
-            reason = str(error)
-        request.reply(wire.encode(reason))
+        except AdoptionRefused as error:
+            request.reply(wire.encode(str(error)), [wire.encode((error.code, error.values))])
+        except MetastoreUnavailable as error:
+            request.reply(wire.encode(str(error)))
+        else:
+            request.reply(wire.encode(""))
 
     return handle

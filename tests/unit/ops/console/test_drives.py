@@ -20,7 +20,7 @@ from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import MapChangeError, drain
 from placement.schemes import Scheme
-from storage_node.drive.slot import IDENTITY_REPAIRED, INDEX_REBUILDING, INDEX_REBUILT
+from storage_node.interface import IDENTITY_REPAIRED, INDEX_REBUILDING, INDEX_REBUILT
 
 TAG = "<img src=x onerror=…>"
 

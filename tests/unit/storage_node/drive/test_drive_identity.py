@@ -152,7 +152,7 @@ def test_the_segments_can_tell_whose_a_drive_is_also_after_one_of_them_was_struc
     drives = [report.drive for report in serve(tmp_path)]
     (segment,) = (tmp_path / "drive2" / SEGMENTS).iterdir()
     segment.write_bytes(b"\xff" + segment.read_bytes()[1:])
-    assert "the header of a segment" in serve(tmp_path, drives)[1].repairs
+    assert "a segment header" in serve(tmp_path, drives)[1].repairs
     (tmp_path / "drive2" / IDENTITY_NAME).write_bytes(b"")
     assert serve(tmp_path, drives)[1].condition is DriveCondition.UP
 
@@ -196,7 +196,7 @@ def test_a_drive_in_use_mends_what_says_whose_it_is(
             report = node.reports()[0]
             assert report.condition is DriveCondition.UP
             assert "its identity file" in report.repairs
-            assert "the header of a segment" in report.repairs
+            assert "a segment header" in report.repairs
         finally:
             await node.close()
 
