@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from placement.balance import balance_map, rebalance_with_drives
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
+from placement.errors import CodedError
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme, default_scheme
-from placement.errors import CodedError
 
 WEIGHT_UNIT_BYTES = 1 << 40
 """A drive of 1 TiB has weight 1."""

@@ -43,16 +43,22 @@ class DestinationsOfStore:
             made = await self._destinations.create(name, url, authorization, replace=replace)
             return _shown(made)
         except (DestinationInvalid, ClientMissing) as error:
-            raise AdminError(400, "InvalidInput", str(error)) from error
+            raise AdminError(
+                400, "InvalidInput", str(error), "invalid_destination", name=name
+            ) from error
         except DestinationExists as error:
-            raise AdminError(409, "EntityAlreadyExists", str(error)) from error
+            raise AdminError(
+                409, "EntityAlreadyExists", str(error), "destination_exists", name=name
+            ) from error
 
     async def delete(self, name: str) -> None:
         """Raises AdminError."""
         try:
             await self._destinations.delete(name)
         except NoSuchDestination as error:
-            raise AdminError(404, "NoSuchEntity", str(error)) from error
+            raise AdminError(
+                404, "NoSuchEntity", str(error), "no_such_destination", name=name
+            ) from error
 
 
 def _shown(record: DestinationRecord) -> DestinationView:

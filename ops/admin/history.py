@@ -22,7 +22,13 @@ class History:
         """The rates of every slot of an hour, day or month, the oldest first, and in how many seconds the
         drives will be full, where that can be said. Raises AdminError."""
         if span not in SPANS:
-            raise AdminError(400, "InvalidArgument", f"The span is one of {', '.join(SPANS)}.")
+            raise AdminError(
+                400,
+                "InvalidArgument",
+                f"The span is one of {', '.join(SPANS)}.",
+                "invalid_span",
+                span=span,
+            )
         traffic = await read_traffic(self._metastore, SPANS[span])
         (space,) = await self._metastore.get_many([keys.SPACE])
         return {

@@ -32,7 +32,7 @@ from gateway.metadata.records import AccountRecord, decode
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.store import Metadata
 from ops.admin.api.bucket_sizes import BucketSizes, bucket_sizes
-from ops.admin.errors import AdminError
+from ops.admin.errors import AdminError, unavailable
 from ops.keeper.buckets.counts import BucketCount
 from ops.keeper.gc.orphan_ledger import retention_hours
 from ops.keeper.gc.orphan_rules import RETENTION_HOURS_MAX
@@ -216,16 +216,27 @@ class Limits:
     ) -> SettingsView:
         """Change what is not None."""
         if default_encryption not in (None, NO_ENCRYPTION, AES256):
-            raise AdminError(400, "InvalidInput", "The default encryption is AES256 or none.")
+            raise AdminError(
+                400,
+                "InvalidInput",
+                "The default encryption is AES256 or none.",
+                "invalid_encryption",
+            )
         if bucket_metrics is not None and not 0 <= bucket_metrics <= BUCKET_METRICS_MAX:
             raise AdminError(
-                400, "InvalidInput", f"Metrics tell of 0 to {BUCKET_METRICS_MAX} buckets."
+                400,
+                "InvalidInput",
+                f"Metrics tell of 0 to {BUCKET_METRICS_MAX} buckets.",
+                "invalid_bucket_metrics",
+                most=BUCKET_METRICS_MAX,
             )
         if not 0 <= (orphan_retention_hours or 0) <= RETENTION_HOURS_MAX:
             raise AdminError(
                 400,
                 "InvalidInput",
                 f"The orphan retention must be between 0 and {RETENTION_HOURS_MAX} hours.",
+                "invalid_orphan_retention",
+                most=int(RETENTION_HOURS_MAX),
             )
 
         def change(now: StoreSettings) -> StoreSettings:
@@ -269,13 +280,18 @@ async def _answered(work: Awaitable[T]) -> T:
     try:
         return await work
     except (NoSuchBucket, NoSuchAccount) as error:
-        raise AdminError(404, "NoSuchEntity", str(error)) from error
+        raise AdminError(
+            404,
+            "NoSuchEntity",
+            str(error),
+            "no_such_bucket" if isinstance(error, NoSuchBucket) else "no_such_account",
+        ) from error
     except QuotaInvalid as error:
-        raise AdminError(400, "InvalidInput", str(error)) from error
+        raise AdminError(400, "InvalidInput", str(error), "invalid_quota") from error
     except (BucketBusy, Contended) as error:
-        raise AdminError(409, "ConcurrentModification", str(error)) from error
+        raise AdminError(409, "ConcurrentModification", str(error), "contended") from error
     except (MetastoreUnavailable, OutcomeUnknown) as error:
-        raise AdminError(503, "ServiceUnavailable", str(error)) from error
+        raise unavailable(error) from error
 
 
 def _view(entry: BucketEntry, quota: Quota | None, held: Held | None) -> BucketView:

@@ -18,7 +18,7 @@ from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
 from gateway.metadata.unreadable import record_in_place
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import decode_parts
-from ops.admin.errors import AdminError
+from ops.admin.errors import invalid_cursor, no_such_bucket, unavailable
 from ops.keeper.repair.shard_scan import Found, placed, versions
 from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
@@ -104,9 +104,7 @@ class Position:
                 raise ValueError("no slash")
             return cls(bucket.decode(), start)
         except (ValueError, binascii.Error) as error:
-            raise AdminError(
-                400, "InvalidInput", "`after` is not where a page has ended."
-            ) from error
+            raise invalid_cursor() from error
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +185,7 @@ class LostObjects:
                 began = clock.monotonic()
             return LostPage(tuple(lost), examined, "", look.silent)
         except (MetastoreUnavailable, PeerUnavailable) as error:
-            raise AdminError(503, "ServiceUnavailable", str(error)) from error
+            raise unavailable(error) from error
 
     async def _batches(
         self, position: Position, wanted: str, prefix: bytes
@@ -208,7 +206,7 @@ class LostObjects:
         if wanted:
             (kv,) = await metastore.get_many([keys.bucket(wanted)])
             if kv is None:
-                raise AdminError(404, "NoSuchBucket", f"There is no bucket {wanted}.")
+                raise no_such_bucket(wanted)
             if position.bucket <= wanted:
                 yield wanted, decode(BucketRecord, kv.value)
             return

@@ -53,12 +53,17 @@ class MetadataCopy:
         """The bytes of one. Raises AdminError."""
         (found,) = await self._clients.metastore.get_many([keys.snapshot_part(number, part)])
         if found is None:
-            raise AdminError(404, "NoSuchEntity", "A newer copy has taken its place: begin again.")
+            raise AdminError(
+                404,
+                "NoSuchEntity",
+                "A newer copy has taken its place: begin again.",
+                "snapshot_replaced",
+            )
         try:
             data = await self._clients.objects.read_bytes(decode(SnapshotPart, found.value).data)
         except ObjectsError as error:
             raise AdminError(
-                503, "ServiceUnavailable", f"It cannot be read now: {error}."
+                503, "ServiceUnavailable", f"It cannot be read now: {error}.", "snapshot_unreadable"
             ) from error
         return {"data": base64.b64encode(data).decode()}
 
@@ -78,5 +83,6 @@ class MetadataCopy:
                 "NotReady",
                 "The metadata was not copied to the drives yet: that takes some seconds after the first"
                 " start.",
+                "no_snapshot",
             )
         return plan

@@ -15,7 +15,7 @@ from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BlobRef, RecordError
 from gateway.metadata.unreadable import demand_readable, entry_in_place
 from gateway.objects.errors import ObjectsError
-from ops.admin.errors import AdminError
+from ops.admin.errors import AdminError, invalid_cursor, no_such_bucket, unavailable
 from ops.keeper.repair.shard_scan import blobs_of
 from ops.store.clients import Clients
 from placement.cluster_map import MapDrive
@@ -90,7 +90,7 @@ class ObjectShards:
                 if clock.monotonic() >= until:
                     break
         except (MetastoreUnavailable, PeerUnavailable, BucketBusy) as error:
-            raise AdminError(503, "ServiceUnavailable", str(error)) from error
+            raise unavailable(error) from error
         reached = begin + len(blobs)
         left = f"{pinned}.{reached}" if reached < len(refs) else ""
         return ShardsPage(version_text(version.record.version_id), tuple(blobs), left)
@@ -101,26 +101,47 @@ class ObjectShards:
             entry = self._clients.metadata.buckets.remember(bucket, kv)
             found = await self._find(entry, key, version_id)
         except NoSuchBucket as error:
-            raise AdminError(404, "NoSuchBucket", f"There is no bucket {bucket}.") from error
+            raise no_such_bucket(bucket) from error
         if found is None or found.record.delete_marker:
             what = "a delete marker" if found is not None else "not there"
             raise (
                 AdminError(
-                    404, "NoSuchVersion", f"Version {version_id} of {key} in {bucket} is {what}."
+                    404,
+                    "NoSuchVersion",
+                    f"Version {version_id} of {key} in {bucket} is {what}.",
+                    "no_such_version",
+                    bucket=bucket,
+                    key=key,
+                    version_id=version_id,
                 )
                 if version_id
-                else AdminError(404, "NoSuchKey", f"There is no object {key} in {bucket}.")
+                else AdminError(
+                    404,
+                    "NoSuchKey",
+                    f"There is no object {key} in {bucket}.",
+                    "no_such_object",
+                    bucket=bucket,
+                    key=key,
+                )
             )
         try:
             demand_readable(found)
         except RecordError as error:
-            raise AdminError(500, "InternalError", f"{error}.") from error
+            raise AdminError(
+                500, "InternalError", f"{error}.", "record_damaged", bucket=bucket, key=key
+            ) from error
         return found
 
     async def _find(self, entry: BucketEntry, key: str, version_id: str) -> ObjectEntry | None:
         if version_id:
             if version_asked(version_id) is not VersionAsked.NAMED:
-                raise AdminError(400, "InvalidArgument", f"{version_id} is not a version id.")
+                raise AdminError(
+                    400,
+                    "InvalidArgument",
+                    f"{version_id} is not a version id.",
+                    "invalid_version_id",
+                    version_id=version_id,
+                )
             versions = self._clients.metadata.versions
             return await versions.find(entry, key, version_bytes(version_id))
         object_key = entry.object_key(key)
@@ -141,9 +162,11 @@ def _begin(after: str, pinned: str) -> int:
         return 0
     commit, dot, number = after.partition(".")
     if not dot or not number.isascii() or not number.isdecimal() or len(number) > 9:
-        raise AdminError(400, "InvalidInput", "`after` is not where a page has ended.")
+        raise invalid_cursor()
     if commit != pinned:
-        raise AdminError(409, "ConcurrentModification", "The object was replaced meanwhile.")
+        raise AdminError(
+            409, "ConcurrentModification", "The object was replaced meanwhile.", "object_replaced"
+        )
     return int(number)
 
 

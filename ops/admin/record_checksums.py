@@ -5,11 +5,11 @@ from collections.abc import Callable
 
 from gateway.metadata import keys
 from gateway.metadata.snapshots import is_copied
-from ops.admin.cluster import session
 from ops.admin.observations import NodeSurveyor
 from ops.build import EARLIER_RELEASE
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
+from ops.store.session import cluster_session
 from placement.membership.records import CLUSTER
 from placement.metastore.etcd import EtcdMetastore, headroom_bytes
 from placement.metastore.interface import KeyValue, Put, Range, Txn, unchanged
@@ -25,7 +25,7 @@ _QUEUES = (keys.GARBAGE, keys.DAMAGE, keys.EVENTS, keys.REPLICATIONS)
 
 async def upgrade_cluster(settings: ClusterSettings, report: Callable[[int], None]) -> int:
     """Add checksums, unless a process of an earlier release is running. Raises Refused."""
-    async with session(settings) as clients:
+    async with cluster_session(settings) as clients:
         versions = (await NodeSurveyor(clients).survey()).versions
         if outdated := sorted(name for name in versions if versions[name] == EARLIER_RELEASE):
             raise Refused(

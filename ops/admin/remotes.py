@@ -63,11 +63,17 @@ class RemotesOfStore:
             )
             return _shown(made)
         except NoSuchAccount as error:
-            raise AdminError(404, "NoSuchEntity", str(error)) from error
+            raise AdminError(
+                404, "NoSuchEntity", str(error), "no_such_account", name=account
+            ) from error
         except RemoteInvalid as error:
-            raise AdminError(400, "InvalidInput", str(error)) from error
+            raise AdminError(
+                400, "InvalidInput", str(error), "invalid_remote", name=name
+            ) from error
         except RemoteExists as error:
-            raise AdminError(409, "EntityAlreadyExists", str(error)) from error
+            raise AdminError(
+                409, "EntityAlreadyExists", str(error), "remote_exists", name=name
+            ) from error
 
     async def _whose(self, name: str) -> str:
         """Who changes a remote, its key for instance, does not open it to everybody by saying no more."""
@@ -79,7 +85,9 @@ class RemotesOfStore:
         try:
             await self._remotes.delete(name)
         except NoSuchRemote as error:
-            raise AdminError(404, "NoSuchEntity", str(error)) from error
+            raise AdminError(
+                404, "NoSuchEntity", str(error), "no_such_remote", name=name
+            ) from error
 
 
 def _shown(record: RemoteRecord) -> RemoteView:

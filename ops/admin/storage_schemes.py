@@ -9,7 +9,7 @@ from gateway.domain.storage_classes import why_not_mapped
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BucketRecord
-from ops.admin.errors import AdminError
+from ops.admin.errors import AdminError, no_such_bucket, unavailable
 from ops.errors import Refused
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
@@ -34,14 +34,20 @@ class StorageSchemes:
         """Give a storage class a scheme. Raises AdminError."""
         reason = why_not_mapped(name)
         if reason is not None:
-            raise AdminError(400, "InvalidInput", f"{reason}.")
+            raise AdminError(400, "InvalidInput", f"{reason}.", "invalid_storage_class", name=name)
         wanted = _parsed(scheme)
         return _shown(await self._change(lambda now: with_class(now, name, wanted)))
 
     async def unset_class(self, name: str) -> dict[str, Any]:
         """Take new objects into the class no more. Raises AdminError."""
         if (await self._map()).schemes.for_class(name) is None:
-            raise AdminError(404, "NoSuchEntity", f"Storage class {name} has no scheme.")
+            raise AdminError(
+                404,
+                "NoSuchEntity",
+                f"Storage class {name} has no scheme.",
+                "class_without_scheme",
+                name=name,
+            )
         return _shown(await self._change(lambda now: without_class(now, name)))
 
     async def fitting(self, scheme: str) -> dict[str, Any]:
@@ -53,7 +59,7 @@ class StorageSchemes:
         try:
             require_scheme_fits(await self._map(), wanted)
         except MapChangeError as error:
-            raise AdminError(409, "SchemeRefused", f"{error}.") from error
+            raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error
         return wanted
 
     async def bucket(self, name: str) -> dict[str, Any]:
@@ -61,7 +67,7 @@ class StorageSchemes:
         try:
             entry = await self._clients.metadata.buckets.read_unasked(name)
         except NoSuchBucket as error:
-            raise AdminError(404, "NoSuchBucket", f"There is no bucket {name}.") from error
+            raise no_such_bucket(name) from error
         return await self._of_bucket(entry)
 
     async def set_bucket(self, name: str, scheme: str) -> dict[str, Any]:
@@ -78,9 +84,11 @@ class StorageSchemes:
         try:
             entry = await self._clients.metadata.buckets.change_unasked(name, change)
         except NoSuchBucket as error:
-            raise AdminError(404, "NoSuchBucket", f"There is no bucket {name}.") from error
+            raise no_such_bucket(name) from error
         except BucketBusy as error:
-            raise AdminError(409, "OperationAborted", f"Bucket {name} keeps changing.") from error
+            raise AdminError(
+                409, "OperationAborted", f"Bucket {name} keeps changing.", "contended", bucket=name
+            ) from error
         return await self._of_bucket(entry)
 
     async def _of_bucket(self, entry: BucketEntry) -> dict[str, Any]:
@@ -92,7 +100,7 @@ class StorageSchemes:
     async def _map(self) -> ClusterMap:
         cluster, _ = await MapStore(self._clients.metastore).current()
         if cluster is None:
-            raise AdminError(503, "ServiceUnavailable", "There is no cluster map yet.")
+            raise AdminError(503, "ServiceUnavailable", "There is no cluster map yet.", "no_map")
         return cluster
 
     async def _change(self, edit: Callable[[ClusterMap], ClusterMap]) -> ClusterMap:
@@ -101,9 +109,9 @@ class StorageSchemes:
             # This process shows it at once; the others within moments, by their watches.
             await self._clients.topology.refresh()
         except MapChangeError as error:
-            raise AdminError(409, "SchemeRefused", f"{error}.") from error
+            raise AdminError.from_coded(409, "SchemeRefused", error, "scheme_rejected") from error
         except (Refused, MetastoreUnavailable) as error:
-            raise AdminError(503, "ServiceUnavailable", f"{error}.") from error
+            raise unavailable(error) from error
         return new
 
 
@@ -111,7 +119,7 @@ def _parsed(text: str) -> Scheme:
     try:
         return Scheme.parse(text)
     except ValueError as error:
-        raise AdminError(400, "InvalidInput", f"{error}.") from error
+        raise AdminError(400, "InvalidInput", f"{error}.", "invalid_scheme", scheme=text) from error
 
 
 def _shown(cluster: ClusterMap) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from ops.console.forms import (
     page_of,
     with_note,
 )
-from ops.console.handlers import Handler, Routes, size_text
+from ops.console.handlers import Handler, Routes
 from ops.console.pages.browse import BrowsePages
 from ops.console.pages.buckets import BucketPages
 from ops.console.pages.drives import DrivePages
@@ -51,6 +51,7 @@ from ops.text.language import (
     spoken,
     texts_for_scripts,
 )
+from ops.text.units import size_text
 from placement.runtime.clock import Clock
 
 LANGUAGE_SECONDS: Final = 365 * 86_400

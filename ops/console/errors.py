@@ -1,9 +1,12 @@
 """Says in the reader's language what an error of the store means. Pure."""
 
 import re
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
-from ops.console.drive_messages import translated
+import msgspec
+
+from ops.admin.errors import Notice
 from ops.text.language import has_text, say
 
 _PARTICULAR: Final = (
@@ -20,7 +23,20 @@ def explained(code: str, message: str) -> str:
     for of_code, words, name in _PARTICULAR:
         if code == of_code and words.search(message):
             return say(f"errors.{name}")
-    if code == "DriveChangeRefused":
-        return translated(message)
     key = f"errors.{code}" if has_text(f"errors.{code}") else "errors.other"
     return say(key, message=message or code)
+
+
+def notice_text(notice: Notice) -> str:
+    """Translate a notice about drives by its code. Without a translation, return its English text."""
+    try:
+        return say(f"drive_notices.{notice.code}", **notice.values)
+    except KeyError:
+        return notice.message
+
+
+def notices_in(document: Mapping[str, Any], name: str, english: Iterable[str]) -> list[Notice]:
+    """Return a response's notices. Gateways of earlier releases send only the `english` texts."""
+    if (notices := document.get(name)) is None:
+        return [Notice("", text) for text in english if text]
+    return msgspec.convert(notices if isinstance(notices, list) else [notices], list[Notice])

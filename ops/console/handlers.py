@@ -7,7 +7,6 @@ from fastapi import Request, Response
 from fastapi.responses import HTMLResponse
 
 from ops.console.store import Store
-from ops.text.language import number_text
 
 Handler = Callable[[Request, Store], Awaitable[Response]]
 Routes = tuple[tuple[str, str, Handler], ...]
@@ -22,15 +21,6 @@ class Show(Protocol):
     ) -> HTMLResponse:
         """The page."""
         ...
-
-
-def size_text(size_bytes: float) -> str:
-    """As people read it."""
-    for unit in ("B", "kB", "MB", "GB", "TB"):
-        if size_bytes < 999.5:
-            return f"{number_text(size_bytes, '.3g')} {unit}"
-        size_bytes /= 1000
-    return f"{number_text(size_bytes, '.3g')} PB"
 
 
 def path_of(prefix: str) -> list[tuple[str, str]]:

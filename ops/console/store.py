@@ -17,8 +17,9 @@ from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from gateway.s3.xml import document, element
 from ops.admin.api.server import REGION as ADMIN_REGION
+from ops.admin.errors import Notice
 from ops.console import responses as answers
-from ops.console.errors import explained
+from ops.console.errors import explained, notice_text
 from ops.console.responses import Bucket, Folder, Versions
 from ops.console.session import Session
 from ops.text.language import say
@@ -341,7 +342,13 @@ class Store:
                 found = json.loads(answer.body)
             found = found if isinstance(found, dict) else {}
             code, message = found.get("code", ""), found.get("message", "")
-            raise Refused(answer.status, code, explained(code, message), message)
+            if code == "DriveChangeRefused":
+                text = notice_text(
+                    Notice(found.get("reason", ""), message, found.get("values", {}))
+                )
+            else:
+                text = explained(code, message)
+            raise Refused(answer.status, code, text, message)
         return read(json.loads, answer.body)
 
     async def ask(

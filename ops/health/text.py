@@ -6,6 +6,7 @@ from typing import Final
 from ops.health.problems import Code
 from ops.health.result import AffectedDrive, Health, Problem, Severity, State
 from ops.text.language import has_text, say
+from ops.text.units import duration_text
 
 _DRIVES_NAMED_MAX: Final = 3
 
@@ -89,13 +90,3 @@ def amount_text(count: float, unit: str) -> str:
     """Format a count in the unit that a background duty reports."""
     key = f"units.{unit}"
     return say(key, count=round(count)) if has_text(key) else f"{count:,.0f} {unit}"
-
-
-def duration_text(seconds: float) -> str:
-    """Format a duration in the largest unit that gives a number of at least two."""
-    if seconds >= 2 * 86_400:
-        return say("days", count=round(seconds / 86_400))
-    for size, unit in ((3600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} s"

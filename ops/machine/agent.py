@@ -17,6 +17,7 @@ from functools import partial
 import msgspec
 
 from ops.admin import cluster as cluster_admin
+from ops.admin.drives.plans import map_warnings, max_shards_per_domain
 from ops.config.credentials import checked_credentials
 from ops.config.errors import ConfigError
 from ops.errors import Refused
@@ -399,11 +400,11 @@ class Agent:
             wait_seconds=INIT_SECONDS,
         )
         say(f"new cluster: {len(made.drives)} drives, scheme {made.scheme}")
-        if len(there) > 1 and cluster_admin.shards_in_one_domain(made) <= made.scheme.m:
+        if len(there) > 1 and max_shards_per_domain(made) <= made.scheme.m:
             say("any one machine may be lost: reads and writes go on")
             return
-        for warning in cluster_admin.warnings_of(made):
-            say(f"warning: {warning}")
+        for warning in map_warnings(made):
+            say(f"warning: {warning.message}")
 
     def _tell(self, words: str) -> None:
         if words != self._said:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from ops.admin.cluster import shards_in_one_domain
+from ops.admin.drives.plans import max_shards_per_domain
 from placement.cluster_map import PARTITIONS_DEFAULT
 from placement.map_changes import first_map
 from placement.membership.records import DriveRecord
@@ -17,6 +17,6 @@ def scheme_for_machines(records: Sequence[DriveRecord]) -> Scheme:
         return usual
     for data in range(usual.k, 0, -1):
         scheme = Scheme(data, usual.m)
-        if shards_in_one_domain(first_map(records, scheme, PARTITIONS_DEFAULT)) <= scheme.m:
+        if max_shards_per_domain(first_map(records, scheme, PARTITIONS_DEFAULT)) <= scheme.m:
             return scheme
     return usual

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from ops.admin import cluster as cluster_admin
-from ops.admin import map_edits
-from ops.admin.cluster import DriveView
+from ops.admin.drives.edits import require_empty
+from ops.admin.drives.service import DriveService
+from ops.admin.drives.views import DriveView, cluster_drives
 from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.agent import forget_machine, machine_key, machines_of, voters
@@ -19,6 +19,7 @@ from ops.machine.etcd.membership import next_removal
 from ops.machine.peers import Absences
 from ops.store.clients import Clients
 from ops.store.map_store import MapStore
+from ops.store.session import cluster_session
 from placement.cluster_map import DriveState
 from placement.errors import OutcomeUnknown
 from placement.ids import DriveId
@@ -67,7 +68,7 @@ async def leave_cluster(
 ) -> None:
     """Each step is found done when the command is run again. Raises Refused, MapRefused,
     MetastoreUnavailable."""
-    async with cluster_admin.session(folder.cluster_settings()) as clients:
+    async with cluster_session(folder.cluster_settings()) as clients:
         assert isinstance(clients.metastore, EtcdMetastore)
         metastore = clients.metastore
         own = (await machines_of(metastore)).get(settings.name)
@@ -89,7 +90,7 @@ async def _mark(metastore: EtcdMetastore, leaving: MachineRecord) -> None:
 
 
 async def _own_drives(clients: Clients, settings: MachineSettings) -> list[DriveView]:
-    drives = await cluster_admin.drives_of(clients)
+    drives = await cluster_drives(clients)
     return [drive for drive in drives if drive.host == settings.name and drive.slot is not None]
 
 
@@ -111,7 +112,7 @@ async def _empty_drives(
             say(line)
         if not left and not clients.topology.map.open_epochs:
             for drive in drives:
-                cluster_admin.demand_empty(drive)
+                require_empty(drive)
             break
         await asyncio.sleep(LOOK_SECONDS)
     if own:
@@ -125,7 +126,7 @@ async def _drain(clients: Clients, drives: Sequence[DriveId], say: Callable[[str
         await clients.topology.refresh()
         was_moving = bool(clients.topology.map.open_epochs)
         try:
-            await map_edits.change(clients, lambda now, *_: drain(now, drives), dry_run=False)
+            await DriveService(clients).edit_map(lambda now, *_: drain(now, drives), dry_run=False)
             return
         except MapChangeError as refused:
             await clients.topology.refresh()

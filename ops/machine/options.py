@@ -14,6 +14,7 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import is_webhook
 from ops.config.port_options import S3Options
 from ops.machine.directory import PORTS, MachineSettings
+from ops.text.units import parse_size
 from placement.schemes import Scheme
 
 _FIXED: Final = ("name", "cluster_port")
@@ -135,8 +136,6 @@ class MachineOptions:
 
 
 def _parse_quota(text: str) -> int:
-    from ops.cli.admin.limits import parse_size  # slow to import, and rarely needed
-
     try:
         size_bytes = parse_size(text)
     except ValueError as error:

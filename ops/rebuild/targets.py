@@ -7,7 +7,6 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
-from ops.admin.cluster import session
 from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
 from ops.errors import Refused
 from ops.rebuild.restore import Identity, Restored, Tell, claim_store, restore
@@ -22,6 +21,7 @@ from ops.store.directory import (
     write_marker,
 )
 from ops.store.metadata_age import present
+from ops.store.session import cluster_session
 from ops.store.survey import Survey, survey_directory
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.view import MembershipView
@@ -204,7 +204,7 @@ async def running(path: Path | None, settings: ClusterSettings | None) -> AsyncI
     """A store that runs: `serve` on this machine, by its folder, or a cluster. Raises Refused."""
     if path is None:
         assert settings is not None
-        async with session(settings) as clients:
+        async with cluster_session(settings) as clients:
             yield clients
         return
     clients = await connect_directory(path)

@@ -11,6 +11,7 @@ from typing import TypeVar
 from placement.errors import NO_SPACE_ERRNOS
 from placement.ids import DriveId
 from placement.runtime.clock import Clock
+from storage_node import interface
 from storage_node.drive.committer import PendingRecord
 from storage_node.drive.counters import DriveCounters
 from storage_node.drive.segment_replay import ReplayResult
@@ -46,14 +47,7 @@ from storage_node.index.index import (
 )
 from storage_node.index.shard_location import Pread, locate_span, read_envelope
 from storage_node.index.trust import IndexFlusher
-from storage_node.interface import (
-    DIRECTORY_MISSING,
-    DIRECTORY_REPLACED,
-    Buffer,
-    DriveCondition,
-    Outcome,
-    ShardId,
-)
+from storage_node.interface import Buffer, DriveCondition, Outcome, ShardId
 from storage_node.io.blocking_calls import BlockingCalls
 from storage_node.io.fd_cache import FdCache
 from storage_node.io.files import FileLayer, FileStatus
@@ -233,7 +227,7 @@ class Drive:
         try:
             return self._proven_by(self.files.stat(self._identity_path))
         except OSError as error:
-            self.vanished(f"{DIRECTORY_MISSING}: {error}")
+            self.vanished(f"{interface.DIRECTORY_MISSING}: {error}")
         return False
 
     def is_in_place(self) -> bool:
@@ -251,14 +245,14 @@ class Drive:
         except TimeoutError as error:
             self.fail(str(error))
         except OSError as error:
-            self.vanished(f"{DIRECTORY_MISSING}: {error}")
+            self.vanished(f"{interface.DIRECTORY_MISSING}: {error}")
         return False
 
     def _proven_by(self, status: FileStatus) -> bool:
         active = self.log.active
         try:
             if (status.st_dev, status.st_ino) != self._identity_place:
-                self.vanished(DIRECTORY_REPLACED)
+                self.vanished(interface.DIRECTORY_REPLACED)
             elif active is not None and self.files.fstat(active.fd).st_nlink == 0:
                 self.vanished("its open segment was removed")
         except OSError as error:

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from placement.errors import PlacementError
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import Clock, Randomness
+from storage_node import interface
 from storage_node.drive.committer import Committer
 from storage_node.drive.compaction import SCARCE_DEAD_SHARE, compact_one
 from storage_node.drive.disk_reserve import (
@@ -54,14 +55,7 @@ from storage_node.formats.layout import SEGMENTS, ShardDirectories, empty_tmp, m
 from storage_node.index.index import IndexDamaged
 from storage_node.index.shard_count import ShardCounter
 from storage_node.index.trust import IndexTrust, make_boot_name
-from storage_node.interface import (
-    DIRECTORY_EMPTY,
-    IDENTITY_REPAIRED,
-    INDEX_REBUILT,
-    SEGMENT_HEADER_REPAIRED,
-    DriveCondition,
-    DriveReport,
-)
+from storage_node.interface import DriveCondition, DriveReport
 from storage_node.io.files import FileLayer, fsync_directory
 from storage_node.io.offload import Offload
 
@@ -375,7 +369,7 @@ class DriveSupervisor:
         """What says whose a drive is only starts read: damage there would add up until nothing names it."""
         root = place.path
         if repair_identity(self._files, root, identity):
-            place.repairs[IDENTITY_REPAIRED] += 1
+            place.repairs[interface.IDENTITY_REPAIRED] += 1
         self._repair_last_header(place, identity, list_segments(self._files, f"{root}/{SEGMENTS}"))
 
     def _repair_last_header(
@@ -384,7 +378,7 @@ class DriveSupervisor:
         if segments and repair_segment_header(
             self._files, place.path, identity.drive, segments[-1]
         ):
-            place.repairs[SEGMENT_HEADER_REPAIRED] += 1
+            place.repairs[interface.SEGMENT_HEADER_REPAIRED] += 1
 
     # -- opening --------------------------------------------------------------------------------
 
@@ -393,11 +387,7 @@ class DriveSupervisor:
         try:
             identity = await self._offload(lambda: self._lock_and_identify(place))
             if identity is None:
-                self._mark_offline(
-                    place,
-                    DriveCondition.MISSING,
-                    DIRECTORY_EMPTY,
-                )
+                self._mark_offline(place, DriveCondition.MISSING, interface.DIRECTORY_EMPTY)
                 return
             old = place.expected
             drive, segments, rebuild = await self._offload(
@@ -503,7 +493,7 @@ class DriveSupervisor:
             probe_drive(files, root)
         segments = list_segments(files, f"{root}/{SEGMENTS}")
         if identity.is_restored:
-            place.repairs[IDENTITY_REPAIRED] += 1
+            place.repairs[interface.IDENTITY_REPAIRED] += 1
         self._repair_last_header(place, identity, segments)
         boot = make_boot_name(self._boot_id, files.stat(root))
         place.index_size_bytes = max(
@@ -523,7 +513,7 @@ class DriveSupervisor:
             continue_segment=not place.was_opened,
         )
         if opened.was_damaged:
-            place.repairs[INDEX_REBUILT] += 1
+            place.repairs[interface.INDEX_REBUILT] += 1
         is_whole = opened.trust is not IndexTrust.EARLIER
         place.count = None if is_whole and opened.index.is_counted else ShardCounter(opened.index)
         segment_log = SegmentLog(

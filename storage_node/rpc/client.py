@@ -35,7 +35,9 @@ _read_stats: MessageDecoder[list[wire.InfoTuple | int]] = MessageDecoder(list[wi
 _read_shards: MessageDecoder[list[wire.ShardTuple]] = MessageDecoder(list[wire.ShardTuple])
 _read_reports: MessageDecoder[list[wire.ReportMessage]] = MessageDecoder(list[wire.ReportMessage])
 _read_reason: MessageDecoder[str] = MessageDecoder(str)
-_read_error_code = Reader[tuple[str, dict[str, int | str]]](tuple[str, dict[str, int | str]])
+_read_error_code = MessageDecoder[tuple[str, dict[str, int | str]]](
+    tuple[str, dict[str, int | str]]
+)
 _read_counters: MessageDecoder[dict[str, Any]] = MessageDecoder(dict[str, Any])
 
 TIMEOUT_SECONDS = 30.0

@@ -57,7 +57,7 @@ def test_drives_to_be_added_are_named_or_all() -> None:
     for words in ([], ["--all", "3083e3ea"]):
         done = CliRunner().invoke(admin, ["drive", "add", *words])
         assert done.exit_code == 2
-        assert "name the drives, or say --all" in done.stderr
+        assert "name the drives to add, or use --all" in done.stderr
 
 
 def test_a_store_of_this_machine_is_asked_where_it_listens(store: StoreProcess) -> None:

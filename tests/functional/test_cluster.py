@@ -24,13 +24,13 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 from typer.testing import CliRunner
 
-from ops.admin import cluster as cluster_admin
-from ops.admin.cluster import DriveView
+from ops.admin.drives.views import DriveView, cluster_drives
 from ops.cli.admin.main import admin as admin_commands
 from ops.console.store import Place
 from ops.store import clients as clients_module
 from ops.store.clients import Clients as ClusterClients
 from ops.store.cluster_settings import cluster_settings
+from ops.store.session import cluster_session
 from placement.cluster_map import ClusterMap
 from storage_node.formats.identity import decode_identity
 from tests.functional.conftest import error_of
@@ -414,7 +414,7 @@ def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: 
 async def inside(cluster: LocalCluster, work: Callable[[ClusterClients], Awaitable[T]]) -> T:
     """Do something as a member that keeps no shards."""
     settings = cluster_settings(cluster.etcd_urls, None, None, None, cluster.key_file)
-    async with cluster_admin.session(settings) as clients:
+    async with cluster_session(settings) as clients:
         return await work(clients)
 
 
@@ -422,7 +422,7 @@ def look(cluster: LocalCluster) -> tuple[ClusterMap, list[DriveView]]:
     """The newest map and all drives, without the start of a process."""
 
     async def work(clients: ClusterClients) -> tuple[ClusterMap, list[DriveView]]:
-        return clients.topology.map, await cluster_admin.drives_of(clients)
+        return clients.topology.map, await cluster_drives(clients)
 
     return asyncio.run(inside(cluster, work))
 

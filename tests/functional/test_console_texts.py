@@ -5,9 +5,9 @@ from urllib.parse import quote
 
 import pytest
 
-from ops.console.handlers import size_text
 from ops.text import language
 from ops.text.language import LANGUAGE_COOKIE, Text, languages
+from ops.text.units import size_text
 from tests.functional.chromium import Browser
 from tests.support.store_process import StoreProcess
 

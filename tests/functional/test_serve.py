@@ -28,8 +28,8 @@ from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
 from gateway.metadata import keys
+from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.client import call as call_admin
-from ops.cli.admin.options import URL_DEFAULT
 from placement.ids import Epoch
 from placement.metastore.interface import Put, Txn
 from placement.metastore.sqlite.store import SqliteOwner

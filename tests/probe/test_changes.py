@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 
 from ops.admin import cluster as cluster_admin
+from ops.admin.drives.views import cluster_reports
 from ops.admin.object_locate import ObjectShards
 from ops.store.clients import Clients as ClusterClients
 from tests.functional.test_cluster import (
@@ -75,7 +76,7 @@ def whole(cluster: LocalCluster, keys: Sequence[str]) -> bool:
     """Every shard of these objects is at home, and healthy."""
 
     async def work(clients: ClusterClients) -> bool:
-        shards = ObjectShards(clients, lambda: cluster_admin.named_reports(clients))
+        shards = ObjectShards(clients, lambda: cluster_reports(clients))
         pages = [await shards.page(BUCKET, key) for key in keys]
         assert not any(page.after for page in pages)
         places = [place for page in pages for place in page.blobs]

@@ -10,7 +10,7 @@ import json
 from typing import TYPE_CHECKING
 
 from gateway.metadata.records import BlobRef
-from ops.admin.cluster import named_reports
+from ops.admin.drives.views import cluster_reports
 from ops.canary.canary import Canary
 from ops.health import assess
 from ops.health.inputs import Etcd, HealthInputs
@@ -134,7 +134,7 @@ async def _observe(clients: Clients, canary: Canary) -> HealthInputs:
         for kv in published.kvs
         if kv.key != SIGHTINGS
     }
-    reports = await named_reports(clients)
+    reports = await cluster_reports(clients)
     return HealthInputs(
         metadata=Etcd(),
         map=clients.topology.map,

@@ -22,7 +22,7 @@ from ops.admin.api.schemes import Schemes, scheme_routes
 from ops.admin.api.unchecked_route import json_app
 from ops.admin.destinations import DestinationsOfStore
 from ops.admin.doctor import Facts
-from ops.admin.drive_map import DriveMap
+from ops.admin.drives.service import DriveService
 from ops.admin.errors import AdminError
 from ops.admin.history import History
 from ops.admin.limits import Limits
@@ -129,7 +129,7 @@ class Backend(Protocol):
         ...
 
     @property
-    def drive_map(self) -> DriveMap:
+    def drive_map(self) -> DriveService:
         """The drives, and changes of them."""
         ...
 
@@ -220,7 +220,9 @@ def admin_app(
         async for chunk in request.stream():
             body += chunk
             if len(body) > DOCUMENT_SIZE_BYTES_MAX:
-                raise AdminError(413, "EntityTooLarge", "The request is too large.")
+                raise AdminError(
+                    413, "EntityTooLarge", "The request is too large.", "body_too_large"
+                )
         request._body = body  # noqa: SLF001 - Starlette's cache, so that FastAPI can read it again
         request.state.identity = named_in(body)
         headers = {name.lower(): value for name, value in request.headers.items()}
@@ -231,12 +233,22 @@ def admin_app(
     async def refused(_: Request, error: AdminError) -> Response:
         from fastapi.responses import JSONResponse
 
-        return JSONResponse({"code": error.code, "message": error.message}, error.status)
+        return JSONResponse(
+            {
+                "code": error.code,
+                "message": error.message,
+                "reason": error.reason,
+                "values": error.values,
+            },
+            error.status,
+        )
 
     @app.exception_handler(MetastoreUnavailable)
     @app.exception_handler(PeerUnavailable)
     async def unreachable(request: Request, error: PlacementError) -> Response:
-        return await refused(request, AdminError(503, "ServiceUnavailable", str(error)))
+        return await refused(
+            request, AdminError(503, "ServiceUnavailable", str(error), "store_unavailable")
+        )
 
     async def metrics() -> bytes:
         return render(await backend.counts())

@@ -10,10 +10,10 @@ import msgspec
 from ops.admin.api.app import Account, Backend, MasterKey
 from ops.admin.api.schemes import Schemes
 from ops.admin.api.serve_backend import READY_TIMEOUT_SECONDS, AdminBackend, Observed
-from ops.admin.cluster import named_reports
 from ops.admin.destinations import DestinationsOfStore
 from ops.admin.doctor import Facts
-from ops.admin.drive_map import DriveMap
+from ops.admin.drives.service import DriveService
+from ops.admin.drives.views import cluster_reports
 from ops.admin.errors import AdminError
 from ops.admin.history import History
 from ops.admin.limits import Limits, largest_buckets
@@ -52,7 +52,7 @@ class ClusterBackend(AdminBackend):
 
     def __init__(self, settings: ProcessSettings, clients: Clients, watch: ProcessWatch) -> None:
         super().__init__(settings, clients, None, watch)
-        self.drive_map = DriveMap(clients)
+        self.drive_map = DriveService(clients)
         self._sent = CommitTotals()
         self._surveyor = NodeSurveyor(clients)
 
@@ -189,7 +189,7 @@ class ClusterBackend(AdminBackend):
 
     async def _reports(self) -> tuple[DriveReport, ...]:
         """One of every drive in the map; those that nobody reports are missing."""
-        return await named_reports(self._clients)
+        return await cluster_reports(self._clients)
 
 
 class WaitingBackend:
@@ -210,7 +210,9 @@ class WaitingBackend:
 
     def _demanded(self) -> Backend:
         if self.backend is None:
-            raise AdminError(503, "ServiceUnavailable", "The cluster cannot be reached yet.")
+            raise AdminError(
+                503, "ServiceUnavailable", "The cluster cannot be reached yet.", "not_connected"
+            )
         return self.backend
 
     async def why_unready(self) -> str:
@@ -257,7 +259,7 @@ class WaitingBackend:
         return self._demanded().request_sights
 
     @property
-    def drive_map(self) -> DriveMap:
+    def drive_map(self) -> DriveService:
         """See Backend."""
         return self._demanded().drive_map
 

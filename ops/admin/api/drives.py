@@ -3,23 +3,42 @@
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 from fastapi import FastAPI
 from fastapi.params import Depends
 
-from ops.admin.drive_map import DriveChange, DriveMap
+from ops.admin.drives.adoption import AdoptionRefused
+from ops.admin.drives.models import DriveChange
+from ops.admin.drives.service import DriveService
+from ops.admin.errors import AdminError
+from ops.errors import Refused
+from ops.store.directory import DirectoryRefused
+from placement.map_changes import MapChangeError
 
 
-def drive_map_routes(app: FastAPI, drives: Callable[[], DriveMap], guard: list[Depends]) -> None:
-    """Add the routes."""
+def drive_map_routes(
+    app: FastAPI, drives: Callable[[], DriveService], guard: list[Depends]
+) -> None:
+    async def apply(request: DriveChange, *, dry_run: bool) -> Any:
+        try:
+            return msgspec.to_builtins(await drives().apply(request, dry_run=dry_run))
+        except (MapChangeError, AdoptionRefused, DirectoryRefused) as error:
+            raise AdminError.from_coded(
+                409, "DriveChangeRefused", error, "drive_unusable"
+            ) from error
+        except Refused as error:
+            raise AdminError.from_coded(
+                503, "ServiceUnavailable", error, "store_unavailable"
+            ) from error
 
     @app.get("/api/v1/drives", dependencies=guard)
-    async def told() -> dict[str, Any]:
-        return await drives().told()
+    async def list_drives() -> Any:
+        return msgspec.to_builtins(await drives().list_drives())
 
     @app.post("/api/v1/drive-plans", dependencies=guard)
-    async def plan(asked: DriveChange) -> dict[str, Any]:
-        return await drives().plan(asked)
+    async def plan(request: DriveChange) -> Any:
+        return await apply(request, dry_run=True)
 
     @app.post("/api/v1/drive-changes", dependencies=guard)
-    async def change(asked: DriveChange) -> dict[str, Any]:
-        return await drives().change(asked)
+    async def change(request: DriveChange) -> Any:
+        return await apply(request, dry_run=False)

@@ -26,7 +26,8 @@ from ops.admin.api.app import Account, MasterKey
 from ops.admin.destinations import DestinationsOfStore
 from ops.admin.doctor import Facts
 from ops.admin.doctor_inputs import gather_facts
-from ops.admin.drive_map import DriveMap
+from ops.admin.drives.serve import ServeDriveService
+from ops.admin.drives.service import DriveService
 from ops.admin.errors import AdminError
 from ops.admin.history import History
 from ops.admin.limits import Limits, largest_buckets
@@ -36,7 +37,6 @@ from ops.admin.object_locate import ObjectShards
 from ops.admin.observations import FailedReads, empty_directories_of, last_seen_of, lost_key_file
 from ops.admin.remotes import RemotesOfStore
 from ops.admin.request_trace import RequestSights
-from ops.admin.serve_drives import DriveMapOfMachine
 from ops.admin.status import Status, status_document
 from ops.admin.storage_schemes import StorageSchemes
 from ops.canary.result import CanaryResult
@@ -101,10 +101,8 @@ class AdminBackend:
         self.object_shards = ObjectShards(clients, self._reports)
         self.metadata_copy = MetadataCopy(clients)
         self.request_sights = RequestSights(self._ask_workers, self._drive_counts)
-        self._machine_drives = DriveMapOfMachine(
-            clients, settings.directory, self._reports, self._duties_told
-        )
-        self.drive_map: DriveMap = self._machine_drives
+        self._machine_drives = ServeDriveService(clients, settings.directory, self._duties_told)
+        self.drive_map: DriveService = self._machine_drives
         self._empty_directories = EmptyDirectories()
         self.canary_result: Callable[[], CanaryResult] = CanaryResult
         """Set by a process that runs a canary."""
@@ -376,9 +374,13 @@ class AdminBackend:
                 name, email=email, access_key=access_key, secret_key=secret_key
             )
         except AccountExists as error:
-            raise AdminError(409, "EntityAlreadyExists", str(error)) from error
+            raise AdminError(
+                409, "EntityAlreadyExists", str(error), "account_exists", name=name
+            ) from error
         except AccountInvalid as error:
-            raise AdminError(400, "InvalidInput", str(error)) from error
+            raise AdminError(
+                400, "InvalidInput", str(error), "invalid_account", name=name
+            ) from error
         shown = _shown(made.record)
         return Account(
             shown.name,
@@ -398,9 +400,13 @@ class AdminBackend:
         try:
             await self._clients.metadata.accounts.delete(name)
         except NoSuchAccount as error:
-            raise AdminError(404, "NoSuchEntity", str(error)) from error
+            raise AdminError(
+                404, "NoSuchEntity", str(error), "no_such_account", name=name
+            ) from error
         except AccountInUse as error:
-            raise AdminError(409, "DeleteConflict", str(error)) from error
+            raise AdminError(
+                409, "DeleteConflict", str(error), "account_in_use", name=name
+            ) from error
 
     async def iam(self, account: str, action: str, parameters: dict[str, str]) -> dict[str, Any]:
         """An action of IAM as an account's root. Raises AdminError."""
@@ -408,11 +414,15 @@ class AdminBackend:
             answer = await act(self._clients.metadata, account, action, parameters)
         except IamRefused as refused:
             code, status = refused.refusal.value
-            raise AdminError(status, code, refused.message) from refused
+            raise AdminError(
+                status, code, refused.message, "iam_rejected", action=action
+            ) from refused
         except NoSuchAccount as error:
-            raise AdminError(404, "NoSuchEntity", str(error)) from error
+            raise AdminError(
+                404, "NoSuchEntity", str(error), "no_such_account", name=account
+            ) from error
         except Contended as error:
-            raise AdminError(409, "ConcurrentModification", str(error)) from error
+            raise AdminError(409, "ConcurrentModification", str(error), "contended") from error
         return dict(answer or {})
 
     @property
@@ -446,13 +456,13 @@ def _master_key(info: KeyInfo) -> MasterKey:
 def _key_refused(error: KeyServiceError) -> AdminError:
     match error:
         case KeyExists():
-            return AdminError(409, "EntityAlreadyExists", str(error))
+            return AdminError(409, "EntityAlreadyExists", str(error), "key_exists")
         case KeyNotFound():
-            return AdminError(404, "NoSuchEntity", str(error))
+            return AdminError(404, "NoSuchEntity", str(error), "no_such_key")
         case KeyIdInvalid():
-            return AdminError(400, "InvalidInput", str(error))
+            return AdminError(400, "InvalidInput", str(error), "invalid_key_id")
         case _:
-            return AdminError(503, "ServiceUnavailable", str(error))
+            return AdminError(503, "ServiceUnavailable", str(error), "key_service_unavailable")
 
 
 def _facts(storage: ProcessCounts) -> tuple[int, int, float]:

@@ -145,19 +145,23 @@ def authorizer(clients_of: Callable[[], Clients | None]) -> Authorize:
         )
         clients = clients_of()
         if clients is None:
-            raise AdminError(503, "ServiceUnavailable", "The cluster cannot be reached yet.")
+            raise AdminError(
+                503, "ServiceUnavailable", "The cluster cannot be reached yet.", "not_connected"
+            )
         try:
             claim = parse_claim(request, region=REGION)
             if claim is None or "authorization" not in headers:  # URLs may leave the body unsigned
-                raise AdminError(403, "AccessDenied", "The request must be signed.")
+                raise AdminError(403, "AccessDenied", "The request must be signed.", "unsigned")
             identity = await clients.metadata.identity(claim.access_key)
             if identity is None:
-                raise AdminError(403, "InvalidAccessKeyId", "The access key is not known.")
+                raise AdminError(
+                    403, "InvalidAccessKeyId", "The access key is not known.", "unknown_access_key"
+                )
             verified = claim.verify(identity.secret, clients.clock.now_ns() / 1e9)
         except S3Error as error:
-            raise AdminError(403, error.code.code, error.message) from error
+            raise AdminError(403, error.code.code, error.message, "invalid_signature") from error
         if not identity.principal.is_root:
-            raise AdminError(403, "AccessDenied", "Only root may administer the store.")
+            raise AdminError(403, "AccessDenied", "Only root may administer the store.", "not_root")
         _check_body(verified.content_sha256, body)
 
     return authorize
@@ -167,10 +171,15 @@ def _arguments(raw_query: bytes) -> dict[str, str]:
     try:
         return parse_query(raw_query)
     except S3Error as error:
-        raise AdminError(400, error.code.code, error.message) from error
+        raise AdminError(400, error.code.code, error.message, "invalid_query") from error
 
 
 def _check_body(announced: str, body: bytes) -> None:
     computed = hashlib.sha256(body).hexdigest()
     if not hmac.compare_digest(announced.lower().encode(), computed.encode()):
-        raise AdminError(403, "XAmzContentSHA256Mismatch", "The body is not the one signed.")
+        raise AdminError(
+            403,
+            "XAmzContentSHA256Mismatch",
+            "The body is not the one signed.",
+            "body_hash_mismatch",
+        )

@@ -12,11 +12,10 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from ops.cli.admin.client import find_admin_port
-from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.client import URL_DEFAULT, find_admin_port
 from ops.cli.admin.cluster_gateway import find_gateway
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, with_query
-from ops.cli.admin.output import size_text
+from ops.cli.admin.direct import run, settings_of
+from ops.cli.admin.options import Ask, Dir, Json, Url, with_query
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
@@ -26,6 +25,7 @@ from ops.errors import Refused
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, About, BackupFile, write_backup
 from ops.store.directory import DirectoryRefused
 from ops.store.file_owner import act_as_owner
+from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
 
 backup_app = typer.Typer(

@@ -1,28 +1,28 @@
 """Signed requests to the admin port, and where it is."""
 
+import hashlib
 import http.client
 import json
 import os
 import ssl
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlsplit
 
-from botocore.auth import S3SigV4Auth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials as SigningCredentials
-
 from gateway.http_client.client import USER_AGENT
+from gateway.s3.signing import SigningCredentials, authorization_header
 from ops.cli.admin.cluster_gateway import cluster_meant, root_of
-from ops.cli.admin.options import TIMEOUT_SECONDS, URL_DEFAULT
 from ops.config.credentials import Credentials, credentials_from
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_address
 from ops.store.root_credentials import load_credentials
 from ops.store.running_store import PORTS_NAME, read_ports, running_stores
 
+URL_DEFAULT: Final = "http://127.0.0.1:9001"
+TIMEOUT_SECONDS: Final = 30.0
 REGION = "us-east-1"
 _BACKUP_PATH = "/api/v1/metadata-copy"
 _NO_BACKUPS = (
@@ -111,14 +111,15 @@ def call(
     admin = find_admin_port(url, directory)
     url, credentials = admin.url, admin.credentials
     body = b"" if document is None else json.dumps(document).encode()
-    request = AWSRequest(
-        method, f"{url.rstrip('/')}{path}", headers={"content-type": "application/json"}, data=body
-    )
-    request.context["payload_signing_enabled"] = True
-    S3SigV4Auth(
-        SigningCredentials(credentials.access_key, str(credentials.secret_key)), "s3", REGION
-    ).add_auth(request)
-    headers = {**dict(request.headers.items()), "User-Agent": USER_AGENT}
+    headers = {
+        "host": urlsplit(url).netloc,
+        "content-type": "application/json",
+        "x-amz-date": signature_timestamp(),
+        "x-amz-content-sha256": hashlib.sha256(body).hexdigest(),
+    }
+    signatory = SigningCredentials(credentials.access_key, str(credentials.secret_key), REGION)
+    headers["authorization"] = authorization_header(signatory, method, path, headers)
+    headers["User-Agent"] = USER_AGENT
     try:
         status, content = _answer(admin, timeout_seconds, method, path, body, headers)
     except ConnectionRefusedError as error:
@@ -203,3 +204,8 @@ def _words_of(status: int, content: bytes) -> str:
     if status in (307, 404):
         return "nothing there has that name"
     return f"the admin port answered {status}"
+
+
+def signature_timestamp() -> str:
+    """Return the current time in the format of `x-amz-date`."""
+    return datetime.now(UTC).strftime("%Y%m%dT%H%M%SZ")

@@ -5,14 +5,13 @@ import os
 from pathlib import Path
 from typing import Any, Final
 
-from ops.admin import cluster
 from ops.admin.api.cluster_backend import ClusterBackend
 from ops.admin.observations import etcd_of
 from ops.admin.status import Status, status_document
 from ops.canary.canary import Canary
-from ops.cli.admin.cluster import run
+from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_gateway import cluster_meant
-from ops.cli.admin.options import URL_DEFAULT
+from ops.cli.admin.direct import run
 from ops.cli.cluster import refuse
 from ops.config.environment import ROOT_ACCESS_KEY
 from ops.config.errors import ConfigError
@@ -21,6 +20,7 @@ from ops.health.assess import assess
 from ops.health.inputs import HealthInputs
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import etcd_options
+from ops.store.session import cluster_session
 from placement.errors import MetastoreDenied, MetastoreUnavailable
 from placement.membership.records import CLUSTER
 from placement.metastore.etcd import EtcdMetastore
@@ -48,7 +48,7 @@ def read_status(settings: ClusterSettings) -> dict[str, Any]:
     async def work() -> dict[str, Any]:
         if outage := await _outage(settings):
             return status_document(outage)
-        async with cluster.session(settings) as clients:
+        async with cluster_session(settings) as clients:
             own = ProcessSettings(role="admin", cluster_key=settings.cluster_key, cluster=settings)
             backend = ClusterBackend(own, clients, ProcessWatch("admin"))
             canary = Canary(clients)

@@ -6,7 +6,8 @@ from urllib.parse import quote
 
 import typer
 
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, text_of
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.options import Ask, Dir, Json, Url, text_of
 from ops.cli.admin.output import print_deleted, print_items
 
 _PATH = "/api/v1/destinations"

@@ -7,8 +7,9 @@ import msgspec
 import typer
 
 from ops.admin.doctor import CHECKS, book_path, health_findings
+from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_status import local_cluster, read_outage
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
+from ops.cli.admin.options import Ask, Dir, Json, Url
 from ops.cli.admin.output import plain
 from placement.runtime.clock import SystemClock
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ops.admin.drive_successor import (
+from ops.admin.drives.adoption import (
     TAKEN_SECONDS,
     AdoptionRefused,
     DeadDrive,
@@ -18,11 +18,12 @@ from ops.admin.drive_successor import (
     prepare,
     slot_of,
 )
-from ops.cli.admin.client import find_admin_port
-from ops.cli.admin.cluster import drive_app, run
+from ops.cli.admin.client import URL_DEFAULT, find_admin_port
 from ops.cli.admin.cluster_gateway import cluster_meant
+from ops.cli.admin.direct import run
 from ops.cli.admin.drive_adopt_cluster import adopt_in_cluster
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
+from ops.cli.admin.drives import app as drive_app
+from ops.cli.admin.options import Ask, Dir, Json, Url
 from ops.cli.cluster import refuse
 from ops.config.errors import ConfigError
 from ops.store.directory import DirectoryRefused, load_directory, write_marker

@@ -6,8 +6,7 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
-from ops.admin.cluster import DriveView, drives_of, session
-from ops.admin.drive_successor import (
+from ops.admin.drives.adoption import (
     TAKEN_SECONDS,
     AdoptionRefused,
     DeadDrive,
@@ -16,9 +15,11 @@ from ops.admin.drive_successor import (
     owner_of,
     prepare,
 )
+from ops.admin.drives.views import DriveView, cluster_drives
 from ops.config.process_settings import ClusterSettings
 from ops.store.clients import Clients
 from ops.store.drive_reports import SERVED
+from ops.store.session import cluster_session
 from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at
 from placement.membership.records import CLUSTER, ClusterRecord, NodeRecord, decode
@@ -30,7 +31,7 @@ LOOK_SECONDS = 0.5
 
 async def adopt_in_cluster(settings: ClusterSettings, folder: Path, *, no_mount: bool) -> DriveId:
     """The new drive, once it is in use. Raises AdoptionRefused, Refused, MetastoreUnavailable."""
-    async with session(settings) as clients:
+    async with cluster_session(settings) as clients:
         new = prepare(folder, await _dead_drive(clients, folder), no_mount=no_mount)
         try:
             async with asyncio.timeout(TAKEN_SECONDS):
@@ -66,7 +67,7 @@ async def _drives_in(clients: Clients, folder: Path) -> list[DriveView]:
     """What the nodes of this machine have there."""
     assert clients.member is not None
     here = nodes_here(clients.member.view.nodes)
-    drives = await drives_of(clients)
+    drives = await cluster_drives(clients)
     return [drive for drive in drives if drive.node in here and _is_at(drive.path, folder)]
 
 
@@ -87,7 +88,7 @@ def _is_at(path: str, folder: Path) -> bool:
 
 async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Owner:
     """The user whose files lie on the node's other drives; where it has none, who owns the folder, for root."""
-    for drive in await drives_of(clients):
+    for drive in await cluster_drives(clients):
         if drive.node == old.node and drive.condition in SERVED:
             return owner_of(f"{drive.path}/{IDENTITY_NAME}")
     return owner_of(folder) if os.geteuid() == 0 else Owner(os.geteuid(), os.getegid())
@@ -96,5 +97,5 @@ async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Ow
 async def _is_taken(clients: Clients, new: DriveId) -> bool:
     """Its node puts it into the map first, and then into use."""
     return any(
-        drive.drive == new and drive.condition in SERVED for drive in await drives_of(clients)
+        drive.drive == new and drive.condition in SERVED for drive in await cluster_drives(clients)
     )

@@ -11,7 +11,8 @@ from urllib.parse import unquote
 
 import typer
 
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, text_of
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.options import Ask, Dir, Json, Url, text_of
 from ops.cli.admin.output import plain, print_items
 from ops.cli.cluster import refuse
 

@@ -1,31 +1,25 @@
 """`ostraka admin bucket`, `quota` and `settings`."""
 
 import json
-import re
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 from urllib.parse import quote as quoted
 
 import typer
 from typer.core import TyperGroup
 
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.options import Ask, Dir, Json, Url
 from ops.cli.admin.output import print_table
 from ops.cli.cluster import refuse
+from ops.text.units import parse_size, size_text
 
 MaxBytes = Annotated[
     str | None, typer.Option(metavar="SIZE", help="Bytes, as 10GiB or 500MB. Default: no limit.")
 ]
 MaxObjects = Annotated[int | None, typer.Option(help="Objects and versions. Default: no limit.")]
-_UNITS: Final[dict[str, int]] = {
-    **{f"{letter}ib": 1 << 10 * power for power, letter in enumerate("kmgtpe", 1)},
-    **{f"{letter}b": 1000**power for power, letter in enumerate("kmgtpe", 1)},
-    "b": 1,
-    "": 1,
-}
-_SIZE: Final = re.compile(r"([0-9]{1,19}(?:\.[0-9]{1,3})?) ?([A-Za-z]{0,3})")
 
 
 class SetByDefault(TyperGroup):
@@ -37,28 +31,6 @@ class SetByDefault(TyperGroup):
         if args and args[0] not in self.commands and not args[0].startswith("-"):
             args = ["set", *args]
         return super().resolve_command(ctx, args)
-
-
-def parse_size(text: str) -> int:
-    """A number of bytes: a unit is one of k, M, G, T, P and E with B (thousands) or iB (1024).
-    Raises ValueError."""
-    found = _SIZE.fullmatch(text.strip())
-    unit = None if found is None else _UNITS.get(found[2].lower())
-    if found is None or unit is None:
-        raise ValueError(f"{text!r} is no size: give bytes, or a number with a unit, as 10GiB")
-    whole, _, fraction = found[1].partition(".")
-    scaled: int = int(whole + fraction) * unit
-    return scaled // int(f"1{'0' * len(fraction)}")
-
-
-def shown_size(size_bytes: int) -> str:
-    """A number of bytes for people, in units of 1024."""
-    value = float(size_bytes)
-    for unit in ("B", "KiB", "MiB", "GiB", "TiB", "PiB"):
-        if value < 1024 or unit == "PiB":
-            return f"{size_bytes} B" if unit == "B" else f"{value:.1f} {unit}"
-        value /= 1024
-    raise AssertionError("unreachable")
 
 
 def register(admin: typer.Typer, bucket: typer.Typer, account: typer.Typer, ask: Ask) -> None:
@@ -131,7 +103,7 @@ def _show_bucket(bucket: dict[str, Any], as_json: bool) -> None:
         ("versions", "noncurrent", "noncurrent_bytes"),
         ("parts", "parts", "parts_bytes"),
     ):
-        typer.echo(f"  {what:<10}  {held[number]}, {shown_size(held[size])}")
+        typer.echo(f"  {what:<10}  {held[number]}, {size_text(held[size], binary=True)}")
 
 
 def _show_account(account: dict[str, Any], as_json: bool) -> None:
@@ -142,14 +114,14 @@ def _show_account(account: dict[str, Any], as_json: bool) -> None:
     typer.echo(f"  quota    {_limit(account['quota']) or 'none'}")
     if account["quota"] is not None:
         typer.echo(f"  objects  {account['objects']}")
-        typer.echo(f"  size     {shown_size(account['size_bytes'])}")
+        typer.echo(f"  size     {size_text(account['size_bytes'], binary=True)}")
 
 
 def _held(held: dict[str, Any] | None) -> tuple[str, str]:
     if held is None:
         return "", ""
     size = held["size_bytes"] + held["noncurrent_bytes"] + held["parts_bytes"]
-    return str(held["objects"] + held["noncurrent"]), shown_size(size)
+    return str(held["objects"] + held["noncurrent"]), size_text(size, binary=True)
 
 
 def _limit(quota: dict[str, Any] | None) -> str:
@@ -157,7 +129,7 @@ def _limit(quota: dict[str, Any] | None) -> str:
         return ""
     words = []
     if quota["max_bytes"] is not None:
-        words.append(shown_size(quota["max_bytes"]))
+        words.append(size_text(quota["max_bytes"], binary=True))
     if quota["max_objects"] is not None:
         words.append(f"{quota['max_objects']} objects")
     return ", ".join(words)

@@ -8,16 +8,19 @@ from typing import Annotated, Any
 
 import typer
 
-from ops.admin import cluster as cluster_admin
+from ops.admin.drives.views import cluster_reports
 from ops.admin.errors import AdminError
 from ops.admin.object_locate import PAGE_SECONDS, VERIFY_SECONDS, ObjectShards
-from ops.cli.admin.cluster import object_app, run, settings_of
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, with_query
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.cluster import object_app
+from ops.cli.admin.direct import run, settings_of
+from ops.cli.admin.options import Ask, Dir, Json, Url, with_query
 from ops.cli.admin.output import print_table
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
+from ops.store.session import cluster_session
 
 _PATH = "/api/v1/object-shards"
 
@@ -65,8 +68,8 @@ def _pages(
 
 
 async def _in_cluster(settings: ClusterSettings, asked: dict[str, str]) -> list[dict[str, Any]]:
-    async with cluster_admin.session(settings) as clients:
-        shards = ObjectShards(clients, lambda: cluster_admin.named_reports(clients))
+    async with cluster_session(settings) as clients:
+        shards = ObjectShards(clients, lambda: cluster_reports(clients))
         blobs: list[dict[str, Any]] = []
         after = ""
         while True:

@@ -8,10 +8,11 @@ from typing import Annotated, Any
 import typer
 from rich.console import Console
 
+from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster import object_app
-from ops.cli.admin.limits import shown_size
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, with_query
+from ops.cli.admin.options import Ask, Dir, Json, Url, with_query
 from ops.cli.admin.output import print_table
+from ops.text.units import size_text
 
 _PATH = "/api/v1/lost-objects"
 
@@ -91,7 +92,7 @@ def lost_line(lost: dict[str, Any]) -> str:
     words = [
         name if name.isprintable() else json.dumps(name),
         f"version {lost['version_id']}{'' if lost['is_latest'] else ' (not current)'}",
-        shown_size(lost["size_bytes"]),
+        size_text(lost["size_bytes"], binary=True),
         f"{lost['shards_left']} of {lost['shards_needed']} shards needed are left",
     ]
     if lost["blobs_lost"] > 1:

@@ -27,8 +27,8 @@ from ops.cli.admin import requests as request_cli
 from ops.cli.admin import schemes as scheme_cli
 from ops.cli.admin import speedtest as speedtest_cli
 from ops.cli.admin import status as status_cli
-from ops.cli.admin.client import Refusal, call
-from ops.cli.admin.options import URL_DEFAULT, Dir, Json, Url
+from ops.cli.admin.client import URL_DEFAULT, Refusal, call
+from ops.cli.admin.options import Dir, Json, Url
 from ops.cli.admin.output import print_deleted, print_items, print_table
 from ops.cli.cluster import refuse
 from ops.config.errors import ConfigError

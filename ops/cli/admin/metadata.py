@@ -4,7 +4,7 @@ import json
 
 import typer
 
-from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
 from ops.cli.cluster_options import ClusterOptions
 from ops.cli.option_groups import with_option_groups

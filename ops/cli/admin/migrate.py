@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions, Etcd, EtcdCa, EtcdCert, EtcdKey

@@ -1,13 +1,18 @@
 """Options that `ostraka admin` commands share."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any, Final, Protocol
+from typing import Annotated, Any, Protocol, TypeVar
 from urllib.parse import quote, urlencode
 
+import msgspec
 import typer
 
+from ops.cli.admin.client import TIMEOUT_SECONDS, URL_DEFAULT, Refusal, call
 from ops.cli.cluster import refuse
+from ops.cli.option_groups import with_option_groups
+from ops.config.errors import ConfigError
 
 Url = Annotated[
     str, typer.Option(help="The admin port. A store of this machine is asked where it listens.")
@@ -21,9 +26,6 @@ Dir = Annotated[
     ),
 ]
 Json = Annotated[bool, typer.Option("--json", help="Print JSON.")]
-URL_DEFAULT: Final = "http://127.0.0.1:9001"
-TIMEOUT_SECONDS: Final = 30.0
-"""How long an answer may take to come, where a command knows of no reason for more."""
 
 
 def text_of(file: Path) -> str:
@@ -56,3 +58,55 @@ class Ask(Protocol):
     ) -> Any:
         """The decoded answer."""
         ...
+
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AdminOptions:
+    """The options of every command that uses the admin API: where to send it, and how to print."""
+
+    url: Url = URL_DEFAULT
+    directory: Dir = None
+    as_json: Json = False
+
+    def send(
+        self, method: str, path: str, body: object = None, timeout_seconds: float = TIMEOUT_SECONDS
+    ) -> Any:
+        """Send a signed request and return the JSON response. On an error, print it and exit."""
+        try:
+            document = msgspec.to_builtins(body)
+            return call(
+                self.url, self.directory, method, path, document, timeout_seconds=timeout_seconds
+            )
+        except ConfigError as error:
+            raise refuse(error) from None
+        except Refusal as error:
+            raise refuse(error, status=1) from None
+
+    def request(
+        self,
+        model: type[T],
+        method: str,
+        path: str,
+        body: object = None,
+        timeout_seconds: float = TIMEOUT_SECONDS,
+    ) -> T:
+        """Send a signed request and decode the response as `model`. On an error, print it and exit."""
+        response = self.send(method, path, body, timeout_seconds)
+        try:
+            return msgspec.convert(response, model, strict=False)
+        except msgspec.ValidationError as error:
+            raise refuse(
+                f"the admin port sent an unexpected response ({error}): check that --url names an"
+                " admin port, and that it runs the same release as this command",
+                status=1,
+            ) from None
+
+
+def command(
+    app: typer.Typer, name: str, **settings: Any
+) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """Return a decorator that registers a command and expands its groups of options."""
+    return lambda function: app.command(name, **settings)(with_option_groups(function))

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from ops.cli.admin.cluster import run
+from ops.cli.admin.direct import run
 from ops.cli.admin.options import Json
 from ops.cli.admin.rebuild import Running, find_store, list_or_restore
 from ops.cli.cluster_options import ClusterOptions

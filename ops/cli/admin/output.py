@@ -4,6 +4,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
+import msgspec
 import typer
 from rich.console import Console
 from rich.table import Table
@@ -41,14 +42,6 @@ def print_deleted(name: str, *, as_json: bool) -> None:
     typer.echo(json.dumps({"deleted": name}) if as_json else f"deleted {name}")
 
 
-def size_text(size_bytes: float) -> str:
-    """A size in a unit that fits it."""
-    for unit, factor in (("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):
-        if size_bytes >= factor:
-            return f"{size_bytes / factor:.1f} {unit}"
-    return f"{size_bytes:.0f} B"
-
-
 def plain(text: str) -> str:
     """Text of others for a terminal or a line: what is not printable is written out, so that it can neither
     steer the terminal nor begin a line."""
@@ -56,3 +49,8 @@ def plain(text: str) -> str:
         one if one.isprintable() else one.encode("unicode_escape", "surrogatepass").decode()
         for one in text
     )
+
+
+def print_json(value: object) -> None:
+    """Print a model, or plain data, as one line of JSON."""
+    typer.echo(json.dumps(msgspec.to_builtins(value)))

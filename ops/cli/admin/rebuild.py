@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from ops.cli.admin.cluster import run, settings_of
+from ops.cli.admin.direct import run, settings_of
 from ops.cli.admin.options import Json
 from ops.cli.admin.output import plain
 from ops.cli.cluster import refuse

@@ -12,8 +12,10 @@ from rich.console import Console
 from rich.markup import escape
 from rich.table import Column, Table
 
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url, with_query
-from ops.cli.admin.output import plain, size_text
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.options import Ask, Dir, Json, Url, with_query
+from ops.cli.admin.output import plain
+from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
 
 TRACE_SECONDS = 0.5

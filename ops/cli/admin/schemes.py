@@ -6,8 +6,9 @@ from urllib.parse import quote
 
 import typer
 
+from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster import scheme_app
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
+from ops.cli.admin.options import Ask, Dir, Json, Url
 from ops.cli.admin.output import print_table
 
 DEFAULT = "default"

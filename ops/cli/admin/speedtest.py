@@ -18,12 +18,12 @@ from rich.console import Console
 from rich.table import Table
 
 from gateway.http_client.client import USER_AGENT
-from ops.cli.admin.client import AdminAddress, connect, find_admin_port
-from ops.cli.admin.options import URL_DEFAULT, Dir, Json, Url
-from ops.cli.admin.output import size_text
+from ops.cli.admin.client import URL_DEFAULT, AdminAddress, connect, find_admin_port
+from ops.cli.admin.options import Dir, Json, Url
 from ops.cli.cluster import refuse
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_address
+from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
 
 KEYS_EACH: Final = 4

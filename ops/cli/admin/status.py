@@ -14,15 +14,17 @@ from rich.markup import escape
 from rich.table import Column, Table
 
 from ops.admin.shared_disks import shared_disk_warning
+from ops.cli.admin.client import URL_DEFAULT
 from ops.cli.admin.cluster_status import local_cluster, read_status
-from ops.cli.admin.options import URL_DEFAULT, Ask, Dir, Json, Url
-from ops.cli.admin.output import plain, size_text
+from ops.cli.admin.options import Ask, Dir, Json, Url
+from ops.cli.admin.output import plain
 from ops.config.environment import DIRECTORY
 from ops.health.document import health_in
 from ops.health.problems import Code
 from ops.health.result import Health, Problem
-from ops.health.text import duration_text, headline_of, message_of, tolerance_text
+from ops.health.text import headline_of, message_of, tolerance_text
 from ops.store.drive_reports import SERVED
+from ops.text.units import duration_text, size_text
 from placement.runtime.clock import SystemClock
 
 WATCH_SECONDS = 2.0

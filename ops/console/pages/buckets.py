@@ -8,12 +8,13 @@ from fastapi import Request, Response
 from fastapi.responses import JSONResponse
 
 from ops.console.forms import Form, form_of, one, to
-from ops.console.handlers import Routes, Show, size_text
+from ops.console.handlers import Routes, Show
 from ops.console.responses import Bucket
 from ops.console.search import LOOK_SECONDS
 from ops.console.store import Refused, Store
 from ops.console.views.quotas import quota_of, quota_text
 from ops.text.language import number_text, say
+from ops.text.units import size_text
 from placement.runtime.clock import Clock
 
 PAGE_BUCKETS: Final = 50

@@ -6,14 +6,15 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from ops.admin.shared_disks import shared_disk_warning
-from ops.console.drive_messages import translated
+from ops.console.errors import notice_text, notices_in
 from ops.console.forms import form_of, one, to
 from ops.console.handlers import Routes, Show
 from ops.console.store import Refused, Store
-from ops.console.views.attention import duration_text, summary_of
+from ops.console.views.attention import summary_of
 from ops.console.views.drives import NEW, Drive, Machine, machines_of, names_of
 from ops.console.views.ring import ring_of
 from ops.text.language import say
+from ops.text.units import duration_text
 
 DONE: Final = ("add", "drain", "remove", "out", "replace", "adopt")
 """What can be done. Of the others a page only says what would be."""
@@ -84,7 +85,9 @@ class DrivePages:
             told=told,
             plan=plan,
             warnings=[
-                translated(each) for each in plan["warnings"] if each not in told["warnings"]
+                notice_text(each)
+                for each in notices_in(plan, "notices", plan["warnings"])
+                if each.message not in told["warnings"]
             ],
             takes=duration_text(max(plan["seconds"], 60)),
             is_only_foreseen=change not in DONE,

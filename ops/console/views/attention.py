@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from ops.admin.shared_disks import space_of
-from ops.console.handlers import size_text
 from ops.health.document import health_in
 from ops.health.problems import Code
 from ops.health.result import Health, Problem, Severity, State
 from ops.health.text import amount_text, headline_of, message_of, tolerance_text
 from ops.text.language import say
+from ops.text.units import duration_text, size_text
 
 LOW_SPACE: Final = 0.15
 WORK: Final = (
@@ -103,20 +103,6 @@ def jobs_of(status: Mapping[str, Any]) -> list[Job]:
 
 def _amount(count: float, unit: str) -> str:
     return size_text(count) if unit == "bytes" else amount_text(count, unit)
-
-
-def duration_text(seconds: float) -> str:
-    """In the largest unit that has at least two."""
-    for size, unit in (
-        (2_592_000, "months"),
-        (604_800, "weeks"),
-        (86_400, "days"),
-        (3600, "hours"),
-        (60, "minutes"),
-    ):
-        if seconds >= 2 * size:
-            return say(unit, count=round(seconds / size))
-    return say("seconds", count=round(seconds))
 
 
 def full_text(seconds: float | None) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ops.console.drive_messages import mended_text, translated
+from ops.console.errors import notice_text, notices_in
 
 THERE: Final = ("up", "recovering", "full")
 _GONE: Final = ("missing", "failed", "away")
@@ -110,8 +110,8 @@ def _shown(drive: Mapping[str, Any], gone: Sequence[tuple[str, str]], *, is_movi
         drive["id"],
         drive["path"],
         state,
-        translated(drive["reason"]),
-        mended_text(drive.get("mended", "")),
+        " ".join(map(notice_text, notices_in(drive, "reason_notice", [drive["reason"]]))),
+        " ".join(map(notice_text, notices_in(drive, "repair_notices", [drive.get("mended", "")]))),
         drive["capacity_bytes"],
         drive["free_bytes"],
         drive["shards"],

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from ops.console.handlers import size_text
 from ops.text.language import number_text, say
+from ops.text.units import size_text
 
 HEIGHT: Final = 100
 Text = Callable[[float], str]

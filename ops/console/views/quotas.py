@@ -6,9 +6,9 @@ from typing import Any, Final, NamedTuple
 
 from gateway.domain.quotas import QUOTA_MAX
 from ops.console.forms import Form, one
-from ops.console.handlers import size_text
 from ops.console.store import Refused
 from ops.text.language import say
+from ops.text.units import size_text
 
 _SIZE: Final = re.compile(
     r"([0-9]{1,18}(?:\.[0-9]{1,9}|,[0-9]{1,2})?)\s*([kmgtp]?)(i?)b?", re.IGNORECASE

@@ -6,7 +6,7 @@ import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from ops.admin.drive_successor import AdoptionRefused, DeadDrive, Owner, prepare
+from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, Owner, prepare
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at

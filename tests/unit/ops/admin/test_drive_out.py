@@ -4,12 +4,14 @@ import dataclasses
 
 import pytest
 
-from ops.admin.cluster import DriveView, demand_empty
-from ops.admin.drive_out import plan_out
+from ops.admin.drives.edits import require_empty
+from ops.admin.drives.out import plan_out
+from ops.admin.drives.views import DriveView
 from placement.cluster_map import ClusterMap, DriveState
 from placement.map_changes import MapChangeError, drain, first_map, mark_out
 from placement.schemes import Scheme
 from tests.support.doubles.cluster_maps import ids, record
+from tests.support.error_codes import raises_code
 
 
 def views(cluster: ClusterMap, conditions: dict[int, str]) -> list[DriveView]:
@@ -37,7 +39,7 @@ def seven() -> ClusterMap:
 
 @pytest.mark.parametrize("condition", ["up", "full", "recovering"])
 def test_a_drive_that_is_there_is_not_given_up(condition: str) -> None:
-    with pytest.raises(MapChangeError, match="is there: drain it"):
+    with raises_code(MapChangeError, "drive_online"):
         plan_out(seven(), views(seven(), {3: condition}), ["3"])
 
 
@@ -47,7 +49,7 @@ def test_one_of_seven_goes_without_a_word_and_while_others_move(condition: str) 
     plan = plan_out(now, views(now, {3: condition}), ["3"])
     assert [d.slot for d in plan.new.drives if d.state is DriveState.OUT] == [3]
     assert plan.new.open_epochs == (2, 1)
-    assert not [w for w in plan.warnings if "given up" in w or "silent" in w]
+    assert not [w for w in plan.warnings if w.code in ("too_many_lost", "node_still_registered")]
 
 
 def eight() -> ClusterMap:
@@ -57,15 +59,15 @@ def eight() -> ClusterMap:
 def test_what_cannot_be_rebuilt_or_read_is_said_before() -> None:
     now = seven()
     (silent, *_) = plan_out(now, views(now, {3: "silent"}), ["3"]).warnings
-    assert "its node only does not answer" in silent
+    assert silent.code == "node_still_registered"
     (few,) = [
         w
         for w in plan_out(now, views(now, {2: "away", 3: "away"}), ["2", "3"]).warnings
-        if "are left, fewer" in w
+        if w.code == "too_few_to_rebuild"
     ]
-    assert few.startswith("5 drives are left, fewer than the 6 of scheme 4+2")
+    assert few.values == {"left": 5, "scheme": "4+2"}
     many = plan_out(now, views(now, {1: "away", 2: "failed", 3: "away"}), ["3"]).warnings
-    assert [w for w in many if w.startswith("3 drives are away or given up")]
+    assert [w for w in many if w.code == "too_many_lost" and w.values["lost"] == 3]
 
 
 def test_giving_up_what_is_out_already_changes_no_map() -> None:
@@ -76,17 +78,17 @@ def test_giving_up_what_is_out_already_changes_no_map() -> None:
 @pytest.mark.parametrize(
     ("state", "condition", "shards", "why"),
     [
-        ("up", "up", 0, "drain it first"),
+        ("up", "up", 0, "drive_not_drained"),
         ("draining", "up", 0, None),
-        ("draining", "full", 3, "still holds 3"),
-        ("draining", "recovering", 0, "does not know yet"),
-        ("draining", "failed", 0, "cannot be asked"),
-        ("draining", "missing", 0, "cannot be asked"),
-        ("draining", "away", 0, "cannot be asked"),
+        ("draining", "full", 3, "drive_holds_shards"),
+        ("draining", "recovering", 0, "drive_recovering"),
+        ("draining", "failed", 0, "drive_offline"),
+        ("draining", "missing", 0, "drive_offline"),
+        ("draining", "away", 0, "drive_offline"),
         ("out", "away", 0, None),
         ("out", "failed", 0, None),
-        ("out", "up", 3, "still holds 3"),  # it turned up again
-        ("out", "recovering", 0, "does not know yet"),
+        ("out", "up", 3, "drive_holds_shards"),  # it turned up again
+        ("out", "recovering", 0, "drive_recovering"),
     ],
 )
 def test_a_drive_is_forgotten_when_it_is_known_to_hold_nothing(
@@ -95,7 +97,7 @@ def test_a_drive_is_forgotten_when_it_is_known_to_hold_nothing(
     (drive, *_) = views(seven(), {0: condition})
     drive = dataclasses.replace(drive, state=state, shards=shards)
     if why is None:
-        demand_empty(drive)
+        require_empty(drive)
     else:
-        with pytest.raises(MapChangeError, match=why):
-            demand_empty(drive)
+        with raises_code(MapChangeError, why, **({"shards": shards} if shards else {})):
+            require_empty(drive)

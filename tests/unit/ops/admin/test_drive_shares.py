@@ -2,8 +2,8 @@
 
 import pytest
 
-from ops.admin.cluster import plan_of
-from ops.admin.drive_shares import (
+from ops.admin.drives.plans import plan_change
+from ops.admin.drives.shares import (
     examples_of,
     homes_of,
     shares_of,
@@ -39,10 +39,10 @@ def test_shares_follow_the_size_of_drives_and_are_everything() -> None:
 
 def test_another_machine_takes_its_share_and_nothing_else_moves() -> None:
     now = hosts(4)
-    plan = plan_of(now, with_another_machine(now), [])
+    plan = plan_change(now, with_another_machine(now), [])
     known = {drive.drive_id for drive in now.drives}
     assert plan.moved_share == pytest.approx(1 / 5, abs=0.02)
-    to_new = sum(part for drive, part in plan.taken.items() if drive not in known)
+    to_new = sum(part for drive, part in plan.received.items() if drive not in known)
     assert to_new / plan.moved_share > 0.9
     moving = drain(hosts(5), ids(0))
     assert len(with_another_machine(moving).drives) == 18, "also while something moves"
@@ -50,7 +50,7 @@ def test_another_machine_takes_its_share_and_nothing_else_moves() -> None:
 
 def test_another_drive_joins_the_only_machine() -> None:
     now = first_map([record(n, "local") for n in range(6)], Scheme(4, 2), 4096)
-    plan = plan_of(now, with_another_drive(now), [])
+    plan = plan_change(now, with_another_drive(now), [])
     assert plan.moved_share == pytest.approx(1 / 7, abs=0.01)
     assert {drive.host for drive in plan.new.drives} == {"local"}
 
@@ -62,5 +62,5 @@ def test_what_could_not_be_read_without_some_drives() -> None:
     assert unreadable_without(homes, one, 2) == 0
     assert unreadable_without(homes, two, 2) > 0.5
     assert unreadable_without(homes, ids(*range(12)), 2) == 1
-    rebuilt = plan_of(now, mark_out(now, one), [])
+    rebuilt = plan_change(now, mark_out(now, one), [])
     assert rebuilt.moved_share == pytest.approx(1 / 4, abs=0.02)

@@ -4,14 +4,16 @@ import dataclasses
 
 import pytest
 
-from ops.admin.cluster import DriveView, plan_of
-from ops.admin.drive_out import plan_out
-from ops.admin.map_edits import require_room
+from ops.admin.drives.edits import require_room
+from ops.admin.drives.out import plan_out
+from ops.admin.drives.plans import plan_change
+from ops.admin.drives.views import DriveView
 from ops.processes.storage.store_drives import DriveSize, next_map
 from placement.ids import DriveId, Slot
 from placement.map_changes import MapChangeError, add_drives, drain, first_map, replace, reweight
 from placement.membership.records import DriveRecord
 from placement.schemes import Scheme
+from tests.support.error_codes import raises_code
 
 GB = 10**9
 
@@ -35,7 +37,7 @@ def view(number, free_gb, host="h", **fields):
 
 
 def check(now, new, seen, stored_gb):
-    plan = plan_of(now, new, seen, stored_gb * GB)
+    plan = plan_change(now, new, seen, stored_gb * GB)
     require_room(now, plan, seen)
     return plan
 
@@ -49,7 +51,7 @@ def test_one_full_drive_refuses_a_drain_although_the_sum_would_fit():
     assert not check(SEVEN, DRAINED, roomy, 420).shortfalls
     with pytest.raises(
         MapChangeError,
-        match=r"h:/d0 would receive about (9|10)\.\d GB and has room for 4\.9 GB.*drive add",
+        match=r"h:/d0 would receive about (9|10)(\.\d+)? GB and has room for 4\.92 GB.*drive add",
     ):
         check(SEVEN, DRAINED, [view(0, 5), *roomy[1:]], 420)
 
@@ -59,7 +61,7 @@ def test_space_on_other_hosts_does_not_help_when_shards_must_stay_on_their_host(
     now = first_map([record(n, host) for n, host in enumerate(hosts)], Scheme(4, 2), 256)
     new = drain(now, [drive_id(0)])
     seen = [view(number, 20 if host == "h0" else 40, host) for number, host in enumerate(hosts)]
-    with pytest.raises(MapChangeError, match="missing on 2 drives"):
+    with raises_code(MapChangeError, "not_enough_space", drives=2):
         check(now, new, seen, 540)
     seen = [view(number, 40 if host == "h0" else 1, host) for number, host in enumerate(hosts)]
     check(now, new, seen, 540)
@@ -68,7 +70,7 @@ def test_space_on_other_hosts_does_not_help_when_shards_must_stay_on_their_host(
 def test_drives_on_one_filesystem_share_its_free_space():
     check(SEVEN, DRAINED, [view(number, 1, device=5) for number in range(7)], 90)
     separate = [*(view(number, 30, device=5) for number in range(6)), view(6, 30, device=6)]
-    with pytest.raises(MapChangeError, match="missing on 1 drive"):
+    with raises_code(MapChangeError, "not_enough_space", drives=1):
         check(SEVEN, DRAINED, separate, 420)
 
 
@@ -76,13 +78,14 @@ def test_a_dead_drive_can_be_put_out_or_replaced_without_room():
     full = [view(number, 1) for number in range(6)]
     dead = [*full, view(6, 0, condition="away")]
     assert any(
-        "not enough free" in text for text in plan_out(SEVEN, dead, ["6"], 600 * GB).warnings
+        warning.code == "not_enough_space"
+        for warning in plan_out(SEVEN, dead, ["6"], 600 * GB).warnings
     )
     small = view(7, 1, slot=None, state="new")
     replaced = replace(SEVEN, drive_id(6), record(7))
     assert check(SEVEN, replaced, [*dead, small], 600).shortfalls
     assert check(SEVEN, add_drives(SEVEN, [record(7)]), [*dead, small], 600).shortfalls
-    with pytest.raises(MapChangeError, match="h:/d7 would receive"):
+    with raises_code(MapChangeError, "not_enough_space", name="h:/d7"):
         check(SEVEN, replaced, [*full, view(6, 1), small], 600)
 
 
@@ -112,7 +115,7 @@ def test_equal_weights_of_an_older_store_change_only_on_request():
     capacities = {drive: size.capacity_bytes for drive, size in measured.items()}
     new = reweight(old, capacities)
     assert (weights(new), new.open_epochs) == ([1, 1, 4], (old.epoch,))
-    with pytest.raises(MapChangeError, match="already weighted"):
+    with raises_code(MapChangeError, "already_weighted"):
         reweight(dataclasses.replace(new, open_epochs=()), capacities)
-    with pytest.raises(MapChangeError, match="is offline"):
+    with raises_code(MapChangeError, "drive_size_unknown"):
         reweight(old, capacities | {drive_id(1): 0})

@@ -7,15 +7,17 @@ from typing import Any
 
 import pytest
 
-from ops.admin.cluster import DriveView, demand_empty, warnings_of
-from ops.admin.drive_out import choose_gone, warnings_of_out
+from ops.admin.drives.edits import require_empty
+from ops.admin.drives.out import find_lost_drives, out_warnings
+from ops.admin.drives.plans import map_warnings
+from ops.admin.drives.views import DriveView
+from ops.admin.errors import Notice
 from ops.config.serve import DriveSetting
-from ops.console.drive_messages import translated
-from ops.console.errors import explained
+from ops.console.errors import notice_text
 from ops.console.views.drives import machines_of, names_of
 from ops.console.views.ring import ring_of
 from ops.store.directory import DirectoryRefused, refuse_unfit
-from ops.text.language import FIRST, speak
+from ops.text.language import FIRST, say, speak
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import MapChangeError, drain
@@ -87,11 +89,11 @@ def test_drives_that_are_away_have_the_path_that_is_remembered() -> None:
 
 def test_states_say_what_is_so_now() -> None:
     """Not what was, nor what lies on another disk where a drive was."""
-    mended = "its index was damaged, gone or in doubt, and was made anew (2 times)"
+    mended = [{"code": "index_rebuilt", "message": ""}]
     drives = told(
         {"state": "draining", "shards": 0},
         {"state": "draining"},
-        {"mended": mended},
+        {"repair_notices": mended},
         {"condition": "missing", "shards": 0, "reason": "the folder was replaced by another"},
     )
     remembered = [
@@ -102,54 +104,54 @@ def test_states_say_what_is_so_now() -> None:
     _, _, well, missing = machine.drives
     assert [drive.state for drive in machine.drives] == ["emptied", "draining", "up", "missing"]
     assert machine.serving == 2
-    assert (well.reason, well.mended[-14:], well.busy) == ("", "was made anew.", 3.5)
+    assert (well.reason, well.mended, well.busy) == ("", say("drive_notices.index_rebuilt"), 3.5)
     assert (missing.capacity, missing.shards) == (0, 590)
     assert [arc.is_gone for arc in ring_of([machine], ()).arcs] == [False, False, False, True]
     (machine,) = machines_of({**drives, "is_moving": True})
     assert machine.drives[0].state == "draining", "shards may still come back"
 
 
-def test_what_the_store_says_of_drives_is_translated(tmp_path: Path) -> None:
-    """The words are the store's own: one that changes them has to change them here, too."""
+def test_what_the_store_says_of_drives_is_notice_text(tmp_path: Path) -> None:
     lone = ClusterMap(
         Epoch(1),
         tuple(MapDrive(Slot(n), DriveId(bytes([n]) * 16), "", "", "") for n in range(6)),
         Scheme(4, 2),
         16,
     )
-    said = [*warnings_of(lone), *warnings_of(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
+    said = [*map_warnings(lone), *map_warnings(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
     (tmp_path / "file").touch()
     for path in (tmp_path / "nowhere", tmp_path):
         with pytest.raises(DirectoryRefused) as refused:
             refuse_unfit(DriveSetting(str(path), may_adopt=False))
-        said.append(str(refused.value))
+        said.append(Notice(refused.value.code, str(refused.value), refused.value.values))
     seen = [
         DriveView(one.drive_id, one.slot, "", "", "", "/d", "up", condition, 9, 9, 9)
         for one, condition in zip(lone.drives, ["silent"] * 3 + ["up"] * 3, strict=True)
     ]
-    said += warnings_of_out(lone, seen, seen[:3])
+    said += out_warnings(lone, seen, seen[:3])
     for refusing in (
         lambda: drain(lone, [lone.drives[0].drive_id]),
-        lambda: choose_gone(seen, ["5"]),
-        lambda: demand_empty(seen[5]),
-        lambda: demand_empty(dataclasses.replace(seen[5], state="draining")),
-        lambda: demand_empty(dataclasses.replace(seen[0], state="draining", shards=0)),
+        lambda: find_lost_drives(seen, ["5"]),
+        lambda: require_empty(seen[5]),
+        lambda: require_empty(dataclasses.replace(seen[5], state="draining")),
+        lambda: require_empty(dataclasses.replace(seen[0], state="draining", shards=0)),
         lambda: drain(dataclasses.replace(lone, open_epochs=(Epoch(0),), scheme=Scheme(2, 1)), []),
     ):
         with pytest.raises(MapChangeError) as not_done:
             refusing()
-        said.append(str(not_done.value))
-    said += [IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING]
+        said.append(Notice(not_done.value.code, str(not_done.value), not_done.value.values))
+    repairs = "; ".join([IDENTITY_REPAIRED, INDEX_REBUILT, INDEX_REBUILDING])
+    said += dataclasses.replace(seen[5], mended=repairs).to_info(0.0).repair_notices
     speak("de", "")
     try:
-        assert [text for text in said if translated(text) == text] == []
-        assert "bleiben 5" in translated(said[0])
-        assert explained("DriveChangeRefused", "The drive /a is in use already.") == (
+        assert [each for each in said if notice_text(each) == each.message] == []
+        assert "bleiben 5" in notice_text(said[0])
+        assert notice_text(Notice("drive_already_in_use", "", {"path": "/a"})) == (
             "/a ist schon in Gebrauch."
         )
     finally:
         speak(FIRST, "")
-    assert translated("anything else") == "anything else"
+    assert notice_text(Notice("unknown", "anything else")) == "anything else"
 
 
 def test_the_ring_is_closed_and_shows_files() -> None:

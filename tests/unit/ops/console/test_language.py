@@ -15,7 +15,9 @@ from storage_node.interface import DriveCondition
 
 CONSOLE = Path(language.__file__).parents[1] / "console"
 SOURCES = [path for kind in ("*.py", "*/*.html", "*/*.js") for path in CONSOLE.glob(kind)]
-SOURCES += [CONSOLE.parent / name for name in ("health/text.py", "admin/shared_disks.py")]
+SOURCES += [
+    CONSOLE.parent / name for name in ("health/text.py", "text/units.py", "admin/shared_disks.py")
+]
 """The console shows what these say, too."""
 OF_NO_LANGUAGE = {"Ostraka", "ms", "groups", "storage", "https://login.example.com/realms/main"}
 """Names and examples."""

@@ -96,7 +96,7 @@ def test_asking_twice_at_once_and_counting_anew_do_no_harm() -> None:
         ({"unit": "entries", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}, ""),
         (
             {"unit": "objects", "per_second": 20.0, "left": 4000, "eta_seconds": 200.0},
-            "repair: 4,000 objects left, 20.0 objects/s, done in 3 min",
+            "repair: 4,000 objects left, 20.0 objects/s, done in 3 minutes",
         ),
         (
             {"unit": "bytes", "per_second": 1.5e6, "left": None, "eta_seconds": 200_000.0},

@@ -5,7 +5,8 @@ import dataclasses
 
 import pytest
 
-from ops.admin.cluster import plan_of, stored_bytes_of
+from ops.admin.drives.plans import plan_change
+from ops.admin.drives.stored_size import stored_bytes_of
 from ops.errors import Refused
 from ops.store.map_store import MapStore
 from ops.store.requested_scheme import apply_scheme
@@ -45,7 +46,7 @@ def test_others_files_on_the_drives_are_not_said_to_move() -> None:
     counted = {"repair": {"stored": {"by_tolerance": {"2": {"blobs": 9, "bytes": 40 * 10**6}}}}}
     stored = stored_bytes_of(now.scheme, counted)
     assert stored == 60 * 10**6
-    plan = plan_of(now, new, drives, stored)
+    plan = plan_change(now, new, drives, stored)
     assert 9 * 10**6 < plan.moved_bytes < 11 * 10**6
     assert not plan.is_upper_bound
-    assert plan_of(now, new, drives, stored_bytes_of(now.scheme, {})).is_upper_bound
+    assert plan_change(now, new, drives, stored_bytes_of(now.scheme, {})).is_upper_bound

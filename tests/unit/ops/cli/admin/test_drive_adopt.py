@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from ops.admin import drive_successor
-from ops.admin.drive_successor import AdoptionRefused, DeadDrive, Owner, owner_of, refuse_unfit
+from ops.admin.drives import adoption
+from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, Owner, owner_of, refuse_unfit
 from ops.cli.admin.drive_adopt_cluster import nodes_here
 from ops.runtime import mounts
 from placement.ids import DriveId, Slot
@@ -49,7 +49,7 @@ def test_an_identity_that_root_writes_belongs_to_the_stores_user_at_once(
 
     monkeypatch.setattr(os, "geteuid", lambda: owner.st_uid + 1)
     monkeypatch.setattr(os, "fchown", fchown)
-    drive_successor._identify(tmp_path, gone(tmp_path))
+    adoption._identify(tmp_path, gone(tmp_path))
     assert given == [(owner.st_uid, owner.st_gid)]
 
 
@@ -60,7 +60,7 @@ def test_a_volume_of_root_that_the_store_may_write_to_is_taken(
     user = tmp_path.stat().st_uid + 1
     monkeypatch.setattr(os, "geteuid", lambda: user)
     dead = gone(tmp_path)._replace(owner=Owner(user, tmp_path.stat().st_gid))
-    identity = drive_successor.prepare(tmp_path, dead, no_mount=True)
+    identity = adoption.prepare(tmp_path, dead, no_mount=True)
     assert (tmp_path / IDENTITY_NAME).stat().st_uid == user - 1, "nothing was given away"
     assert identity != dead.drive
 
@@ -72,7 +72,7 @@ def test_a_store_on_a_volume_of_root_belongs_to_who_runs_it(
     mine = os.stat(tmp_path / "ostraka.json")
     roots = os.stat_result([*mine[:4], 0, 0, *mine[6:]])
     monkeypatch.setattr(os, "stat", lambda path: roots if path == tmp_path else mine)
-    assert drive_successor.owner_of_store(tmp_path) == (mine.st_uid, mine.st_gid)
+    assert adoption.owner_of_store(tmp_path) == (mine.st_uid, mine.st_gid)
 
 
 def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,4 +91,4 @@ def test_only_the_node_of_the_same_machine_is_meant(monkeypatch: pytest.MonkeyPa
 
 
 def test_it_is_waited_for_as_long_as_a_failing_drive_is_left_alone() -> None:
-    assert drive_successor.TAKEN_SECONDS > REOPEN_SECONDS_MAX
+    assert adoption.TAKEN_SECONDS > REOPEN_SECONDS_MAX

@@ -1,24 +1,42 @@
 """How `ostraka admin drive …` asks an admin port for a change."""
 
+import json
 import os
 from typing import Any
 
 import pytest
 
-from ops.cli.admin import drive_changes as drive_changes_cli
+from ops.admin.drives.models import DriveChange
+from ops.cli.admin.drives import change_drives
+from ops.cli.admin.options import AdminOptions
+from ops.cli.cluster_options import ClusterOptions
 
 
-def test_drives_are_named_as_the_store_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    """NODE:PATH was taken for a folder of this machine, and matched no drive."""
-    asked: list[Any] = []
+def test_only_directories_are_made_absolute(monkeypatch: pytest.MonkeyPatch, capsys) -> None:
+    """NODE:PATH is not a directory of this machine. The response is one of an earlier release."""
+    sent: list[str] = []
+    response = {
+        "moved_share": 0.0,
+        "moved_bytes": 0,
+        "moved_shards": 0,
+        "seconds": 0.0,
+        "is_upper_bound": False,
+        "warnings": [],
+        "tolerance": 2,
+        "shares": {},
+        "epoch": 3,
+    }
 
     def call(*arguments: Any, **_: Any) -> dict[str, Any]:
-        asked.extend(arguments[4]["drives"])
-        return {"warnings": []}
+        sent.extend(arguments[4]["drives"])
+        return response
 
-    monkeypatch.setattr(drive_changes_cli, "call", call)
-    names = ["pots-0.pots:9100:/drives/1", "./d3", "/mnt/../mnt/d4/", "3fa8"]
-    drive_changes_cli.change_by_port(
-        "http://h:9001", None, "remove", names, dry_run=False, as_json=True
+    monkeypatch.setattr("ops.cli.admin.options.call", call)
+    change = DriveChange(
+        "remove", ("pots-0.pots:9100:/drives/1", "./d3", "/mnt/../mnt/d4/", "3fa8")
     )
-    assert asked == ["pots-0.pots:9100:/drives/1", f"{os.getcwd()}/d3", "/mnt/d4", "3fa8"]
+    change_drives(
+        AdminOptions(url="http://h:9001", as_json=True), ClusterOptions(), change, dry_run=False
+    )
+    assert sent == ["pots-0.pots:9100:/drives/1", f"{os.getcwd()}/d3", "/mnt/d4", "3fa8"]
+    assert json.loads(capsys.readouterr().out).items() >= (response | {"done": True}).items()

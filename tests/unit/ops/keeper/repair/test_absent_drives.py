@@ -9,7 +9,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from gateway.metadata import keys
-from ops.admin.drive_out import declare_out
+from ops.admin.drives.out import declare_out
 from ops.errors import Refused
 from ops.keeper.gc.history_compaction import History
 from ops.keeper.repair.absent_drives import Absences, AbsentDrives

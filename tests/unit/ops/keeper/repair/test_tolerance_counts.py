@@ -217,13 +217,13 @@ def test_gauges_show_the_count_and_the_map_and_nothing_before_the_first() -> Non
     [
         (
             {"lost": (0, 0), "0": (0, 0), "1": (0, 0), "2": (4000, 5_000_000)},
-            "stored by tolerance: 2: 4,000 blobs, 5.0 MB (counted 90 s ago)",
+            "stored by tolerance: 2: 4,000 blobs, 5.0 MB (counted 90 seconds ago)",
         ),
         (
             {"lost": (1, 10), "0": (0, 0), "1": (2, 2_000_000), "2": (0, 0)},
-            "stored by tolerance: unreadable now: 1 blobs, 0.0 MB; 1: 2 blobs, 2.0 MB (counted 90 s ago)",
+            "stored by tolerance: unreadable now: 1 blobs, 0.0 MB; 1: 2 blobs, 2.0 MB (counted 90 seconds ago)",
         ),
-        ({"lost": (0, 0), "0": (0, 0)}, "stored by tolerance: nothing (counted 90 s ago)"),
+        ({"lost": (0, 0), "0": (0, 0)}, "stored by tolerance: nothing (counted 90 seconds ago)"),
     ],
 )
 def test_people_are_told_what_there_is(by_tolerance: dict[str, tuple[int, int]], line: str) -> None:

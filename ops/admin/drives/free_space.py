@@ -7,7 +7,8 @@ shards to a few neighbours, so each filesystem is checked separately.
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 
-from ops.cli.admin.output import size_text
+from ops.admin.errors import Notice, notice
+from ops.text.units import size_text
 
 RESERVED_BYTES = 80 << 20
 """A full drive accepts shards again only when this much is free."""
@@ -55,13 +56,22 @@ def find_shortfalls(drives: Sequence[DriveSpace]) -> list[Shortfall]:
     return sorted(shortfalls, key=lambda shortfall: -shortfall.missing_bytes)
 
 
-def describe_shortfalls(shortfalls: Sequence[Shortfall]) -> str:
-    """Explain in one sentence what does not fit, and what to do about it."""
+def shortfall_notice(shortfalls: Sequence[Shortfall]) -> Notice:
+    """Explain which drives lack space for a change, and what to do about it."""
     worst, count = shortfalls[0], len(shortfalls)
-    missing = size_text(sum(shortfall.missing_bytes for shortfall in shortfalls))
-    return (
-        f"there is not enough free space for the shards that move: drive {worst.name} would receive about"
-        f" {size_text(worst.added_bytes)} and has room for {size_text(worst.usable_bytes)}"
-        f" ({missing} missing on {count} drive{'' if count == 1 else 's'}); add a drive with"
-        " `ostraka admin drive add`, or delete objects"
+    missing = sum(shortfall.missing_bytes for shortfall in shortfalls)
+    message = (
+        f"there is not enough free space for the shards that move: drive {worst.name} would receive"
+        f" about {size_text(worst.added_bytes)} and has room for {size_text(worst.usable_bytes)}"
+        f" ({size_text(missing)} missing on {count} drive{'' if count == 1 else 's'}); add a drive"
+        " with `ostraka admin drive add`, or delete objects"
+    )
+    return notice(
+        "not_enough_space",
+        message,
+        name=worst.name,
+        added_bytes=worst.added_bytes,
+        usable_bytes=worst.usable_bytes,
+        missing_bytes=missing,
+        drives=count,
     )

@@ -10,13 +10,14 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from ops.admin.cluster import DriveView, stored_bytes_of
+from ops.admin.drives.views import DriveView
 from ops.config.process_settings import NODE
 from ops.store.clients import Clients
 from ops.store.drive_reports import SERVED
 from placement.cluster_map import DriveState
 from placement.errors import PlacementError
 from placement.ids import BlobId
+from placement.schemes import Scheme
 from storage_node.interface import ShardId, ShardInfo
 
 SAMPLED_DRIVES = 16
@@ -72,3 +73,12 @@ async def _sample(clients: Clients, drive: DriveView, position: float) -> Sequen
     except (PlacementError, TimeoutError) as error:
         log.warning("cannot sample the shards of drive %s: %r", drive.path, error)
         return ()
+
+
+def stored_bytes_of(scheme: Scheme, progress: Mapping[str, Mapping[str, Any]]) -> int | None:
+    """What the shards of all objects take, by the keeper's newest count; None before the first."""
+    stored = progress.get("repair", {}).get("stored")
+    if not stored:
+        return None
+    plain = sum(int(amount["bytes"]) for amount in stored["by_tolerance"].values())
+    return plain * scheme.width // scheme.k

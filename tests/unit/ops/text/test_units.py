@@ -2,7 +2,7 @@
 
 import pytest
 
-from ops.cli.admin.limits import parse_size, shown_size
+from ops.text.units import parse_size, size_text
 
 
 @pytest.mark.parametrize(
@@ -26,11 +26,11 @@ def test_sizes_have_units_of_a_thousand_or_of_1024(text: str, size_bytes: int) -
     "text", ["", "ten", "-1", "1e3", "1XB", "1iB", "1.GiB", "0x10", "1 2", "٣"]
 )
 def test_what_is_no_size_is_refused(text: str) -> None:
-    with pytest.raises(ValueError, match="is no size"):
+    with pytest.raises(ValueError, match="is not a size"):
         parse_size(text)
 
 
 def test_people_read_units_of_1024() -> None:
-    assert [shown_size(n) for n in (0, 1023, 1536, 10 << 30)] == [
-        *("0 B", "1023 B", "1.5 KiB", "10.0 GiB")
+    assert [size_text(n, binary=True) for n in (0, 1023, 1536, 10 << 30)] == [
+        *("0 B", "1023 B", "1.5 KiB", "10 GiB")
     ]

@@ -71,7 +71,9 @@ class AdoptionRefused(Refused):
 
 def not_taken(reason: str) -> AdoptionRefused:
     """After so long a time."""
-    return AdoptionRefused(f"the drive is not taken into use yet: {reason or 'its log says why'}")
+    return AdoptionRefused(
+        f"the drive is not taken into use yet: {reason or 'its log says why'}", "adoption_timed_out"
+    )
 
 
 def slot_of(store: Directory, folder: Path) -> Slot:
@@ -83,10 +85,14 @@ def slot_of(store: Directory, folder: Path) -> Slot:
         if drive.may_adopt:
             raise AdoptionRefused(
                 f"{folder} is a folder that `ostraka serve` made, not a --drive:"
-                " it is filled again by itself when it is empty"
+                " it is filled again by itself when it is empty",
+                "drive_self_created",
+                path=str(folder),
             )
         return Slot(drive.slot)
-    raise AdoptionRefused(f"{folder} is no drive of the store {store.path}")
+    raise AdoptionRefused(
+        f"{folder} is no drive of the store {store.path}", "not_a_drive", path=str(folder)
+    )
 
 
 def prepare(folder: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
@@ -95,26 +101,42 @@ def prepare(folder: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
         refuse_unfit(folder, dead, no_mount=no_mount)
         return _identify(folder, dead).drive
     except OSError as error:
-        raise AdoptionRefused(f"{folder} cannot be written to: {error.strerror}") from error
+        raise AdoptionRefused(
+            f"{folder} cannot be written to: {error.strerror}",
+            "drive_not_writable",
+            path=str(folder),
+        ) from error
 
 
 def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
     """Raise AdoptionRefused unless the folder is a new drive, and the old one is gone. Raises OSError."""
     if dead.condition in SERVED:
-        raise AdoptionRefused(f"the drive {folder} is there, and in use")
+        raise AdoptionRefused(
+            f"the drive {folder} is there, and in use", "drive_already_in_use", path=str(folder)
+        )
     if not folder.is_dir():
-        raise AdoptionRefused(f"{folder} is no folder: mount the new drive there first")
+        raise AdoptionRefused(
+            f"{folder} is no folder: mount the new drive there first",
+            "not_a_directory",
+            path=str(folder),
+        )
     names = {entry.name for entry in folder.iterdir()}
     if names - ALLOWED_IN_EMPTY_DRIVE:
-        raise AdoptionRefused(f"{folder} is not empty: a new drive is needed")
+        raise AdoptionRefused(
+            f"{folder} is not empty: a new drive is needed", "drive_not_empty", path=str(folder)
+        )
     if not no_mount and not is_mount_point(folder):
         raise AdoptionRefused(
             f"nothing is mounted at {folder}: mount the new drive first (or say --no-mount, if this"
-            " drive never was a mount)"
+            " drive never was a mount)",
+            "successor_not_mounted",
+            path=str(folder),
         )
     if os.geteuid() != 0 and not _is_theirs(folder, dead.owner):
         raise AdoptionRefused(
-            f"{folder} does not belong to the store's user: run this as root, who gives it to them"
+            f"{folder} does not belong to the store's user: run this as root, who gives it to them",
+            "drive_not_writable",
+            path=str(folder),
         )
 
 

@@ -1,0 +1,148 @@
+"""The edits of the cluster map behind the drive commands, with their safety checks. No I/O."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from ops.admin.drives.free_space import shortfall_notice
+from ops.admin.drives.plans import Plan
+from ops.admin.drives.views import DriveView, find_drives
+from ops.store.drive_reports import SERVED
+from placement.cluster_map import ClusterMap, DriveState
+from placement.ids import DriveId
+from placement.map_changes import MapChangeError, add_drives, drain, remove, replace, reweight
+from placement.membership.records import DriveRecord
+from storage_node.interface import READABLE, DriveCondition
+
+Records = Mapping[DriveId, DriveRecord]
+Edit = Callable[[ClusterMap, Sequence[DriveView], Records], ClusterMap]
+"""Computes the next map from the current map, all drives, and the registered drives' records.
+
+An edit raises MapRefused to reject the change.
+"""
+_READABLE: Final = frozenset(condition.value for condition in READABLE)
+
+
+def add_edit(names: Sequence[str]) -> Edit:
+    """Return an edit that adds these registered drives, or all new drives if `names` is empty."""
+
+    def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:
+        if names:
+            return add_drives(current, _find_records(drives, records, names))
+        new = [records[drive.drive] for drive in drives if drive.state == "new"]
+        if not new:
+            raise MapChangeError("all registered drives are already in the map", "no_new_drives")
+        return add_drives(current, new)
+
+    return edit
+
+
+def drain_edit(names: Sequence[str]) -> Edit:
+    """Return an edit that stops writes to these drives and moves their shards away."""
+    return lambda current, drives, _: drain(current, [d.drive for d in find_drives(drives, names)])
+
+
+def remove_edit(names: Sequence[str]) -> Edit:
+    """Return an edit that removes these drives from the map, provided that they are empty."""
+
+    def edit(current: ClusterMap, drives: Sequence[DriveView], _: Records) -> ClusterMap:
+        selected = find_drives(drives, names)
+        for drive in selected:
+            require_empty(drive)
+        return remove(current, [drive.drive for drive in selected])
+
+    return edit
+
+
+def replace_edit(old_name: str, new_name: str) -> Edit:
+    """Return an edit that gives the old drive's slot to a new, registered drive."""
+
+    def edit(current: ClusterMap, drives: Sequence[DriveView], records: Records) -> ClusterMap:
+        (old,) = find_drives(drives, [old_name])
+        (record,) = _find_records(drives, records, [new_name])
+        return replace(current, old.drive, record)
+
+    return edit
+
+
+def reweight_by_size(current: ClusterMap, drives: Sequence[DriveView], _: Records) -> ClusterMap:
+    """Return the map with all drives weighted by their current size."""
+    return reweight(current, {d.drive: d.capacity_bytes for d in drives if d.condition in SERVED})
+
+
+def require_empty(drive: DriveView) -> None:
+    """Raise MapRefused if the drive holds shards, or might: they could be an object's last ones.
+
+    An offline drive that was declared out passes, because its shards have been written off.
+    """
+    name = drive.name
+    if drive.state == DriveState.UP.value:
+        raise MapChangeError(
+            f"drive {name} is in use: drain it first", "drive_not_drained", drive=name
+        )
+    if drive.shards:
+        raise MapChangeError(
+            f"drive {name} still holds {drive.shards} shards: wait until they have moved, as"
+            " `ostraka admin status --watch` shows",
+            "drive_holds_shards",
+            drive=name,
+            shards=drive.shards,
+        )
+    if drive.condition == DriveCondition.RECOVERING.value:
+        raise MapChangeError(
+            f"drive {name} may still hold shards: wait until its index has been rebuilt",
+            "drive_recovering",
+            drive=name,
+        )
+    if drive.state == DriveState.DRAINING.value and drive.condition not in _READABLE:
+        raise MapChangeError(
+            f"drive {name} is offline and may still hold shards: bring it back, or declare it lost"
+            " with `ostraka admin drive out`",
+            "drive_offline",
+            drive=name,
+        )
+
+
+def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -> None:
+    """Raise MapRefused if a change would fill drives.
+
+    A change that adds a drive without retiring a working one only gets a warning, because it is the
+    remedy for full or dead drives.
+    """
+    before, after = (
+        {drive.drive_id for drive in cluster.drives if drive.state is DriveState.UP}
+        for cluster in (current, plan.new)
+    )
+    working = {drive.drive for drive in drives if drive.condition in SERVED}
+    is_remedy = after - before and not (before - after) & working
+    if plan.shortfalls and not is_remedy:
+        shortfall = shortfall_notice(plan.shortfalls)
+        raise MapChangeError(shortfall.message, shortfall.code, **shortfall.values)
+
+
+def with_blocking_drives(
+    error: MapChangeError, drives: Sequence[DriveView], waits_for: Sequence[str]
+) -> MapChangeError:
+    """Add to a rejection the offline drives that keep the current moves from finishing."""
+    paths = {drive.drive.hex(): drive.path for drive in drives if not drive.node}
+    names = ", ".join(paths.get(drive, drive[:12]) for drive in waits_for)
+    return MapChangeError(
+        f"{error} (the moves wait for offline drives: {names}; if these are lost for good, declare"
+        " them with `ostraka admin drive out`)",
+        "moves_blocked" if error.code == "shards_still_moving" else error.code,
+        **error.values,
+        names=names,
+    )
+
+
+def _find_records(
+    drives: Sequence[DriveView], records: Records, names: Sequence[str]
+) -> list[DriveRecord]:
+    selected = find_drives(drives, names)
+    for drive in selected:
+        if drive.drive not in records:
+            raise MapChangeError(
+                f"drive {drive.name} is not registered: start its node first",
+                "drive_not_registered",
+                drive=drive.name,
+            )
+    return [records[drive.drive] for drive in selected]

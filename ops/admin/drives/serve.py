@@ -1,0 +1,225 @@
+"""Drive changes for `ostraka serve`.
+
+The store's directory holds the list of its drives. Adding or removing a drive rewrites that list,
+and the storage process then updates the cluster map to match.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from gateway.metadata import keys
+from gateway.metadata.records import decode
+from gateway.metadata.snapshots import SnapshotState
+from ops.admin.drives.adoption import AdoptionRefused, DeadDrive, owner_of_store, prepare, slot_of
+from ops.admin.drives.models import DriveChange
+from ops.admin.drives.plans import Plan
+from ops.admin.drives.service import DriveService
+from ops.admin.drives.shares import with_another_drive
+from ops.admin.drives.views import DriveView, find_drives
+from ops.errors import Refused
+from ops.processes.storage.store_drives import DRIVES_VERB, DriveSize, next_map
+from ops.store.clients import Clients
+from ops.store.directory import Directory, load_directory, write_marker
+from ops.store.drive_list import with_drive, without_drives
+from placement.cluster_map import ClusterMap, DriveState
+from placement.errors import PeerUnavailable
+from placement.ids import DriveId, Slot
+from placement.map_changes import MapChangeError, return_to_service
+from storage_node.io.files import RealFiles
+
+FOLLOW_SECONDS: Final = 60.0
+"""How long the storage process may take to open a drive or to close one."""
+
+
+class ServeDriveService(DriveService):
+    """Lists and changes the drives of a single-machine store."""
+
+    def __init__(
+        self, clients: Clients, directory: str, jobs: Callable[[], dict[str, dict[str, Any]]]
+    ) -> None:
+        super().__init__(clients)
+        self._directory = Path(directory)
+        self._job_statuses = jobs
+        self._list_lock = asyncio.Lock()
+
+    def _grow(self, current: ClusterMap) -> ClusterMap:
+        return with_another_drive(current)
+
+    async def _drives(self) -> list[DriveView]:
+        entries = {drive.drive_id: drive for drive in self._clients.topology.map.drives}
+        reports = await self._clients.node.reports()
+        return [
+            DriveView(
+                drive=report.drive,
+                slot=None if (entry := entries.get(report.drive)) is None else entry.slot,
+                node="",
+                host="",
+                zone="",
+                path=report.path,
+                state="new" if entry is None else entry.state.value,
+                condition=report.condition.value,
+                capacity_bytes=report.capacity_bytes,
+                free_bytes=report.free_bytes,
+                shards=report.shards,
+                reason=report.reason,
+                mended=report.repairs,
+                device=report.device,
+            )
+            for report in reports
+        ]
+
+    async def _jobs(self) -> Mapping[str, Mapping[str, Any]]:
+        return self._job_statuses()
+
+    async def _change(
+        self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
+    ) -> Plan:
+        match request.change:
+            case "add":
+                return await self._add(request.drives, drives, dry_run=dry_run)
+            case "remove":
+                return await self._remove(request, drives, dry_run=dry_run)
+            case "replace":
+                raise MapChangeError(
+                    "to replace a drive of `ostraka serve`, mount the new drive at the old path and"
+                    " run `ostraka admin drive adopt`",
+                    "replace_needs_cluster",
+                )
+        return await super()._change(request, drives, dry_run=dry_run)
+
+    async def _add(
+        self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
+    ) -> Plan:
+        """Add a new drive, or put a draining or out drive back into use."""
+        if len(names) != 1:
+            raise MapChangeError(
+                "name one drive by the directory where it is mounted (--all is for clusters)",
+                "one_drive_required",
+            )
+        (path,) = names
+        in_map = [drive for drive in drives if drive.slot is not None]
+        if drive := await asyncio.to_thread(_find_by_id_or_path, in_map, path):
+            if drive.state == DriveState.UP.value:
+                message = f"drive {drive.path} is in use already"
+                raise MapChangeError(message, "drive_already_in_use", path=drive.path)
+            return await self._edit(
+                lambda current, *_: return_to_service(current, [drive.drive]),
+                drives,
+                dry_run=dry_run,
+            )
+        if not path.startswith("/"):
+            raise MapChangeError(
+                "give the absolute path where the new drive is mounted, like /mnt/d7",
+                "absolute_path_required",
+            )
+        last_slot = max(drive.slot for drive in self._clients.topology.map.drives)
+        async with self._list_lock:
+            store = await asyncio.to_thread(load_directory, self._directory)
+            grown = await asyncio.to_thread(_list_with_drive, store, path, last_slot)
+            plan = await self._plan(lambda current: _map_with_drive(current, drives, path), drives)
+            if not dry_run:
+                await self._write_list(grown, rollback=None if grown is store else store)
+        return plan
+
+    async def _remove(
+        self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
+    ) -> Plan:
+        """Run a cluster's safety checks, then record the removal in the store's list of drives."""
+        selected = find_drives(drives, request.drives)
+        plan = await super()._change(request, drives, dry_run=True)
+        is_draining = any(drive.state == DriveState.DRAINING.value for drive in selected)
+        if is_draining and not await self.is_metadata_copied():
+            raise MapChangeError(
+                "the latest metadata changes are still being copied to the other drives: try again"
+                " in half a minute",
+                "metadata_not_copied",
+            )
+        if not dry_run:
+            slots = {Slot(drive.slot) for drive in selected if drive.slot is not None}
+            async with self._list_lock:
+                store = await asyncio.to_thread(load_directory, self._directory)
+                await self._write_list(without_drives(store, slots))
+        return plan
+
+    async def is_metadata_copied(self) -> bool:
+        """Return whether the drives hold a copy of the metadata that is as new as the last move.
+
+        A draining drive takes no part in the metadata log. Its earlier log records are needed until then.
+        """
+        (found,) = await self._clients.metastore.get_many([keys.SNAPSHOT])
+        state = None if found is None else decode(SnapshotState, found.value)
+        revision = self._clients.topology.map_revision
+        return state is not None and state.is_restorable and state.logged >= revision
+
+    async def _write_list(self, store: Directory, rollback: Directory | None = None) -> None:
+        """Write the list of drives and have the storage process apply it.
+
+        If the storage process rejects the list, write `rollback` and raise AdoptionRefused.
+        """
+        await asyncio.to_thread(write_marker, store)
+        try:
+            reply = await self._clients.rpc.call(DRIVES_VERB, b"", timeout_seconds=FOLLOW_SECONDS)
+        except PeerUnavailable as error:
+            raise Refused(
+                f"the storage process does not respond ({error}): the change takes effect when it"
+                " restarts",
+                "storage_process_down",
+            ) from error
+        if reason := msgspec.msgpack.decode(reply.header, type=str):
+            if rollback is not None:
+                await asyncio.to_thread(write_marker, rollback)
+            raise AdoptionRefused(reason, "drive_list_rejected")
+
+    async def _adopt(self, dead: DriveView, *, no_mount: bool) -> None:
+        async with self._list_lock:
+            await asyncio.to_thread(self._prepare_successor, dead, no_mount=no_mount)
+
+    def _prepare_successor(self, old: DriveView, *, no_mount: bool) -> None:
+        path, store = Path(old.path), load_directory(self._directory)
+        owner = owner_of_store(store.path)
+        dead = DeadDrive(old.drive, slot_of(store, path), old.condition, store.cluster_id, owner)
+        prepare(path, dead, no_mount=no_mount)
+        # Loading and writing the list clears the mark of a drive that was declared out.
+        write_marker(load_directory(self._directory))
+
+
+def _list_with_drive(store: Directory, wanted: str, newest: int) -> Directory:
+    """Where an older slot has that folder, and the map does not know it, the drive there had been removed before the
+    list was lost: the new one gets a slot of its own. Raises DirectoryRefused."""
+    folder = os.path.realpath(wanted)
+    forgotten = [
+        Slot(drive.slot)
+        for drive in store.drives
+        if drive.slot < newest and os.path.realpath(drive.path) == folder
+    ]
+    return with_drive(without_drives(store, forgotten) if forgotten else store, wanted)
+
+
+def _map_with_drive(now: ClusterMap, seen: Sequence[DriveView], folder: str) -> ClusterMap:
+    """Return the map that the storage process will make for a new drive in this folder."""
+    new = DriveId(bytes(16))
+    sizes = {drive.drive: DriveSize(drive.capacity_bytes, drive.device) for drive in seen}
+    try:
+        sizes[new] = DriveSize(RealFiles().space(folder).capacity_bytes, os.stat(folder).st_dev)
+    except OSError as error:
+        raise AdoptionRefused(
+            f"drive {folder} cannot be read: {error.strerror}", "drive_unreadable", path=folder
+        ) from error
+    slot = Slot(1 + max(drive.slot for drive in now.drives))
+    grown = next_map(now, {slot: new}, sizes=sizes)
+    assert grown is not None
+    return grown
+
+
+def _find_by_id_or_path(seen: Sequence[DriveView], wanted: str) -> DriveView | None:
+    """The drive of that id, or in that folder."""
+    folder = os.path.realpath(wanted)
+    for drive in seen:
+        if drive.drive.hex() == wanted or os.path.realpath(drive.path) == folder:
+            return drive
+    return None

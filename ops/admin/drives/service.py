@@ -1,0 +1,293 @@
+"""Lists and changes drives.
+
+The admin API calls this service, and so does a command that connects to a cluster's etcd directly.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from ops.admin.cluster import progress_of
+from ops.admin.drives import edits
+from ops.admin.drives.adoption import AdoptionRefused
+from ops.admin.drives.models import ChangeResult, DriveChange, DriveList, SchemeWidths
+from ops.admin.drives.out import declare_out, find_lost_drives, plan_out
+from ops.admin.drives.plans import Plan, map_warnings, plan_change
+from ops.admin.drives.shares import (
+    examples_of,
+    homes_of,
+    shares_of,
+    unreadable_without,
+    with_another_machine,
+)
+from ops.admin.drives.stored_size import estimate_stored_bytes
+from ops.admin.drives.views import DriveView, cluster_drives, find_drives
+from ops.admin.errors import AdminError, Notice, notice
+from ops.health.assess import assess
+from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
+from ops.health.keeper_facts import keeper_facts_of
+from ops.store.clients import Clients
+from ops.store.drive_reports import SERVED
+from ops.store.map_store import MapStore
+from ops.text.units import size_text
+from placement.cluster_map import ClusterMap, DriveState
+from placement.errors import MetastoreUnavailable, PeerUnavailable
+from placement.hashing import Placement
+from placement.ids import DriveId
+from placement.map_changes import MapChangeError, mark_out
+from placement.membership.drive_paths import release_drive_paths
+from storage_node.interface import DriveCondition, DriveReport
+from storage_node.rpc.client import NodeClient
+
+# The approximate pace at which the keeper moves or rebuilds shards while clients are served.
+SHARDS_PER_SECOND: Final = 100
+BYTES_PER_SECOND: Final = 50 * 10**6
+
+
+class _Layout(NamedTuple):
+    """The values that are cached for a map, because computing them visits every partition."""
+
+    map: ClusterMap
+    shares: dict[DriveId, float]
+    examples: list[list[str]]
+    warnings: list[Notice]
+
+
+class DriveService:
+    """Lists and changes the drives of a cluster. `ServeDriveService` adapts it to `serve`.
+
+    A change raises MapRefused, AdoptionRefused or DirectoryRefused if it is not allowed, Refused if
+    it cannot be made at the moment, and AdminError if the request is malformed.
+    """
+
+    def __init__(self, clients: Clients) -> None:
+        self._clients = clients
+        self._layout: _Layout | None = None
+
+    async def list_drives(self) -> DriveList:
+        topology = self._clients.topology
+        if self._layout is None or self._layout.map is not topology.map:
+            self._layout = await asyncio.to_thread(
+                _compute_layout, topology.map, topology.placement
+            )
+        current, shares, examples, warnings = self._layout
+        return DriveList(
+            drives=[drive.to_info(shares.get(drive.drive, 0.0)) for drive in await self._drives()],
+            examples=examples,
+            warnings=[warning.message for warning in warnings],
+            notices=warnings,
+            scheme=SchemeWidths(current.scheme.k, current.scheme.m),
+            epoch=current.epoch,
+            is_cluster=self._clients.member is not None,
+            is_moving=bool(current.open_epochs),
+        )
+
+    async def apply(self, request: DriveChange, *, dry_run: bool) -> ChangeResult:
+        """Make a drive change, or with `dry_run` only report what it would do."""
+        kind = request.change
+        if kind in ("grow", "lose") and not dry_run:
+            message = f"The change {kind} can only be planned."
+            raise AdminError(400, "InvalidArgument", message, "plan_only", change=kind)
+        if not request.drives and kind not in ("add", "reweight", "grow"):
+            raise AdminError(400, "InvalidArgument", "Name at least one drive.", "drives_required")
+        drives = await self._drives()
+        if kind in ("grow", "lose"):
+            return await self._simulate(request, drives)
+        plan = await self._change(request, drives, dry_run=dry_run)
+        result = await self._result(plan, drives, done=not dry_run)
+        if kind == "remove":
+            result = replace(result, result=_removal_notice(done=not dry_run))
+        elif kind == "out":
+            out = {entry.drive_id for entry in plan.new.drives if entry.state is DriveState.OUT}
+            result = replace(result, out=[drive.name for drive in drives if drive.drive in out])
+        if not dry_run:
+            # Let the next request see the new map. The change stands even if this fails.
+            with contextlib.suppress(MetastoreUnavailable):
+                await self._clients.topology.refresh()
+        return result
+
+    async def edit_map(self, edit: edits.Edit, *, dry_run: bool) -> ChangeResult:
+        """Apply any edit to the cluster map, with the free space check of a drive change."""
+        drives = await self._drives()
+        plan = await self._edit(edit, drives, dry_run=dry_run)
+        return await self._result(plan, drives, done=not dry_run)
+
+    async def _change(
+        self, request: DriveChange, drives: Sequence[DriveView], *, dry_run: bool
+    ) -> Plan:
+        match request.change:
+            case "out":
+                return await self._declare_out(request.drives, drives, dry_run=dry_run)
+            case "adopt":
+                (dead,) = find_drives(drives, request.drives[:1])
+                if not dry_run:
+                    await self._adopt(dead, no_mount=request.no_mount)
+                return await self._plan_refill(dead, drives)
+            case "add":
+                edit = edits.add_edit(request.drives)
+            case "drain":
+                edit = edits.drain_edit(request.drives)
+            case "remove":
+                edit = edits.remove_edit(request.drives)
+            case "reweight":
+                edit = edits.reweight_by_size
+            case _:
+                edit = edits.replace_edit(request.drives[0], request.new)
+        return await self._edit(edit, drives, dry_run=dry_run)
+
+    async def _edit(self, edit: edits.Edit, drives: Sequence[DriveView], *, dry_run: bool) -> Plan:
+        clients = self._clients
+        records = {} if clients.member is None else dict(clients.member.view.drives)
+        current = clients.topology.map
+        try:
+            plan = await self._plan(lambda before: edit(before, drives, records), drives)
+            edits.require_room(current, plan, drives)
+            if not dry_run:
+                await MapStore(clients.metastore).change(
+                    lambda newest: edit(newest, drives, records)
+                )
+        except MapChangeError as error:
+            waits_for = (await self._jobs()).get("moves", {}).get("waits_for")
+            if current.open_epochs and waits_for:
+                raise edits.with_blocking_drives(error, drives, waits_for) from None
+            raise
+        return plan
+
+    async def _plan(
+        self, edit: Callable[[ClusterMap], ClusterMap], drives: Sequence[DriveView]
+    ) -> Plan:
+        current, placement = self._clients.topology.map, self._clients.topology.placement
+        stored = await self._stored_bytes(drives)
+        # Placing all partitions takes long enough to delay other requests.
+        return await asyncio.to_thread(
+            lambda: plan_change(current, edit(current), drives, stored, placement)
+        )
+
+    async def _declare_out(
+        self, names: Sequence[str], drives: Sequence[DriveView], *, dry_run: bool
+    ) -> Plan:
+        """Mark the named drives out in the map, and release their paths for new drives."""
+        lost = [drive.drive for drive in find_lost_drives(drives, names)]
+        stored = await self._stored_bytes(drives)
+        plan = plan_out(self._clients.topology.map, drives, names, stored)
+        if not dry_run:
+            maps = MapStore(self._clients.metastore)
+            current, _ = await maps.current()
+            if current is not None and declare_out(current, lost) != current:
+                await maps.change(lambda newest: declare_out(newest, lost))
+            await release_drive_paths(self._clients.metastore, lost)
+        return plan
+
+    async def _simulate(self, request: DriveChange, drives: Sequence[DriveView]) -> ChangeResult:
+        """Report the effect of one more machine (`grow`) or of losing drives (`lose`)."""
+        current, placement = self._clients.topology.map, self._clients.topology.placement
+        if request.change == "grow":
+            plan = await self._plan(self._grow, drives)
+            result = await self._result(plan, drives, done=False)
+        else:
+            lost = frozenset(drive.drive for drive in find_drives(drives, request.drives))
+            plan = await self._plan(lambda before: mark_out(before, lost), drives)
+            share = unreadable_without(homes_of(placement), lost, current.scheme.m)
+            result = replace(await self._result(plan, drives, done=False), unreadable_share=share)
+        known = {drive.drive_id for drive in current.drives}
+        to_new = sum(share for drive, share in plan.received.items() if drive not in known)
+        return replace(result, to_new_share=to_new)
+
+    async def _plan_refill(self, dead: DriveView, drives: Sequence[DriveView]) -> Plan:
+        """Return the plan for rebuilding a dead drive's shards on its successor."""
+        current, placement = self._clients.topology.map, self._clients.topology.placement
+        share = shares_of(homes_of(placement)).get(dead.drive, 0.0)
+        stored = await self._stored_bytes(drives)
+        used = sum(d.capacity_bytes - d.free_bytes for d in drives if d.slot is not None)
+        moved = int(share * (used if stored is None else stored))
+        return Plan(share, moved, current, map_warnings(current), is_upper_bound=stored is None)
+
+    async def _result(self, plan: Plan, drives: Sequence[DriveView], *, done: bool) -> ChangeResult:
+        shards = int(plan.moved_share * sum(drive.shards for drive in drives))
+        result = ChangeResult(
+            moved_share=plan.moved_share,
+            moved_bytes=plan.moved_bytes,
+            moved_shards=shards,
+            seconds=shards / SHARDS_PER_SECOND + plan.moved_bytes / BYTES_PER_SECOND,
+            is_upper_bound=plan.is_upper_bound,
+            warnings=[warning.message for warning in plan.warnings],
+            notices=plan.warnings,
+            tolerance=await self._tolerance(drives),
+            shares={drive.hex(): share for drive, share in plan.shares.items()},
+            epoch=plan.new.epoch,
+            done=done,
+        )
+        return replace(result, result=movement_notice(result))
+
+    async def _tolerance(self, drives: Sequence[DriveView]) -> int:
+        jobs: Mapping[str, Mapping[str, Any]] = {}
+        with contextlib.suppress(MetastoreUnavailable):  # the change may have been made already
+            jobs = await self._jobs()
+        inputs = HealthInputs(
+            metadata=LocalMetadata() if self._clients.member is None else Etcd(),
+            map=self._clients.topology.map,
+            earlier_maps=self._clients.topology.earlier_maps,
+            reports=[
+                DriveReport(one.drive, one.path, DriveCondition(one.condition), 0, 0, 0, 0, 0)
+                for one in drives
+                if one.condition in SERVED
+            ],
+            keeper=keeper_facts_of(jobs),
+        )
+        return max((await asyncio.to_thread(assess, inputs)).tolerance.drives or 0, 0)
+
+    async def _stored_bytes(self, drives: Sequence[DriveView]) -> int | None:
+        return await estimate_stored_bytes(self._clients, drives, await self._jobs())
+
+    # `ServeDriveService` overrides the following methods.
+
+    def _grow(self, current: ClusterMap) -> ClusterMap:
+        return with_another_machine(current)
+
+    async def _drives(self) -> list[DriveView]:
+        return await cluster_drives(self._clients)
+
+    async def _jobs(self) -> Mapping[str, Mapping[str, Any]]:
+        return await progress_of(self._clients)
+
+    async def _adopt(self, dead: DriveView, *, no_mount: bool) -> None:
+        """Have the dead drive's node check the empty drive at the same path, and use it."""
+        node = self._clients.live_nodes.get(dead.node)
+        if not isinstance(node, NodeClient):
+            message = f"node {dead.node} does not respond: start it first"
+            raise AdoptionRefused(message, "node_unreachable", node=dead.node)
+        try:
+            rejection = await node.adopt(dead.drive, no_mount=no_mount)
+        except PeerUnavailable as error:
+            raise AdoptionRefused(str(error), "node_unreachable", node=dead.node) from error
+        if rejection is not None:
+            raise AdoptionRefused(str(rejection), rejection.code, **rejection.values)
+
+
+def movement_notice(result: ChangeResult) -> Notice:
+    """Describe in one line how much data a change moves."""
+    count = result.tolerance
+    return notice(
+        "shards_move" if result.done else "shards_would_move",
+        f"{'moves' if result.done else 'would move'} {result.moved_share:.1%} of all shards,"
+        f" {'at most' if result.is_upper_bound else 'about'} {size_text(result.moved_bytes)};"
+        f" meanwhile {count} drive{'' if count == 1 else 's'} may fail (epoch {result.epoch})",
+        moved_shards=result.moved_shards,
+        moved_bytes=result.moved_bytes,
+        tolerance=count,
+        epoch=result.epoch,
+    )
+
+
+def _removal_notice(*, done: bool) -> Notice:
+    if done:
+        return notice("drives_removed", "the drive is out of use: you can unmount and detach it")
+    return notice("drives_removable", "nothing would move: the drive is empty")
+
+
+def _compute_layout(cluster: ClusterMap, placement: Placement) -> _Layout:
+    homes = homes_of(placement)
+    return _Layout(cluster, shares_of(homes), examples_of(homes), map_warnings(cluster, placement))

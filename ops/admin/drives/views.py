@@ -1,0 +1,180 @@
+"""Joins the cluster map with the nodes' reports, and finds the drives that an operator names."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+import msgspec
+
+from ops.admin.drives.models import DriveInfo
+from ops.admin.errors import Notice
+from ops.health.inputs import NODE_AWAY
+from ops.store.clients import Clients
+from ops.store.drive_reports import reports_of_nodes
+from placement.cluster_map import MapDrive
+from placement.ids import DriveId
+from placement.map_changes import MapChangeError
+from placement.membership.records import DriveRecord
+from storage_node import interface
+from storage_node.interface import DriveCondition, DriveReport
+
+_NOTICE_CODES: Final = (
+    (NODE_AWAY, "node_offline"),
+    (interface.DIRECTORY_MISSING, "directory_missing"),
+    (interface.DIRECTORY_EMPTY, "directory_missing"),
+    (interface.DIRECTORY_REPLACED, "directory_replaced"),
+    (interface.IDENTITY_REPAIRED, "identity_repaired"),
+    (interface.INDEX_REBUILT, "index_rebuilt"),
+    (interface.INDEX_REBUILDING, "index_rebuilding"),
+    (interface.SEGMENT_HEADER_REPAIRED, "segment_header_repaired"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class DriveView:
+    """A drive's entry in the cluster map, together with its node's report."""
+
+    drive: DriveId
+    slot: int | None
+    node: str
+    """The node's name, which is empty under `serve`."""
+    host: str
+    zone: str
+    path: str
+    state: str
+    """The state in the map (up, draining, out), or "new" for a registered drive outside it."""
+    condition: str
+    """The condition that the node reports, "away" (not registered) or "silent" (no response)."""
+    capacity_bytes: int
+    free_bytes: int
+    shards: int
+    reason: str = ""
+    mended: str = ""
+    device: int = 0
+    """Identifies the drive's filesystem on its host; 0 if unknown."""
+
+    @property
+    def name(self) -> str:
+        """The drive's name in messages: its directory under `serve`, and otherwise its id."""
+        return self.drive.hex() if self.node or not self.path else self.path
+
+    def to_info(self, share: float) -> DriveInfo:
+        return DriveInfo(
+            id=self.drive.hex(),
+            slot=self.slot,
+            node=self.node,
+            host=self.host,
+            zone=self.zone,
+            path=self.path,
+            state=self.state,
+            condition=self.condition,
+            capacity_bytes=self.capacity_bytes,
+            free_bytes=self.free_bytes,
+            shards=self.shards,
+            reason=self.reason,
+            mended=self.mended,
+            share=share,
+            reason_notice=_report_notice(self.reason) if self.reason else None,
+            repair_notices=[_report_notice(text) for text in self.mended.split("; ") if text],
+        )
+
+
+def _report_notice(text: str) -> Notice:
+    """Add a code to a text from a drive's report, if the text starts with a known constant."""
+    return Notice(next((code for start, code in _NOTICE_CODES if text.startswith(start)), ""), text)
+
+
+async def cluster_drives(clients: Clients) -> list[DriveView]:
+    """Return the drives of a cluster's map, followed by the other registered drives."""
+    reports = await _node_reports(clients)
+    assert clients.member is not None
+    records = clients.member.view.drives
+    entries = {entry.drive_id: entry for entry in clients.topology.map.drives}
+    return [
+        _view(drive, entries.get(drive), records.get(drive), reports.get(drive))
+        for drive in (*entries, *sorted(records.keys() - entries.keys()))
+    ]
+
+
+async def cluster_reports(clients: Clients) -> tuple[DriveReport, ...]:
+    """Return a report for every drive of a cluster's map, with NODE:PATH as its path.
+
+    A drive that no node reports has the condition `missing`.
+    """
+    reports = await _node_reports(clients)
+    return tuple(
+        _with_node(drive, reports.get(drive.drive_id)) for drive in clients.topology.map.drives
+    )
+
+
+async def _node_reports(clients: Clients) -> dict[DriveId, DriveReport]:
+    assert clients.member is not None
+    records = clients.member.view.drives
+    return {
+        report.drive: report
+        for name, report in await reports_of_nodes(clients.live_nodes)
+        if (record := records.get(report.drive)) is not None and record.node == name
+    }
+
+
+def _with_node(drive: MapDrive, report: DriveReport | None) -> DriveReport:
+    if report is None:
+        # The path is unknown, so the id keeps the names of a node's drives distinct.
+        name = f"{drive.node}:{drive.drive_id.hex()[:12]}"
+        return DriveReport(drive.drive_id, name, DriveCondition.MISSING, 0, 0, 0, 0, 0, NODE_AWAY)
+    return msgspec.structs.replace(report, path=f"{drive.node}:{report.path}")
+
+
+def _view(
+    drive: DriveId,
+    entry: MapDrive | None,
+    record: DriveRecord | None,
+    report: DriveReport | None,
+) -> DriveView:
+    if report is not None:
+        condition = report.condition.value
+    else:
+        condition = "away" if record is None else "silent"
+    location = record or entry
+    assert location is not None
+    return DriveView(
+        drive=drive,
+        slot=None if entry is None else entry.slot,
+        node=location.node,
+        host=location.host,
+        zone=location.zone,
+        path=record.path if record else "",
+        state="new" if entry is None else entry.state.value,
+        condition=condition,
+        capacity_bytes=report.capacity_bytes if report else record.capacity_bytes if record else 0,
+        free_bytes=report.free_bytes if report else record.free_bytes if record else 0,
+        shards=report.shards if report else 0,
+        reason=report.reason if report else "",
+        mended=report.repairs if report else "",
+        device=report.device if report else 0,
+    )
+
+
+def find_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[DriveView]:
+    """Return the drive for each name: the start of an id, a slot, or [NODE:]PATH.
+
+    Raises MapRefused unless each name matches exactly one drive.
+    """
+    result = []
+    for name in names:
+        matches = [
+            d
+            for d in drives
+            if (len(name) >= 4 and d.drive.hex().startswith(name.lower()))
+            or name == str(d.slot)
+            or name == (f"{d.node}:{d.path}" if d.node else d.path)
+        ]
+        if len(matches) != 1:
+            count = f"{len(matches)} drives" if matches else "no drive"
+            raise MapChangeError(
+                f"{name!r} names {count}: use an id from `ostraka admin drive list`",
+                "ambiguous_drive" if matches else "no_such_drive",
+                name=name,
+            )
+        result.append(matches[0])
+    return result

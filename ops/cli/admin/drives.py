@@ -1,0 +1,252 @@
+"""`ostraka admin drive`: lists and changes drives.
+
+Each command builds one request for `DriveService`. The service runs behind an admin port, or in
+this process if the command connects to a cluster's etcd.
+"""
+
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, TypeVar
+
+import msgspec
+import typer
+
+from ops.admin.drives.models import ChangeResult, DriveChange, DriveList
+from ops.admin.drives.service import DriveService, movement_notice
+from ops.admin.errors import notice
+from ops.cli.admin.client import URL_DEFAULT
+from ops.cli.admin.cluster_gateway import cluster_meant
+from ops.cli.admin.direct import run, settings_of
+from ops.cli.admin.options import AdminOptions, Json, Url, command
+from ops.cli.admin.output import print_json, print_table
+from ops.cli.cluster import refuse
+from ops.cli.cluster_options import ClusterOptions
+from ops.errors import Refused
+from ops.store.directory import DirectoryRefused, open_directory, write_marker
+from ops.store.file_owner import act_as_owner
+from ops.store.running_store import running_stores
+from ops.store.session import cluster_session
+from ops.text.units import size_text
+from placement.runtime.clock import SystemRandomness
+from storage_node.formats.identity import IDENTITY_NAME
+
+CHANGE_TIMEOUT_SECONDS = 90.0
+"""`serve` opens or closes the drive before it responds, which can take a minute."""
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would happen, change nothing.")]
+DRIVES_HELP = "The start of a drive's id, its slot, NODE:PATH, or its directory under `serve`."
+Drives = Annotated[list[str], typer.Argument(metavar="DRIVE…", help=DRIVES_HELP)]
+T = TypeVar("T")
+
+app = typer.Typer(help="List, add, drain and replace drives.", no_args_is_help=True)
+
+
+@command(app, "list")
+def list_drives(options: AdminOptions, cluster: ClusterOptions) -> None:
+    """List the drives in the cluster map, and the registered drives that are not in it."""
+    if _uses_admin_port(options, cluster):
+        drives = options.request(
+            DriveList, "GET", "/api/v1/drives", None, CHANGE_TIMEOUT_SECONDS
+        ).drives
+    else:
+        drives = run_service(cluster, DriveService.list_drives).drives
+    if options.as_json:
+        print_json(drives)
+        return
+    print_table(
+        ("id", "slot", "node", "zone", "path", "state", "condition", "free", "shards"),
+        (
+            (
+                *(drive.id[:12], "" if drive.slot is None else drive.slot),
+                *(drive.node, drive.zone, drive.path, drive.state, drive.condition),
+                f"{size_text(drive.free_bytes)} of {size_text(drive.capacity_bytes)}",
+                drive.shards,
+            )
+            for drive in drives
+        ),
+    )
+
+
+@command(app, "add")
+def add(
+    options: AdminOptions,
+    cluster: ClusterOptions,
+    drives: Annotated[list[str] | None, typer.Argument(metavar="DRIVE…", help=DRIVES_HELP)] = None,
+    every: Annotated[bool, typer.Option("--all", help="Add every registered drive.")] = False,
+    dry_run: DryRun = False,
+) -> None:
+    """Add registered drives to a cluster, or a directory to `serve`. Shards then move to them."""
+    if every == bool(drives):
+        raise refuse("name the drives to add, or use --all")
+    change_drives(options, cluster, DriveChange("add", tuple(drives or ())), dry_run=dry_run)
+
+
+@command(app, "drain")
+def drain(
+    options: AdminOptions, cluster: ClusterOptions, drives: Drives, dry_run: DryRun = False
+) -> None:
+    """Stop writing to drives and move their shards away. Fails if the others have too little space."""
+    change_drives(options, cluster, DriveChange("drain", tuple(drives)), dry_run=dry_run)
+
+
+@command(app, "reweight")
+def reweight(options: AdminOptions, cluster: ClusterOptions, dry_run: DryRun = False) -> None:
+    """Weight all drives by their current size, and move shards to match."""
+    change_drives(options, cluster, DriveChange("reweight"), dry_run=dry_run)
+
+
+@command(app, "out")
+def declare_out(
+    cluster: ClusterOptions,
+    drives: Drives,
+    directory: Annotated[
+        Path | None,
+        typer.Option(
+            "--dir",
+            help="The directory of `serve`. If the store is stopped, name the drives by their"
+            " directories; it can then start without them, however many they are.",
+        ),
+    ] = None,
+    dry_run: DryRun = False,
+    url: Url = URL_DEFAULT,
+    as_json: Json = False,
+) -> None:
+    """Declare offline drives lost for good.
+
+    The keeper stops waiting for them and rebuilds their shards on other drives. Their paths become
+    free for new drives.
+    """
+    options = AdminOptions(url=url, directory=directory, as_json=as_json)
+    change_drives(options, cluster, DriveChange("out", tuple(drives)), dry_run=dry_run)
+
+
+@command(app, "remove")
+def remove(
+    options: AdminOptions, cluster: ClusterOptions, drives: Drives, dry_run: DryRun = False
+) -> None:
+    """Remove drained or out drives from the map, once they hold no shards that are needed."""
+    change_drives(options, cluster, DriveChange("remove", tuple(drives)), dry_run=dry_run)
+
+
+@command(app, "replace")
+def replace_drive(
+    options: AdminOptions,
+    cluster: ClusterOptions,
+    old: Annotated[str, typer.Argument(help="The lost drive.")],
+    new: Annotated[str, typer.Argument(help="A registered drive that is not in the map.")],
+    dry_run: DryRun = False,
+) -> None:
+    """Replace a drive with a new one. The keeper rebuilds the old drive's shards there."""
+    change_drives(options, cluster, DriveChange("replace", (old,), new), dry_run=dry_run)
+
+
+def change_drives(
+    options: AdminOptions, cluster: ClusterOptions, change: DriveChange, *, dry_run: bool
+) -> None:
+    """Make or plan a drive change in the store that the options select, and print the result."""
+    directory = options.directory
+    if change.change == "out" and directory and directory.resolve() not in running_stores():
+        _declare_out_while_stopped(
+            directory, change.drives, dry_run=dry_run, as_json=options.as_json
+        )
+        return
+    if _uses_admin_port(options, cluster):
+        path = "/api/v1/drive-plans" if dry_run else "/api/v1/drive-changes"
+        change = replace(change, drives=tuple(map(_absolute_if_path, change.drives)))
+        result = options.request(ChangeResult, "POST", path, change, CHANGE_TIMEOUT_SECONDS)
+        result = msgspec.structs.replace(result, done=not dry_run)  # earlier releases omit it
+    else:
+        result = run_service(cluster, lambda service: service.apply(change, dry_run=dry_run))
+    print_result(result, as_json=options.as_json, with_warnings=change.change != "remove")
+
+
+def run_service(cluster: ClusterOptions, action: Callable[[DriveService], Awaitable[T]]) -> T:
+    """Connect to a cluster's etcd and nodes, and call its drive service in this process."""
+    settings = settings_of(cluster)
+
+    async def work() -> T:
+        async with cluster_session(settings) as clients:
+            return await action(DriveService(clients))
+
+    return run(work)
+
+
+def print_result(result: ChangeResult, *, as_json: bool, with_warnings: bool = True) -> None:
+    if as_json:
+        print_json(result)
+        return
+    typer.echo((result.result or movement_notice(result)).message)
+    for warning in result.warnings if with_warnings else ():
+        typer.echo(f"warning: {warning}")
+
+
+def _uses_admin_port(options: AdminOptions, cluster: ClusterOptions) -> bool:
+    """Return whether the options name an admin port, or select the `serve` on this machine."""
+    if options.directory is not None or options.url != URL_DEFAULT:
+        return True
+    if cluster.etcd or cluster.cluster_key_file is not None:
+        return False
+    return bool(running_stores()) and cluster_meant(None) is None
+
+
+def _absolute_if_path(drive: str) -> str:
+    """Make a directory absolute, and leave other drive names, such as NODE:PATH, unchanged."""
+    has_node = not drive.startswith("/") and ":/" in drive
+    return os.path.abspath(drive) if "/" in drive and not has_node else drive
+
+
+def _declare_out_while_stopped(
+    directory: Path, paths: Sequence[str], *, dry_run: bool, as_json: bool
+) -> None:
+    """Let a stopped store start without these drives. What will move is unknown until it runs."""
+    try:
+        out = _mark_lost_in_stopped_store(directory, paths, dry_run=dry_run)
+    except Refused as error:
+        raise refuse(error, status=1) from None
+    names = ", ".join(out)
+    message = f"{directory} {'would start' if dry_run else 'starts'} without {names}"
+    warning = notice(
+        "data_may_be_lost",
+        "objects that need these drives are lost, and so are the last changes before the stop if"
+        " only these drives held them",
+    )
+    if as_json:
+        result = notice("starts_without_drives", message, names=names)
+        print_json(
+            {
+                "out": out,
+                "done": not dry_run,
+                "result": result,
+                "warnings": [warning.message],
+                "notices": [warning],
+            }
+        )
+    else:
+        typer.echo(f"{message}\nwarning: {warning.message}")
+
+
+def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: bool) -> list[str]:
+    """All drives of the store that are given up now. Raises Refused."""
+    if not (path / "ostraka.json").exists():
+        raise Refused(f"{path} is no store: there is no ostraka.json")
+    act_as_owner(path)
+    try:
+        directory = open_directory(path.absolute(), (), SystemRandomness())
+    except DirectoryRefused as error:
+        raise Refused(str(error)) from error
+    try:
+        named = {os.path.realpath(drive): drive for drive in wanted}
+        drives = []
+        for drive in directory.drives:
+            is_named = named.pop(os.path.realpath(drive.path), None) is not None
+            if is_named and os.path.exists(f"{drive.path}/{IDENTITY_NAME}"):
+                raise Refused(f"the drive {drive.path} is there")
+            drives.append(replace(drive, is_gone=drive.is_gone or is_named))
+        if named:
+            raise Refused(f"{next(iter(named.values()))} is no drive of the store {path}")
+        if not dry_run:
+            write_marker(replace(directory, drives=tuple(drives)))
+    finally:
+        os.close(directory.lock)
+    return [drive.path for drive in drives if drive.is_gone]
