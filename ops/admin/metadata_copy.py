@@ -8,6 +8,7 @@ from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
+from ops.config.cluster_ports import machine_addresses
 from ops.rebuild.plan import Plan, plans
 from ops.store.clients import Clients
 from placement.membership.records import MACHINES, MachineRecord
@@ -26,8 +27,6 @@ class MetadataCopy:
 
     async def parts(self) -> dict[str, Any]:
         """Which parts give it, in their order. Raises AdminError."""
-        from ops.machine.peers import addresses_of  # only backups need it
-
         plan = await self._plan()
         end = plan.end
         machines = await self._clients.metastore.range(Range(MACHINES, prefix_end(MACHINES)))
@@ -37,7 +36,7 @@ class MetadataCopy:
             "incarnation": end.incarnation,
             "revision": end.last_revision,
             "as_of_ms": end.as_of_ms,
-            "machines": addresses_of(records),
+            "machines": machine_addresses(records),
             "parts": [
                 {
                     "number": part.number,

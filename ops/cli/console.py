@@ -6,12 +6,17 @@ from typing import Annotated
 import typer
 
 from ops.cli.cluster import refuse
+from ops.cli.option_groups import with_option_groups
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_address, require_key_pair
+from ops.config.log_options import LogOptions
 from ops.config.port_options import Region, SignInFile, TlsCert, TlsKey
+from ops.processes.output import configure_logging
 
 
+@with_option_groups
 def console(
+    logs: LogOptions,
     endpoint: Annotated[
         str, typer.Option(metavar="URL", help="The store's S3 port.")
     ] = "http://127.0.0.1:9000",
@@ -45,6 +50,7 @@ def console(
     from ops.console.store import Place
     from ops.processes.console_command import ConsoleConfig, run  # other commands need none of it
 
+    configure_logging(logs, "console")
     try:
         if not endpoint:
             raise ConfigError("--endpoint must name the store")

@@ -6,9 +6,8 @@ import os
 import signal
 import sys
 import time
-from functools import partial
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 import typer
@@ -18,11 +17,18 @@ from ops.cli.option_groups import with_option_groups
 from ops.config.credentials import credentials_from
 from ops.config.environment import DIRECTORY
 from ops.config.errors import ConfigError
+from ops.config.log_options import LogOptions
 from ops.config.port_options import S3Options
 from ops.errors import Refused
 from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder, MachineSettings
-from ops.machine.options import MachineOptions, StartOptions, s3_said
+from ops.machine.options import (
+    MachineOptions,
+    SettingChanges,
+    StartOptions,
+    given_s3_options,
+)
 from ops.machine.start import Start, start_of
+from ops.processes.output import configure_logging, print_error, print_status
 
 MACHINES_DEFAULT = 3
 READY_SECONDS = 60.0
@@ -42,6 +48,7 @@ def up(
     how: StartOptions,
     machine: MachineOptions,
     s3: S3Options,
+    logs: LogOptions,
     drive: Annotated[
         list[str] | None, typer.Option(metavar="PATH", help="A drive's mount; repeat for each.")
     ] = None,
@@ -60,16 +67,16 @@ def up(
     from ops.machine.tokens import TokenRefused
     from ops.processes.forks import call_itself
     from ops.processes.node.process import absolute_drives
-    from ops.processes.serve import complain
 
+    configure_logging(logs, "up")
     if how.join is not None:
         call_itself("ostraka up")  # lists of processes show no token
     try:
-        repair_files(MachineFolder(directory), complain)
-        said = machine.said()
-        if drive:
-            said["drives"] = list(absolute_drives(drive))
-        start = start_of(MachineFolder(directory), how, said, s3_said(context, s3))
+        repair_files(MachineFolder(directory), print_error)
+        changes = SettingChanges(
+            machine, absolute_drives(drive) if drive else (), given_s3_options(context, s3)
+        )
+        start = start_of(MachineFolder(directory), how, changes)
         if start.known is None:
             demand_fit(start)
         else:
@@ -80,18 +87,18 @@ def up(
         )
         start = start.with_etcd(program)
         if not how.foreground and service.is_possible():
-            _run_service(start)
+            _run_service(start, logs)
         else:
-            _run(start, context.find_root().command)
+            _run(start)
     except (ConfigError, TokenRefused, ValueError) as error:
         raise refuse(error) from None
     except (Refused, OSError) as error:
         raise refuse(error, status=1) from None
 
 
-def _run(start: Start, program: Any) -> None:
+def _run(start: Start) -> None:
     """Set the machine up if it is new, and run it in the foreground."""
-    from ops.machine.supervisor import MachineSupervisor
+    from ops.machine.children import Machine
     from ops.processes.systemd import READY, notify
     from ops.store.file_owner import act_as_owner
 
@@ -101,18 +108,17 @@ def _run(start: Start, program: Any) -> None:
     try:
         settings = _set_up(start)
         notify(READY)
-        command_line = partial(program.main, prog_name="ostraka")
-        MachineSupervisor(start.folder, settings, command_line).run()
+        Machine(start.folder, settings).run()
     finally:
         os.close(lock)
 
 
-def _run_service(start: Start) -> None:
+def _run_service(start: Start, logs: LogOptions) -> None:
     """Set the machine up if it is new, and start its service."""
     from ops.machine import service
 
     folder, settings = start.folder, start.settings
-    text = service.unit(folder, settings, service.own_program())
+    text = service.unit(folder, settings, service.own_program(), logs.to_argv())
     folder.make()
     if start.known is None or start.how.alone:
         lock = folder.lock()  # else the service has it
@@ -123,7 +129,7 @@ def _run_service(start: Start) -> None:
     else:
         _learn(start)
     service.start_service(folder, settings, text)
-    _say(f"it runs as the service {service.NAME}: journalctl -fu {service.NAME}")
+    print_status(f"it runs as the service {service.NAME}: journalctl -fu {service.NAME}")
     if settings.machines <= 1:
         with contextlib.suppress(KeyboardInterrupt):
             _await_ready(settings)
@@ -138,13 +144,13 @@ def _await_ready(settings: MachineSettings) -> None:
 
     clock = SystemClock()
     end = clock.monotonic() + READY_SECONDS
-    _say("waiting until the cluster is ready; the service goes on without this command")
+    print_status("waiting until the cluster is ready; the service goes on without this command")
     while not (url := asyncio.run(find_ready_url(settings))):
         if clock.monotonic() > end:
-            _say("it still waits for other machines")
+            print_status("it still waits for other machines")
             return
         time.sleep(0.5)
-    _say(f"ready {url}")
+    print_status(f"ready {url}")
 
 
 def _set_up(start: Start) -> MachineSettings:
@@ -163,23 +169,23 @@ def _set_up(start: Start) -> MachineSettings:
         if settings.former_addresses:
             prepare_move(folder, settings)
         if start.how.alone or folder.state().goes_on_alone:
-            go_on_alone(folder, settings, _say)
+            go_on_alone(folder, settings, print_status)
         renew_certificate(folder, settings, SystemClock().now_ns())
         _introduce(folder, settings)
         return settings
     if start.takes_over:
-        settings = take_over_store(folder, settings, _say)
+        settings = take_over_store(folder, settings, print_status)
         _introduce(folder, settings)
         _show_invitations(folder, settings)
     elif start.how.restore is not None:
-        settings = restore_machine(folder, settings, start.how.restore, _say)
+        settings = restore_machine(folder, settings, start.how.restore, print_status)
         _introduce(folder, settings)
         _show_invitations(folder, settings)
     elif (join := start.how.join) is not None:
         token = Token.parse(_read_token(join))
-        settings = join_cluster(folder, settings, token, _say)
+        settings = join_cluster(folder, settings, token, print_status)
         _introduce(folder, settings)
-        _say("`ostraka root-keys` prints root's keys")
+        print_status("`ostraka root-keys` prints root's keys")
     else:
         settings = msgspec.structs.replace(
             settings,
@@ -203,7 +209,7 @@ def _learn(start: Start) -> None:
     if start.settings != start.known:
         start.folder.write_settings(start.settings)
     if start.how.join is not None:
-        ask_for_members(start.folder, start.settings, _read_token(start.how.join), _say)
+        ask_for_members(start.folder, start.settings, _read_token(start.how.join), print_status)
 
 
 def _read_token(join: str) -> str:
@@ -211,16 +217,20 @@ def _read_token(join: str) -> str:
 
 
 def _introduce(folder: MachineFolder, settings: MachineSettings) -> None:
-    _say(f"machine {settings.name} at {settings.address}; all that it knows is in {folder.path}")
+    print_status(
+        f"machine {settings.name} at {settings.address}; all that it knows is in {folder.path}"
+    )
 
 
 def _show_keys(folder: MachineFolder) -> None:
     """On a terminal only: what a service says is logged."""
     if not sys.stdout.isatty():
-        _say(f"root's keys are in {folder.credentials}")
+        print_status(f"root's keys are in {folder.credentials}")
         return
     shown = msgspec.json.decode(folder.credentials.read_bytes())
-    _say(f"root's access key  {shown['access_key']}\nroot's secret key  {shown['secret_key']}")
+    print_status(
+        f"root's access key  {shown['access_key']}\nroot's secret key  {shown['secret_key']}"
+    )
 
 
 def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
@@ -228,16 +238,11 @@ def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
     from ops.machine.set_up import new_token
 
     if settings.machines <= 1 or not sys.stdout.isatty():
-        _say("`ostraka invite` lets the next machine in")
+        print_status("`ostraka invite` lets the next machine in")
         return
-    _say("on each of the other machines run one of these lines, within an hour:")
+    print_status("on each of the other machines run one of these lines, within an hour:")
     for _ in range(settings.machines - 1):
-        _say(f"  ostraka up --join {new_token(folder, settings)} --drive …")
-
-
-def _say(words: str) -> None:
-    typer.echo(words)
-    sys.stdout.flush()
+        print_status(f"  ostraka up --join {new_token(folder, settings)} --drive …")
 
 
 def _machine(
@@ -268,7 +273,7 @@ def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
         token = new_token(folder, settings)
     except OSError as error:
         raise refuse(error, status=1) from None
-    _say(f"ostraka up --join {token} --drive …")
+    print_status(f"ostraka up --join {token} --drive …")
 
 
 def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
@@ -280,7 +285,7 @@ def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
         root = root_of(directory)
     except ConfigError as error:
         raise refuse(error, status=1) from None
-    _say(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))
+    print_status(json.dumps({"access_key": root.access_key, "secret_key": str(root.secret_key)}))
 
 
 def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
@@ -293,6 +298,6 @@ def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
 
     folder, settings = _machine(directory, may_have_left=True)  # and not have told the others
     try:
-        asyncio.run(leave_cluster(folder, settings, _say))
+        asyncio.run(leave_cluster(folder, settings, print_status))
     except (Refused, MapChangeError, ConfigError, PlacementError) as error:
         raise refuse(error, status=1) from None

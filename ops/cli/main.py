@@ -17,8 +17,10 @@ from ops.cli.option_groups import with_option_groups
 from ops.cli.usage_errors import UsageError, sentence_of
 from ops.config.credentials import credentials_from
 from ops.config.errors import ConfigError
+from ops.config.log_options import LogOptions
 from ops.config.port_options import AdminPort, Bind, Port, S3Options, SignInFile
 from ops.config.serve import ServeConfig, drive_settings
+from ops.processes.output import configure_logging
 from placement.schemes import Scheme
 
 app = typer.Typer(
@@ -50,6 +52,7 @@ def ostraka(
 @with_option_groups
 def serve(
     s3: S3Options,
+    logs: LogOptions,
     directory: Annotated[str, typer.Argument(metavar="DIR", help="Where the store lives.")],
     drives: Annotated[
         int | None, typer.Option(help="Folders drive1 … driveN under DIR (default 6).")
@@ -91,6 +94,7 @@ def serve(
     from ops.config.sign_in_file import read_sign_in_file
     from ops.processes.serve import serve as run  # other commands need none of it
 
+    configure_logging(logs, "serve")
     try:
         credentials = credentials_from(os.environ)
         config = ServeConfig(

@@ -26,6 +26,8 @@ NODE_CA = "OSTRAKA_NODE_CA"
 NODE_CERT = "OSTRAKA_NODE_CERT"
 NODE_KEY = "OSTRAKA_NODE_KEY"
 TRUSTED_PROXIES = "OSTRAKA_TRUSTED_PROXIES"
+LOG_LEVEL = "OSTRAKA_LOG_LEVEL"
+LOG_FORMAT = "OSTRAKA_LOG_FORMAT"
 
 KNOWN_VARIABLES = frozenset(value for name, value in list(globals().items()) if name.isupper())
 """Every variable that is named above."""

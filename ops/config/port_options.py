@@ -1,6 +1,6 @@
 """Options that the commands share which serve S3."""
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
@@ -111,18 +111,3 @@ class S3Options:
             customer_keys_over_http=self.customer_keys_over_http,
             vault=read_vault_file(self.vault),
         )
-
-    def words(self) -> list[str]:
-        """The command line that leads to them, without what is so by default."""
-        words = []
-        for field in fields(self):
-            value = getattr(self, field.name)
-            if value == field.default:
-                continue
-            option = f"--{field.name.replace('_', '-')}"
-            if value is True:
-                words.append(option)
-            else:
-                for one in value if isinstance(value, list) else [value]:
-                    words += [option, str(one)]
-        return words

@@ -93,8 +93,6 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     counts_fd: int = -1
     """Where workers tell each other how many connections they hold."""
     status_fd: int = -1
-    heartbeat_fd: int = -1
-    heartbeat_slot: int = 0
     tls_cert: str = ""
     tls_key: str = ""
     access_log: str = ""

@@ -10,14 +10,15 @@ import hashlib
 import json
 import logging
 import math
-import signal
 import threading
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
 
 from ops.admin import cluster as cluster_admin
 from ops.admin.drives.plans import map_warnings, max_shards_per_domain
+from ops.config.cluster_ports import machine_addresses
 from ops.config.credentials import checked_credentials
 from ops.config.errors import ConfigError
 from ops.errors import Refused
@@ -30,12 +31,10 @@ from ops.machine.etcd.program import cluster_version, describe_mismatch, require
 from ops.machine.first_scheme import scheme_for_machines
 from ops.machine.joining import Ask, Door, EtcdMismatch, NotYet
 from ops.machine.moving import plan_member_changes, require_own_address
-from ops.machine.peers import NOT_FOUND, Absences, addresses_of
+from ops.machine.peers import NOT_FOUND, Absences
 from ops.machine.tokens import TokenRefused
-from ops.processes.event_loop import run_event_loop
 from ops.processes.node.drives import cluster_of
-from ops.processes.serve import complain, say
-from ops.store.clients import log_to_stderr
+from ops.processes.output import print_status
 from ops.store.cluster_settings import open_cluster
 from ops.store.directory import write_durably
 from ops.store.map_store import MapStore
@@ -70,20 +69,9 @@ TROUBLE_SECONDS = 10.0
 _log = logging.getLogger("ostraka.machine")
 
 
-def run_agent(folder: MachineFolder) -> int:
-    """Until SIGTERM; the exit status."""
-    try:
-        run_event_loop(_run(folder))
-    except (Refused, ConfigError) as error:
-        complain(str(error))
-        return 1
-    return 0
-
-
-async def _run(folder: MachineFolder) -> None:
-    log_to_stderr()
-    stop = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+async def run_agent(folder: MachineFolder, stop: asyncio.Event, ready: Callable[[], None]) -> None:
+    """Run the agent until `stop` is set. Raises Refused or ConfigError."""
+    ready()  # at once, so that the supervisor also detects a hang while the agent waits for etcd
     settings = folder.settings()
     assert settings is not None
     works = (_work(folder, settings), maintain_etcd(folder, settings), stop.wait())
@@ -244,11 +232,13 @@ class Agent:
         if own is not None and own.leaving:
             if self._has_begun or self._folder.has_left():
                 return False
-            say("it was to leave, and stays; `ostraka admin drive add` takes its drives into use")
+            print_status(
+                "it was to leave, and stays; `ostraka admin drive add` takes its drives into use"
+            )
         own = await self._register(own)
         self._has_begun = True
         machines[own.name] = own
-        if (others := addresses_of(machines.values(), own.name)) != self._state.others:
+        if (others := machine_addresses(machines.values(), own.name)) != self._state.others:
             self._write(others=others)
         await self._view.load()
         # Neither waits for the other: etcd may refuse a change for minutes, the map for hours.
@@ -283,7 +273,7 @@ class Agent:
         if settings.former_addresses:
             self._folder.finish_move(settings.address)
             self._settings = msgspec.structs.replace(settings, former_addresses=[])
-            say(f"the cluster now knows {settings.name} at {settings.address}")
+            print_status(f"the cluster now knows {settings.name} at {settings.address}")
         return record
 
     async def _move_member(self) -> None:
@@ -364,7 +354,9 @@ class Agent:
         new = [drive for drive in own if drive.drive not in known]
         if new:
             await self._maps.change(partial(add_drives, records=new))
-            say(f"new drives take their share of what is stored: {', '.join(d.path for d in new)}")
+            print_status(
+                f"new drives take their share of what is stored: {', '.join(d.path for d in new)}"
+            )
         placed = sorted({drive.drive.hex() for drive in own} | set(self._state.placed))
         if placed != self._state.placed:
             self._write(placed=placed)
@@ -399,23 +391,23 @@ class Agent:
             drives=len(records),
             wait_seconds=INIT_SECONDS,
         )
-        say(f"new cluster: {len(made.drives)} drives, scheme {made.scheme}")
+        print_status(f"new cluster: {len(made.drives)} drives, scheme {made.scheme}")
         if len(there) > 1 and max_shards_per_domain(made) <= made.scheme.m:
-            say("any one machine may be lost: reads and writes go on")
+            print_status("any one machine may be lost: reads and writes go on")
             return
         for warning in map_warnings(made):
-            say(f"warning: {warning.message}")
+            print_status(f"warning: {warning.message}")
 
     def _tell(self, words: str) -> None:
         if words != self._said:
             self._said = words
-            say(words)
+            print_status(words)
 
     async def _tell_ready(self) -> bool:
         """Say once that the gateway serves."""
         if not self._ready and (url := await find_ready_url(self._settings)):
             self._ready = True
-            say(f"ready {url}")
+            print_status(f"ready {url}")
         return self._ready
 
 

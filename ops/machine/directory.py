@@ -25,6 +25,7 @@ from typing import Final
 
 import msgspec
 
+from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError
 from ops.config.mistyped_paths import FILESYSTEMS, missing_mount
 from ops.config.port_options import S3Options
@@ -36,8 +37,6 @@ from placement.rpc.handshake import format_address
 DIRECTORY_DEFAULT: Final = Path("/var/lib/ostraka")
 CLUSTER_PORT_DEFAULT: Final = 9100
 ETCD_QUOTA_DEFAULT: Final = 8 << 30
-PORTS: Final = ("node", "join", "node health", "keeper", "etcd", "etcd peers")
-"""What listens on the ports between the machines, from the first on."""
 
 
 class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,23 +2,22 @@
 
 import os
 import socket
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, NamedTuple
 
 import msgspec
 import typer
 
+from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError
 from ops.config.gateway import is_webhook
 from ops.config.port_options import S3Options
-from ops.machine.directory import PORTS, MachineSettings
+from ops.machine.directory import MachineSettings
 from ops.text.units import parse_size
 from placement.schemes import Scheme
 
-_FIXED: Final = ("name", "cluster_port")
-"""Settings by which the other machines know this one."""
 _ETCD_MEMBERS: Final = (1, 3, 5)
 
 
@@ -127,13 +126,6 @@ class MachineOptions:
         ),
     ] = None
 
-    def said(self) -> dict[str, Any]:
-        """Return the options that were given, as settings. Raises ConfigError."""
-        given = {field.name: getattr(self, field.name) for field in fields(self)}
-        if self.etcd_quota is not None:
-            given["etcd_quota"] = _parse_quota(self.etcd_quota)
-        return {name: value for name, value in given.items() if value is not None}
-
 
 def _parse_quota(text: str) -> int:
     try:
@@ -145,21 +137,38 @@ def _parse_quota(text: str) -> int:
     return size_bytes
 
 
-def s3_said(context: typer.Context, given: S3Options) -> dict[str, Any]:
-    """Which of these options the command line or the environment names, with files by their whole paths."""
+class GivenS3Options(NamedTuple):
+    """The S3 options of a command, and the names of those that the user gave explicitly."""
 
-    def whole(name: str, value: Any) -> Any:
-        is_file = name in ("access_log", "audit_log") and value not in ("", "-")
-        if isinstance(value, Path) or (is_file and not is_webhook(value)):
-            return type(value)(os.path.abspath(value))
-        return value
+    values: S3Options = S3Options()
+    names: tuple[str, ...] = ()
 
-    said = {}
-    for field in fields(given):
-        source = context.get_parameter_source(field.name)
-        if source is not None and source.name in ("COMMANDLINE", "ENVIRONMENT"):
-            said[field.name] = whole(field.name, getattr(given, field.name))
-    return said
+
+class SettingChanges(NamedTuple):
+    """The settings that one `ostraka up` command gives. All other settings keep their values."""
+
+    machine: MachineOptions = MachineOptions()
+    drives: tuple[str, ...] = ()
+    s3: GivenS3Options = GivenS3Options()
+
+
+def given_s3_options(context: typer.Context, options: S3Options) -> GivenS3Options:
+    """Determine which S3 options come from the command line or the environment."""
+    sources = {field.name: context.get_parameter_source(field.name) for field in fields(options)}
+    names = tuple(
+        name
+        for name, source in sources.items()
+        if source is not None and source.name in ("COMMANDLINE", "ENVIRONMENT")
+    )
+    return GivenS3Options(options, names)
+
+
+def _with_absolute_path(option: str, value: Any) -> Any:
+    """Make an option's value absolute if it is a path. The service runs in another directory."""
+    is_log = option in ("access_log", "audit_log") and value not in ("", "-")
+    if isinstance(value, Path) or (is_log and not is_webhook(value)):
+        return type(value)(os.path.abspath(value))
+    return value
 
 
 def new_machine(drives: Sequence[str]) -> MachineSettings:
@@ -167,22 +176,24 @@ def new_machine(drives: Sequence[str]) -> MachineSettings:
     return MachineSettings(name=socket.gethostname(), address="", drives=list(drives))
 
 
-def refuse_fixed(known: MachineSettings, said: Mapping[str, Any]) -> None:
-    """Raise ConfigError where what was said would make it another machine."""
-    for fixed in _FIXED:
-        if said.get(fixed, getattr(known, fixed)) != getattr(known, fixed):
+def reject_identity_change(known: MachineSettings, options: MachineOptions) -> None:
+    """Raise ConfigError if the options change the machine's name or its cluster port."""
+    for option, given, stored in (
+        ("--name", options.name, known.name),
+        ("--cluster-port", options.cluster_port, known.cluster_port),
+    ):
+        if given not in (None, stored):
             raise ConfigError(
-                f"--{fixed.replace('_', '-')} cannot be changed: the others know this machine by it"
+                f"{option} cannot be changed, because the other machines identify this one by it"
             )
 
 
-def with_address(known: MachineSettings, options: Mapping[str, Any]) -> MachineSettings:
+def with_address(known: MachineSettings, address: str | None) -> MachineSettings:
     """Return the settings after a change of `--address`, if there is one.
 
     A machine that listened only on its old address listens on the new one.
     """
-    address = options.get("address", known.address)
-    if address == known.address:
+    if address is None or address == known.address:
         return known
     return msgspec.structs.replace(
         known,
@@ -192,15 +203,23 @@ def with_address(known: MachineSettings, options: Mapping[str, Any]) -> MachineS
     )
 
 
-def changed(
-    settings: MachineSettings, said: Mapping[str, Any], s3: Mapping[str, Any]
-) -> MachineSettings:
-    """The settings with what was said now. Raises ConfigError, ValueError."""
-    if not said and not s3:
-        return settings  # a file that is gone keeps the gateway from starting, not the machine
-    settings = msgspec.structs.replace(settings, **said, s3=replace(settings.s3, **s3))
-    _check_drives(said.get("drives", ()))
-    _check_numbers(settings, said)
+def apply_changes(settings: MachineSettings, changes: SettingChanges) -> MachineSettings:
+    """Return the validated settings after the changes. Raises ConfigError or ValueError."""
+    options, s3 = changes.machine, changes.s3
+    if options == MachineOptions() and not changes.drives and not s3.names:
+        return settings  # not validated: a missing file stops only the gateway, not the machine
+    given = {name: value for name, value in asdict(options).items() if value is not None}
+    if options.etcd_quota is not None:
+        given["etcd_quota"] = _parse_quota(options.etcd_quota)
+    given_s3 = {name: _with_absolute_path(name, getattr(s3.values, name)) for name in s3.names}
+    settings = msgspec.structs.replace(
+        settings,
+        **given,
+        drives=list(changes.drives or settings.drives),
+        s3=replace(settings.s3, **given_s3),
+    )
+    _check_drives(changes.drives)
+    _check_numbers(settings, options)
     if settings.scheme:
         Scheme.parse(settings.scheme)
     settings.s3.to_config(settings.bind, settings.port, settings.admin_port)  # validates them
@@ -213,12 +232,12 @@ def _check_drives(said: Sequence[str]) -> None:
             raise ConfigError(f"drive {path} is not a folder: mount it first")
 
 
-def _check_numbers(settings: MachineSettings, said: Mapping[str, Any]) -> None:
+def _check_numbers(settings: MachineSettings, options: MachineOptions) -> None:
     if settings.grace < 0:
         raise ConfigError("--grace is a number of seconds")
     if settings.etcd_members not in _ETCD_MEMBERS:
         raise ConfigError("--etcd-members is 1, 3 or 5")
-    if settings.machines < 0 or said.get("machines") == 0:
+    if settings.machines < 0 or options.machines == 0:
         raise ConfigError("--machines is a number from 1 on")
     for name in ("port", "admin_port", "cluster_port"):
         number = getattr(settings, name)

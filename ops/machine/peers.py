@@ -4,12 +4,10 @@ import asyncio
 import contextlib
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
-from urllib.parse import urlsplit
 
+from ops.config.cluster_ports import PORTS
 from ops.errors import Refused
-from ops.machine.directory import PORTS
-from placement.membership.records import MachineRecord
-from placement.rpc.handshake import format_address, parse_address
+from placement.rpc.handshake import parse_address
 from placement.runtime.clock import Clock
 
 NOT_FOUND: Final = (
@@ -45,17 +43,6 @@ class Absences:
             name: now if name in there else self._seen.get(name, now) for name in machines
         }
         return {name for name, seen in self._seen.items() if now - seen > self._grace_seconds}
-
-
-def addresses_of(machines: Iterable[MachineRecord], but: str = "") -> dict[str, str]:
-    """By the machines' names: the first of the ports on which one listens for the others."""
-    found = {}
-    for machine in machines:
-        where = urlsplit(machine.etcd_peer_url)
-        if machine.name != but and where.hostname and where.port:
-            first = where.port - PORTS.index("etcd peers")
-            found[machine.name] = format_address(where.hostname, first)
-    return dict(sorted(found.items()))
 
 
 def demand_gone(machines: Mapping[str, str], advice: str) -> None:

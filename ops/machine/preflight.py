@@ -7,10 +7,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError, cannot_listen
 from ops.config.mistyped_paths import missing_mount
 from ops.machine.commands import etcd_host
-from ops.machine.directory import PORTS, MachineFolder, MachineSettings
+from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.moving import (
     find_foreign_address,
     require_not_cloned,
@@ -19,7 +20,7 @@ from ops.machine.moving import (
 )
 from ops.machine.start import Start
 from ops.machine.tokens import Token
-from ops.processes.supervisor import listening_socket
+from ops.processes.sockets import listening_socket
 from ops.store.directory import DirectoryRefused, holds_drive
 from placement.metastore.etcd import write_limit_bytes
 

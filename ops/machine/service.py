@@ -9,6 +9,7 @@ import os
 import pwd
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -37,7 +38,7 @@ ConditionPathExists=!{left}
 [Service]
 Type=notify
 User={user}
-ExecStart={program} up --foreground --dir {folder}
+ExecStart={program} up --foreground --dir {folder}{arguments}
 ExecReload=/bin/kill -HUP $MAINPID
 # Only the supervisor is told to stop: it ends its processes in order.
 KillMode=mixed
@@ -85,7 +86,9 @@ def own_program() -> str:
     return str(program)
 
 
-def unit(folder: MachineFolder, settings: MachineSettings, program: str) -> str:
+def unit(
+    folder: MachineFolder, settings: MachineSettings, program: str, arguments: Sequence[str] = ()
+) -> str:
     """The unit's text. Raises ConfigError for paths that systemd would read as something else."""
     optional = [*settings.drives, *(str(log.parent) for log in _logs(settings))]
     for path in (program, str(folder.path), *optional):
@@ -96,6 +99,7 @@ def unit(folder: MachineFolder, settings: MachineSettings, program: str) -> str:
     return _UNIT.format(
         user=_user_of(folder),
         program=program,
+        arguments="".join(f" {argument}" for argument in arguments),
         folder=folder.path,
         left=folder.left_mark,
         optional=" ".join(f"-{path}" for path in optional),

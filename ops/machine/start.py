@@ -1,14 +1,21 @@
 """Decides what a start of `ostraka up` does: go on, join, begin a cluster, restore one, or take a store over."""
 
 import os
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 import msgspec
 
 from ops.config.errors import ConfigError
 from ops.machine.directory import MachineFolder, MachineSettings
-from ops.machine.options import StartOptions, changed, new_machine, refuse_fixed, with_address
+from ops.machine.options import (
+    SettingChanges,
+    StartOptions,
+    apply_changes,
+    new_machine,
+    reject_identity_change,
+    with_address,
+)
 
 
 class Start(NamedTuple):
@@ -27,9 +34,7 @@ class Start(NamedTuple):
         return self._replace(settings=msgspec.structs.replace(self.settings, etcd_program=program))
 
 
-def start_of(
-    folder: MachineFolder, how: StartOptions, said: Mapping[str, Any], s3: Mapping[str, Any]
-) -> Start:
+def start_of(folder: MachineFolder, how: StartOptions, changes: SettingChanges) -> Start:
     """`said` and `s3`: settings that were named. Raises ConfigError, ValueError."""
     from ops.machine.taking_over import drives_of_store  # other commands need none of it
 
@@ -43,8 +48,10 @@ def start_of(
             raise ConfigError(
                 f"{folder.path} holds a machine: move it away to restore its cluster in a new one"
             )
-        refuse_fixed(known, said)
-        return Start(folder, how, known, changed(with_address(known, said), said, s3))
+        reject_identity_change(known, changes.machine)
+        return Start(
+            folder, how, known, apply_changes(with_address(known, changes.machine.address), changes)
+        )
     if how.peer:
         raise ConfigError(
             f"--peer is for a machine that changes its address, but {folder.path} holds no machine. A new machine"
@@ -53,18 +60,18 @@ def start_of(
     if how.alone:
         raise ConfigError(f"{folder.path} holds no machine that could go on alone")
     if stored := drives_of_store(folder):
-        _refuse_for_store(folder, stored, how, said)
+        _refuse_for_store(folder, stored, how, changes)
         planned = folder.planned()
         if planned is not None:
-            refuse_fixed(planned, said)
-            if said.get("address", planned.address) != planned.address:
+            reject_identity_change(planned, changes.machine)
+            if changes.machine.address not in (None, planned.address):
                 raise ConfigError(
                     "--address cannot be changed while the store's metadata is being copied. Finish that with"
                     f" `ostraka up --dir {folder.path}`, or cancel it with `ostraka admin migrate {folder.path} --cancel`"
                 )
-        settings = changed(planned or new_machine(stored), said, s3)
+        settings = apply_changes(planned or new_machine(stored), changes)
         return Start(folder, how, None, settings, takes_over=True)
-    if "drives" not in said:
+    if not changes.drives:
         raise ConfigError("name the machine's drives: --drive /mnt/d1 --drive /mnt/d2 …")
     if how.join is not None and how.restore is not None:
         raise ConfigError(
@@ -72,11 +79,11 @@ def start_of(
         )
     if how.restore is not None and not how.restore.is_file():
         raise ConfigError(f"{how.restore} is no file")
-    return Start(folder, how, None, changed(new_machine(()), said, s3))
+    return Start(folder, how, None, apply_changes(new_machine(()), changes))
 
 
 def _refuse_for_store(
-    folder: MachineFolder, stored: Sequence[str], how: StartOptions, said: Mapping[str, Any]
+    folder: MachineFolder, stored: Sequence[str], how: StartOptions, changes: SettingChanges
 ) -> None:
     """Raise ConfigError for what a store that is there rules out."""
     if how.join is not None or how.restore is not None:
@@ -84,11 +91,11 @@ def _refuse_for_store(
             f"{folder.path} holds a store, which can only begin a cluster of its own: name another folder with"
             " --dir"
         )
-    if "scheme" in said:
+    if changes.machine.scheme is not None:
         raise ConfigError(
             "the store has a scheme: `ostraka admin scheme set` changes it, once the cluster runs"
         )
-    given = {os.path.realpath(path) for path in said.get("drives", stored)}
+    given = {os.path.realpath(path) for path in changes.drives or stored}
     left_out = [path for path in stored if os.path.realpath(path) not in given]
     if left_out:
         raise ConfigError(

@@ -1,7 +1,6 @@
 """Runs the web console, for `ostraka console` and for `serve`."""
 
 import asyncio
-import signal
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +14,8 @@ from ops.console.app import Console
 from ops.console.session import Sessions
 from ops.console.sign_in import SignIn
 from ops.console.store import Place
-from ops.processes.event_loop import run_event_loop
+from ops.processes.output import print_status
+from ops.processes.startup import STOP_SIGNALS, run_process
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 KEY_SIZE_BYTES = 32
@@ -45,21 +45,15 @@ def run(config: ConsoleConfig) -> None:
         raise cannot_listen(config.bind, config.port, "--port", error) from error
     address = own_url(config.bind, listener.getsockname()[1], secure=bool(config.tls_cert))
 
-    async def main() -> None:
-        stop = asyncio.Event()
-        for number in (signal.SIGINT, signal.SIGTERM):
-            asyncio.get_running_loop().add_signal_handler(number, stop.set)
-        await serve(
-            config.place,
-            key,
-            listener,
-            (config.tls_cert, config.tls_key),
-            stop,
-            lambda: print(f"ready {address}", flush=True),  # noqa: T201 - for who started it
-            config.sign_in,
-        )
+    async def main(stop: asyncio.Event, ready: Callable[[], None]) -> None:
+        def announce() -> None:
+            ready()
+            print_status(f"ready {address}")
 
-    run_event_loop(main())
+        certificate = (config.tls_cert, config.tls_key)
+        await serve(config.place, key, listener, certificate, stop, announce, config.sign_in)
+
+    run_process(main, STOP_SIGNALS)
 
 
 async def serve(

@@ -7,10 +7,11 @@ import os
 import signal
 import sys
 import time
-import traceback
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NoReturn
+
+from ops.processes.output import print_crash, print_error
 
 _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
@@ -89,9 +90,9 @@ def _be_child(
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
         status = program()
     except SystemExit as error:
-        sys.stderr.write(f"{error}\n")
-    except BaseException:  # as the interpreter does with what nobody caught
-        traceback.print_exc()
+        print_error(str(error))
+    except BaseException as error:  # as the interpreter does with what nobody caught
+        print_crash(error)
     finally:
         try:
             _flush_output()

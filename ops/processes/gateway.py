@@ -10,7 +10,7 @@ from ops.canary.canary import Canary
 from ops.config.process_settings import ProcessSettings
 from ops.processes.admin_port import AdminApiPort
 from ops.runtime.process_metrics import ProcessWatch
-from ops.store.clients import Clients, connect, log_to_stderr
+from ops.store.clients import Clients, connect
 
 BUFFERS = 1
 
@@ -19,7 +19,6 @@ async def run_gateway_admin(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """The role's main. It answers from the first moment on: alive, and ready when the cluster is."""
-    log_to_stderr()
     watch = ProcessWatch("admin").start()
     waiting = WaitingBackend()
     # Load balancers are told first that this gateway leaves; its workers drain after that.

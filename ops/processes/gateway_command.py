@@ -1,77 +1,72 @@
 """`ostraka gateway`: S3 workers and their admin process under a supervisor."""
 
+import math
 import signal
 import time
-from dataclasses import dataclass
 
 import msgspec
 
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ClusterSettings, process_settings
-from ops.processes.serve import complain, say, say_websites
+from ops.processes.output import print_error, print_status
+from ops.processes.roles import role_child
+from ops.processes.serve import say_websites
 from ops.processes.sockets import Ports
 from ops.processes.supervisor import (
-    Child,
     StartFailed,
+    StartInterrupted,
     Supervisor,
 )
 from ops.processes.systemd import READY, STOPPING, notify
 from ops.store.run_directory import run_folder
 
 
-@dataclass(frozen=True, slots=True)
-class GatewayOptions:
-    """The ports' options are those of `serve`, whose folder and drives are not used.
-    `leave_seconds`: between saying that it is not ready any more and taking no more connections."""
+def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: float = 0.0) -> int:
+    """Run a gateway in the foreground until SIGINT or SIGTERM, and return the exit status.
 
-    cluster: ClusterSettings
-    ports: GatewayConfig
-    leave_seconds: float = 0.0
-
-
-def gateway(options: GatewayOptions) -> int:
-    """Run in the foreground until SIGINT or SIGTERM; the exit status."""
-    config = options.ports
+    When it stops, the gateway reports "not ready" for `leave_seconds` before it closes its port.
+    """
     try:
         ports = Ports(config)
     except ConfigError as error:
-        complain(str(error))
+        print_error(str(error))
         return 1
     with run_folder() as run:
-        return _supervise(options, run, ports)
+        return _supervise(cluster, config, leave_seconds, run, ports)
 
 
-def _supervise(options: GatewayOptions, run: str, ports: Ports) -> int:
-    config = options.ports
+def _supervise(
+    cluster: ClusterSettings, config: GatewayConfig, leave_seconds: float, run: str, ports: Ports
+) -> int:
     settings = msgspec.structs.replace(
-        process_settings(config, "admin", options.cluster.cluster_key),
+        process_settings(config, "admin", cluster.cluster_key),
         run=run,
-        cluster=options.cluster,
+        cluster=cluster,
     )
     admin = ports.admin.fileno()
     children = [
-        Child("admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)),
+        role_child("admin", msgspec.structs.replace(settings, admin_fd=admin), (admin,)),
         *ports.workers(settings),
     ]
-    supervisor = Supervisor(children, complain, start_timeout_seconds=None)
+    supervisor = Supervisor(children, print_error)
     try:
-        say(f"admin {config.own_url(ports.admin.getsockname()[1])} (health, metrics)")
-        supervisor.start()
+        print_status(f"admin {config.own_url(ports.admin.getsockname()[1])} (health, metrics)")
+        supervisor.start(math.inf)  # the workers wait for the cluster
         say_websites(config, ports)
-        say(f"ready {config.own_url(ports.s3[0].getsockname()[1])}")
+        print_status(f"ready {config.own_url(ports.s3[0].getsockname()[1])}")
         notify(READY)
         supervisor.run()
-        say("stopping")
+        print_status("stopping")
         notify(STOPPING)
-        supervisor.tell("admin", signal.SIGUSR1)
-        time.sleep(options.leave_seconds)
+        supervisor.send_signal("admin", signal.SIGUSR1)
+        time.sleep(leave_seconds)
         ports.refuse_connections()
         return 0
-    except StartFailed as error:
-        if str(error) != "interrupted while starting":
-            complain(str(error))
-            return 1
+    except StartInterrupted:
         return 0
+    except StartFailed as error:
+        print_error(str(error))
+        return 1
     finally:
         supervisor.stop()

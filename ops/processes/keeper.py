@@ -11,7 +11,7 @@ from ops.config.process_settings import ProcessSettings
 from ops.keeper.jobs import Duties
 from ops.processes.admin_port import AdminApiPort
 from ops.runtime.process_metrics import ProcessWatch
-from ops.store.clients import connect, log_to_stderr
+from ops.store.clients import connect
 from ops.store.map_store import MapStore
 from ops.store.requested_scheme import apply_scheme
 from placement.runtime.cpu_pressure import RunQueueDelay
@@ -24,7 +24,6 @@ async def run_keeper(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """The role's main."""
-    log_to_stderr()
     clients = await connect(settings, buffers=BUFFERS)
     if settings.scheme is not None:
         asked = Scheme(*settings.scheme)

@@ -10,12 +10,18 @@ from collections.abc import Awaitable, Callable
 from dataclasses import asdict, dataclass
 from typing import Any
 
+import msgspec
+
 from ops.admin.api.cluster_backend import ClusterBackend, WaitingBackend
 from ops.canary.canary import Canary
+from ops.config.errors import ConfigError
+from ops.config.port_options import S3Options
 from ops.config.process_settings import (
     NO_ENCRYPTION,
+    ClusterSettings,
     EncryptionSettings,
     ProcessSettings,
+    process_settings,
 )
 from ops.keeper.gc.history_compaction import History
 from ops.keeper.jobs import Duties
@@ -25,8 +31,10 @@ from ops.keeper.repair.drive_last_seen import EVERY_SECONDS as SIGHTING_SECONDS
 from ops.keeper.runner import Duty, Keeper
 from ops.processes.admin_port import AdminApiPort
 from ops.processes.keeper import BUFFERS
+from ops.processes.output import print_status, set_role
+from ops.processes.sockets import open_port
 from ops.runtime.process_metrics import ProcessWatch
-from ops.store.clients import Clients, connect_cluster, log_to_stderr
+from ops.store.clients import Clients, connect_cluster
 from ops.store.map_store import MapStore
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import NO_TERM, Leadership, leader_key
@@ -50,6 +58,31 @@ class KeeperOptions:
     settings: ProcessSettings
     listener: socket.socket
     grace_seconds: float
+
+
+def keeper_options(
+    cluster: ClusterSettings, s3: S3Options, bind: str, admin_port: int, grace_seconds: float
+) -> KeeperOptions:
+    """Validate a keeper's options and open its admin port. Raises ConfigError.
+
+    Of `s3`, a keeper uses only the options for TLS, the audit log and encryption.
+    """
+    shared = S3Options(
+        tls_cert=s3.tls_cert,
+        tls_key=s3.tls_key,
+        audit_log=s3.audit_log,
+        audit_authorization_file=s3.audit_authorization_file,
+        encrypt_at_rest=s3.encrypt_at_rest,
+        vault=s3.vault,
+    )
+    settings = process_settings(shared.to_config(), "keeper", cluster.cluster_key)
+    if grace_seconds < 0:
+        raise ConfigError("--grace must not be negative")
+    return KeeperOptions(
+        msgspec.structs.replace(settings, cluster=cluster, workers=0, region=""),
+        open_port(bind, admin_port, "--admin-port"),
+        grace_seconds,
+    )
 
 
 class LedDuties:
@@ -198,10 +231,10 @@ class LedDuties:
 
 
 async def run_cluster_keeper(
-    options: KeeperOptions, stop: asyncio.Event, ready: Callable[[str], None]
+    options: KeeperOptions, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """Until `stop`. Raises Refused."""
-    log_to_stderr(logging.INFO)
+    set_role("keeper", default_level=logging.INFO)
     watch = ProcessWatch("keeper").start()
     waiting = WaitingBackend()
     settings = options.settings
@@ -227,7 +260,8 @@ async def run_cluster_keeper(
         waiting.backend = backend = ClusterBackend(settings, clients, watch)
         backend.canary_result = canary.result
         working = asyncio.create_task(duties.keeper().run())
-        ready(f"keeper {name}")
+        ready()
+        print_status(f"ready keeper {name}")
         await port.serve_until(stop, working)
         if working.done():
             working.result()

@@ -1,33 +1,44 @@
-"""Runs a process of the store in the role that its settings name.
-
-It reports on the status pipe with one line ("ready" or "refused SENTENCE"), and ends on `forks.STOP`.
-"""
+"""Defines the child processes of `ostraka serve` and `ostraka gateway`, by their roles."""
 
 import asyncio
-import gc
 import os
 from collections.abc import Awaitable, Callable
+from functools import partial
 
+import msgspec
+
+from gateway.http.connection_balancing import mark_away
 from ops.config.process_settings import ProcessSettings
 from ops.errors import Refused
-from ops.processes.event_loop import run_event_loop
 from ops.processes.forks import STOP
-from ops.processes.heartbeats import Pulse
-from placement.runtime.descriptors import raise_descriptor_limit
-from placement.runtime.malloc import HeapTrimmer, tune_allocator
+from ops.processes.startup import run_process
+from ops.processes.supervisor import FAILED, Child, SupervisorLink
 
-GC_THRESHOLD = 100_000
-"""Allocations between collections of the youngest generation: requests make no cycles to speak of,
-and collecting every 700 allocations costs more than a tenth of a request."""
+RoleMain = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
+"""A role's main function: a `startup.Main` that takes the process's settings first."""
 
-
-Main = Callable[[ProcessSettings, asyncio.Event, Callable[[], None]], Awaitable[None]]
-"""A role: settings, the event that asks it to stop, and what to call when it is ready."""
+_STOP_ORDER = ("console", "worker", "keeper", "admin", "storage")
+_ROLES_WITH_REQUEST_LOGS = ("worker", "keeper", "admin")
 
 
-def main_of(role: str) -> Main:
-    """A role's main, with all that it needs loaded."""
-    # Imported here: a process has in memory what its role needs.
+def role_child(name: str, settings: ProcessSettings, descriptors: tuple[int, ...]) -> Child:
+    """Return the description from which a supervisor runs the role that `settings` name."""
+    role = settings.role
+    hand_off_connections = partial(mark_away, settings.counts_fd, settings.number)
+    return Child(
+        name,
+        partial(_run_role, settings),
+        descriptors,
+        stop_group=_STOP_ORDER.index(role),
+        owns_drives=role == "storage",
+        reopens_logs=role in _ROLES_WITH_REQUEST_LOGS and bool(settings.log_files),
+        preload=partial(load_role, role),
+        on_unavailable=hand_off_connections if role == "worker" else lambda: None,
+    )
+
+
+def load_role(role: str) -> RoleMain:
+    """Import a role's modules and return its main function. Other roles' modules stay unloaded."""
     if role == "storage":
         from ops.processes.storage.process import run_storage
 
@@ -51,37 +62,18 @@ def main_of(role: str) -> Main:
     raise ValueError(f"unknown role {role!r}")
 
 
-def settle_memory() -> None:
-    """For a process that has started: from now on its heap gives back what it does not use."""
-    if (heap := HeapTrimmer.for_process()) is not None:
-        heap.watch()
-    gc.collect()
-    gc.freeze()  # what start-up built lives as long as the process: never scan it again
+def _run_role(settings: ProcessSettings, link: SupervisorLink) -> int:
+    """Run a role until its supervisor sends `forks.STOP`, and return the exit status."""
 
+    def report_ready(stop: asyncio.Event) -> None:
+        # Until now the signal kills the process, even in a blocking call: it has nothing to finish.
+        asyncio.get_running_loop().add_signal_handler(STOP, stop.set)
+        os.write(link.status_fd, b"ready\n")
 
-async def _run(main: Main, settings: ProcessSettings) -> None:
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    pulse = Pulse(settings.heartbeat_fd, settings.heartbeat_slot)
-
-    def ready() -> None:
-        # Until now it ends at once: it may wait for others for ever, and has nothing to finish.
-        loop.add_signal_handler(STOP, stop.set)
-        pulse.begin()
-        settle_memory()
-        os.write(settings.status_fd, b"ready\n")
-
-    await main(settings, stop, ready)
-
-
-def run(settings: ProcessSettings) -> int:
-    """Run the role until `forks.STOP`; the exit status."""
-    tune_allocator()
-    raise_descriptor_limit()
-    gc.set_threshold(GC_THRESHOLD, 50, 100)
+    settings = msgspec.structs.replace(settings, status_fd=link.status_fd)
     try:
-        run_event_loop(_run(main_of(settings.role), settings))
+        run_process(partial(load_role(settings.role), settings), (), link.heartbeat, report_ready)
     except Refused as error:
-        os.write(settings.status_fd, f"refused {error}\n".encode())
+        os.write(link.status_fd, f"{FAILED}{error}\n".encode())
         return 1
     return 0

@@ -2,10 +2,8 @@
 
 import contextlib
 import os
-import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import TextIO
 
 import msgspec
 
@@ -14,6 +12,8 @@ from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings, drive_entries, process_settings
 from ops.config.serve import ServeConfig, scheme_for
+from ops.processes.output import print_error, print_status
+from ops.processes.roles import role_child
 from ops.processes.sockets import Ports
 from ops.processes.supervisor import (
     Child,
@@ -34,24 +34,6 @@ from ops.store.running_store import RunningStore, write_ports
 from placement.runtime.clock import SystemRandomness
 
 
-def say(words: str) -> None:
-    """One line to the person at the terminal."""
-    _write(words, sys.stdout)
-
-
-def complain(words: str) -> None:
-    """One line to standard error."""
-    _write(f"ostraka: {words}", sys.stderr)
-
-
-def _write(line: str, stream: TextIO) -> None:
-    # In one piece, since other processes write to the same log. Its disk that is full, or a reader who
-    # has left, ends no store.
-    with contextlib.suppress(OSError):
-        stream.write(f"{line}\n")
-        stream.flush()
-
-
 def serve(config: ServeConfig, given: Credentials | None) -> int:
     """Run the store in the foreground until SIGINT or SIGTERM; the exit status."""
     randomness = SystemRandomness()
@@ -69,24 +51,26 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
         scheme = scheme_for(config.scheme, len(directory.drives))
         credentials, fresh = root_credentials(directory, given, randomness)
     except (DirectoryRefused, ConfigError) as error:
-        complain(str(error))
+        print_error(str(error))
         return 1
     except OSError as error:
-        complain(f"{error.filename or config.directory} cannot be used: {error.strerror}")
+        print_error(f"{error.filename or config.directory} cannot be used: {error.strerror}")
         return 1
     port, admin_port = ports.s3[0].getsockname()[1], ports.admin.getsockname()[1]
-    children = _children(config, directory, credentials, ports)
+    settings = _storage_settings(config, directory, credentials)
+    children = _children(directory, settings, ports)
     if ports.console:
-        keeper, listener = children[-1].settings, ports.console[0].fileno()
-        children.append(_console(config, keeper, listener, port, admin_port))
+        children.append(_console(config, settings, ports.console[0].fileno(), port, admin_port))
+    supervisor = Supervisor(children, print_error)
     # Before anything is written under it: the cluster's id must outlive a first start that fails.
-    supervisor = Supervisor(children, complain)
     try:
         # Of a folder that was lost the metadata tells first whether the list of drives is whole.
         if not directory.is_recorded and not directory.removed:
             write_marker(directory)
             if not directory.is_new:
-                say(f"{directory.path}/ostraka.json is written anew from what the drives tell")
+                print_status(
+                    f"{directory.path}/ostraka.json is written anew from what the drives tell"
+                )
         elif directory.is_path_assumed:
             # If too many drives are missing, the refusal tells the operator to run `drive out` with these paths.
             recorded = load_directory(directory.path)
@@ -96,38 +80,42 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
         supervisor.start()
         write_marker(directory)  # drives that were added count once they are in use
         for drive in keep_secrets_on_drives(directory, wanted=config.key_on_drives):
-            complain(f"{drive} refuses to {'keep' if config.key_on_drives else 'forget'} the key")
+            print_error(
+                f"{drive} refuses to {'keep' if config.key_on_drives else 'forget'} the key"
+            )
         write_ports(
             directory.run,
             RunningStore(
                 s3_url=config.gateway.own_url(port),
                 admin_url=config.gateway.own_url(admin_port),
                 region=config.gateway.region,
-                tls_cert=children[0].settings.tls_cert,
+                tls_cert=settings.tls_cert,
             ),
         )
     except StartFailed as error:
         supervisor.stop()
-        complain(str(error))
+        print_error(str(error))
         return 1
     except OSError as error:
         supervisor.stop()
-        complain(f"{error.filename or directory.path} cannot be used: {error.strerror}")
+        print_error(f"{error.filename or directory.path} cannot be used: {error.strerror}")
         return 1
     if directory.is_new:
-        say(f"new store in {directory.path}: {len(directory.drives)} drives, scheme {scheme}")
+        print_status(
+            f"new store in {directory.path}: {len(directory.drives)} drives, scheme {scheme}"
+        )
         if scheme.m == 0:
-            say("warning: one drive has no redundancy: losing it loses everything")
+            print_status("warning: one drive has no redundancy: losing it loses everything")
     for moved_drive in directory.moved:
-        say(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
+        print_status(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
     for path in directory.passed_over:
-        say(
+        print_status(
             f"{path} was removed from this store, and is not used: leave its --drive out. To use a new"
             f" drive there: ostraka admin drive add {path}"
         )
     say_websites(config.gateway, ports)
     if ports.console:
-        say(f"console {config.gateway.own_url(ports.console[0].getsockname()[1])}")
+        print_status(f"console {config.gateway.own_url(ports.console[0].getsockname()[1])}")
     kept = None if given is not None else directory.path / "credentials.json"
     _welcome(config, port, admin_port, credentials, kept, fresh=fresh)
     if fresh:
@@ -135,7 +123,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
             credentials_shown(directory)
     notify(READY)
     supervisor.run()
-    say("stopping")
+    print_status("stopping")
     notify(STOPPING)
     ports.refuse_connections()
     supervisor.stop()
@@ -145,50 +133,51 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
 def say_websites(config: GatewayConfig, ports: Ports) -> None:
     """Where browsers find websites, if they do."""
     if ports.websites:
-        say(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
+        print_status(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
 
 
-def _children(
-    config: ServeConfig, directory: Directory, credentials: Credentials, ports: Ports
-) -> list[Child]:
-    asked = (config.scheme.k, config.scheme.m) if config.scheme else None
-    is_first = directory.never_served
-    storage = msgspec.structs.replace(
+def _storage_settings(
+    config: ServeConfig, directory: Directory, credentials: Credentials
+) -> ProcessSettings:
+    """Return the storage process's settings, from which those of the other roles are derived."""
+    return msgspec.structs.replace(
         process_settings(config.gateway, "storage", directory.cluster_key),
         directory=str(directory.path),
         run=_short_run_path(directory),
         cluster_id=directory.cluster_id,
         is_new=directory.is_new,
         drives=drive_entries(directory.drives),
-        scheme=asked if is_first else None,
+        scheme=(config.scheme.k, config.scheme.m) if config.scheme else None,
+        less_redundancy=config.less_redundancy,
         root_access_key=credentials.access_key,
         root_secret_key=str(credentials.secret_key),
     )
+
+
+def _children(directory: Directory, storage: ProcessSettings, ports: Ports) -> list[Child]:
     admin = ports.admin.fileno()
-    keeper = msgspec.structs.replace(
-        storage,
-        role="keeper",
-        admin_fd=admin,
-        scheme=None if is_first else asked,
-        less_redundancy=config.less_redundancy,
-    )
-    # Every process inherits the lock: DIR is held until the last of them has ended.
+    keeper = msgspec.structs.replace(storage, role="keeper", admin_fd=admin)
+    # The storage process applies --scheme to a new store, and the keeper to an existing one.
+    if directory.never_served:
+        keeper = msgspec.structs.replace(keeper, scheme=None)
+    else:
+        storage = msgspec.structs.replace(storage, scheme=None)
+    # Every process inherits the lock, so DIR stays locked until the last one has exited.
     lock = directory.lock
     return [
-        Child("storage", storage, (lock,)),
+        role_child("storage", storage, (lock,)),
         *ports.workers(storage, lock),
-        Child("keeper", keeper, (lock, admin)),
+        role_child("keeper", keeper, (lock, admin)),
     ]
 
 
 def _console(
-    config: ServeConfig, keeper: ProcessSettings, listener: int, port: int, admin_port: int
+    config: ServeConfig, storage: ProcessSettings, listener: int, port: int, admin_port: int
 ) -> Child:
     """It needs nothing of the store but its ports."""
     settings = msgspec.structs.replace(
-        keeper,
+        storage,
         role="console",
-        admin_fd=-1,
         console_fd=listener,
         endpoint=config.gateway.own_url(port),
         admin_url=config.gateway.own_url(admin_port),
@@ -197,7 +186,7 @@ def _console(
         root_access_key="",
         root_secret_key="",
     )
-    return Child("console", settings, (listener,))
+    return role_child("console", settings, (listener,))
 
 
 def _short_run_path(directory: Directory) -> str:
@@ -220,15 +209,15 @@ def _welcome(
 ) -> None:
     url = config.gateway.own_url(port)
     if fresh:
-        say(f"root credentials, shown once (kept in {kept}):")
-        say(f"  access key  {credentials.access_key}")
-        say(f"  secret key  {credentials.secret_key!s}")
-    say(f"ready {url}")
-    say(f"admin {config.gateway.own_url(admin_port)} (health, metrics)")
+        print_status(f"root credentials, shown once (kept in {kept}):")
+        print_status(f"  access key  {credentials.access_key}")
+        print_status(f"  secret key  {credentials.secret_key!s}")
+    print_status(f"ready {url}")
+    print_status(f"admin {config.gateway.own_url(admin_port)} (health, metrics)")
     if config.console_port is None:
-        say("no web console (--console-port 9002 opens one)")
+        print_status("no web console (--console-port 9002 opens one)")
     place = "" if kept is None else f" (the secret key is in {kept})"
-    say(f"use it with the aws CLI{place}:")
-    say(f"  export AWS_ACCESS_KEY_ID={credentials.access_key} AWS_SECRET_ACCESS_KEY=…")
-    say(f"  export AWS_DEFAULT_REGION={config.gateway.region} AWS_ENDPOINT_URL={url}")
-    say("  aws s3 mb s3://my-bucket")
+    print_status(f"use it with the aws CLI{place}:")
+    print_status(f"  export AWS_ACCESS_KEY_ID={credentials.access_key} AWS_SECRET_ACCESS_KEY=…")
+    print_status(f"  export AWS_DEFAULT_REGION={config.gateway.region} AWS_ENDPOINT_URL={url}")
+    print_status("  aws s3 mb s3://my-bucket")

@@ -10,7 +10,8 @@ from gateway.http.connection_balancing import shared_counts
 from ops.config.errors import ConfigError, cannot_listen
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings
-from ops.processes.supervisor import Child, listening_sockets, refuse_connections
+from ops.processes.roles import role_child
+from ops.processes.supervisor import Child
 from ops.processes.systemd import passed_sockets
 
 S3: Final = "s3"
@@ -83,10 +84,59 @@ class Ports:
                 counts_fd=counts,
             )
             descriptors = (*held, counts, *listeners, *websites)
-            children.append(Child(f"worker {number}", worker, descriptors))
+            children.append(role_child(f"worker {number}", worker, descriptors))
         return children
 
     def refuse_connections(self) -> None:
         """Those of clients, from now on, at ports that were opened here. At the others they wait until
         the next process comes: a restart refuses nobody."""
-        refuse_connections(self._for_clients)
+        # This affects every process that shares the sockets. Draining workers accept nothing, so a
+        # queued client would send its request and then be disconnected.
+        for listener in self._for_clients:
+            listener.shutdown(socket.SHUT_RDWR)
+
+
+def open_port(bind: str, port: int, option: str) -> socket.socket:
+    """Return a listening socket, or raise a ConfigError that names the port's `option`."""
+    try:
+        return listening_socket(bind, port)
+    except OSError as error:
+        raise cannot_listen(bind, port, option, error) from error
+
+
+def listening_socket(host: str, port: int) -> socket.socket:
+    """A bound, listening, inheritable socket that has the port to itself. Raises OSError."""
+    return _listening(_bound(host, port, joins=False))
+
+
+def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
+    """So many sockets on one port, among which the kernel spreads connections. Raises OSError.
+
+    The first is bound alone and lets others in only then: with SO_REUSEPORT from the beginning a
+    second store would join the first one's port unnoticed, and answer half of its clients.
+    """
+    first = _bound(host, port, joins=False)
+    first.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    _listening(first)
+    port = first.getsockname()[1]
+    return [first, *(_listening(_bound(host, port, joins=True)) for _ in range(1, count))]
+
+
+def _bound(host: str, port: int, *, joins: bool) -> socket.socket:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    listener = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if joins:
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        listener.bind((host, port))
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+def _listening(listener: socket.socket) -> socket.socket:
+    listener.listen(2048)
+    listener.setblocking(False)
+    return listener

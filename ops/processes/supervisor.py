@@ -1,353 +1,342 @@
-"""The supervisor: holds the listening sockets, starts and replaces processes, and stops them in
-order.
+"""The supervisor of `serve`, `gateway` and `up`: starts, restarts and stops child processes.
 
-It does nothing else, so that nothing else can bring it down. A replaced worker inherits the same
-listening socket: connections that wait in its queue are not reset.
+The supervisor does no other work, so that little can make it fail. It keeps the listening sockets
+open, so a restarted worker inherits the connections that were queued for its predecessor. A child
+whose event loop stops beating is killed and restarted (decision 0027).
 
-A process that lives but whose event loop stands still (stopped by a signal, hung) is killed and
-replaced: decision 0027.
+A child reports on its status pipe in lines: "busy MESSAGE" any number of times while it starts,
+then either "ready" or "failed: MESSAGE".
 """
 
 import math
 import os
 import select
 import signal
-import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from typing import NamedTuple
 
-import msgspec
-
-from gateway.http.connection_balancing import mark_away
 from ops.config.environment import HUNG_SECONDS
-from ops.config.process_settings import BUSY, ProcessSettings
+from ops.config.process_settings import BUSY
 from ops.processes.forks import STOP, Fork, fork
-from ops.processes.heartbeats import Heartbeats
-from ops.processes.roles import main_of, run
+from ops.processes.heartbeats import Heartbeat
+from ops.processes.output import set_role
 
+FAILED = "failed: "
 START_TIMEOUT_SECONDS = 120.0
-DRAIN_SECONDS = 30.0
-_RESTART_PAUSE_SECONDS = 0.2
-_RESTART_PAUSE_SECONDS_MAX = 10.0
-_CALM_SECONDS = 30.0
 CHECK_SECONDS = 2.0
-STILL_SECONDS = 3.0
-"""After so long the other workers accept what waits for one that stands still."""
+STALL_SECONDS = 3.0
+"""The time without a heartbeat after which a child's `on_unavailable` is called."""
 HUNG_DEFAULT_SECONDS = 30.0
 HUNG_SECONDS_MIN = 5.0
 HUNG_SECONDS_MAX = 3600.0
-"""A process whose event loop stood still for so long is replaced."""
-HUNG_FACTORS = {"storage": 2.0}
-"""The storage process is given more time: without it nothing can be written, so it must not be killed
-for a busy minute."""
-LOGGING = ("worker", "keeper", "admin")
-"""Roles that log requests."""
 DEATH_SECONDS = 10.0
-"""A killed process that waits in the kernel for a disk dies when that answers. After this time
-another takes its place all the same, save for the storage process, whose locks it still holds."""
-
-
-def hung_seconds() -> float:
-    """How long a process may stand still: half a minute, or what the environment says."""
-    try:
-        said = float(os.environ.get(HUNG_SECONDS, HUNG_DEFAULT_SECONDS))
-    except ValueError:
-        return HUNG_DEFAULT_SECONDS
-    return said if HUNG_SECONDS_MIN <= said <= HUNG_SECONDS_MAX else HUNG_DEFAULT_SECONDS
+"""How long to wait for a killed child before replacing it anyway. A process that is blocked on a
+disk in the kernel dies only when the disk responds."""
+_BACKOFF_SECONDS_MIN = 0.2
+_BACKOFF_SECONDS_MAX = 10.0
+_STABLE_SECONDS = 30.0
+"""The time that a child must run for its restart back-off to be reset."""
 
 
 class StartFailed(Exception):
-    """A process refused to start; the message is its sentence."""
+    """A child process did not become ready. The message is for the operator."""
+
+
+class StartInterrupted(StartFailed):
+    """A signal stopped the supervisor before all its children were ready."""
+
+
+class SupervisorLink(NamedTuple):
+    """The channels through which a child process reports to its supervisor."""
+
+    status_fd: int
+    heartbeat: Heartbeat
+    """A child that never starts its heartbeat is never considered hung."""
+
+
+@dataclass(frozen=True, slots=True)
+class Child:
+    """Describes a process that a supervisor keeps running."""
+
+    name: str
+    program: Callable[[SupervisorLink], int]
+    """Runs in the forked process and returns its exit status."""
+    descriptors: tuple[int, ...] = ()
+    """The descriptors that the child needs. Those that only other children list are closed in it."""
+    stop_group: int = 0
+    """Groups stop in ascending order. The children of one group stop concurrently."""
+    stop_signal: int = STOP
+    stop_seconds: float = 30.0
+    """The time from the stop signal to SIGKILL."""
+    kill_wait_seconds: float = math.inf
+    """How long a shutdown waits for the child to die after SIGKILL."""
+    owns_drives: bool = False
+    """Doubles the hang timeout, because writes depend on this child and a busy minute must not cost
+    a restart. The child is also replaced only after it has died and so released its locks."""
+    reopens_logs: bool = False
+    """Whether the supervisor forwards SIGHUP to the child, so that it reopens its log files."""
+    preload: Callable[[], object] = lambda: None
+    """Imports the child's modules in the supervisor, so that all children share that memory."""
+    on_unavailable: Callable[[], None] = lambda: None
+    """Runs in the supervisor when the child has exited, and at each check while it is stalled."""
 
 
 @dataclass(slots=True)
-class Child:
-    """One process of the store and how it has fared."""
+class _ChildState:
+    """What a supervisor tracks about one child, across its restarts."""
 
-    name: str
-    settings: ProcessSettings
-    descriptors: tuple[int, ...]
+    child: Child
     process: Fork | None = None
-    status: int = -1
-    started: float = 0.0
-    pause_seconds: float = _RESTART_PAUSE_SECONDS
-    restart_at: float = 0.0
-    words: bytearray = field(default_factory=bytearray)
+    heartbeat: Heartbeat | None = None
+    status_fd: int = -1
+    status_text: bytearray = field(default_factory=bytearray)
+    started_at: float = 0.0
     killed_at: float | None = None
+    restart_at: float = 0.0
+    backoff_seconds: float = _BACKOFF_SECONDS_MIN
 
+    def schedule_restart(self, now: float) -> None:
+        self.process = self.killed_at = None
+        self.restart_at = now + self.backoff_seconds
+        self.backoff_seconds = min(self.backoff_seconds * 2, _BACKOFF_SECONDS_MAX)
 
-def listening_socket(host: str, port: int) -> socket.socket:
-    """A bound, listening, inheritable socket that has the port to itself. Raises OSError."""
-    return _listening(_bound(host, port, joins=False))
+    def close_status(self) -> None:
+        if self.status_fd >= 0:
+            os.close(self.status_fd)
+            self.status_fd = -1
 
-
-def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
-    """So many sockets on one port, among which the kernel spreads connections. Raises OSError.
-
-    The first is bound alone and lets others in only then: with SO_REUSEPORT from the beginning a
-    second store would join the first one's port unnoticed, and answer half of its clients.
-    """
-    first = _bound(host, port, joins=False)
-    first.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    _listening(first)
-    port = first.getsockname()[1]
-    return [first, *(_listening(_bound(host, port, joins=True)) for _ in range(1, count))]
-
-
-def refuse_connections(listeners: Iterable[socket.socket]) -> None:
-    """From now on, in every process that has these sockets. While workers drain nobody accepts:
-    clients would wait in a queue and be cut off in the end, when they have sent their requests."""
-    for listener in listeners:
-        listener.shutdown(socket.SHUT_RDWR)
-
-
-def _bound(host: str, port: int, *, joins: bool) -> socket.socket:
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    listener = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if joins:
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        listener.bind((host, port))
-    except OSError:
-        listener.close()
-        raise
-    return listener
-
-
-def _listening(listener: socket.socket) -> socket.socket:
-    listener.listen(2048)
-    listener.setblocking(False)
-    return listener
-
-
-def _stand_in_for(child: Child) -> None:
-    """Let the other workers accept the connections that wait for this one, until it does so again."""
-    if child.settings.role == "worker":
-        mark_away(child.settings.counts_fd, child.settings.number)
+    def send_signal(self, number: int) -> None:
+        if self.process is not None:
+            self.process.send_signal(number)
 
 
 class Supervisor:
-    """Runs children given in start order; stops them in reverse groups."""
+    """Keeps a list of child processes running until it receives SIGTERM or SIGINT."""
 
-    def __init__(
-        self,
-        children: list[Child],
-        report: Callable[[str], None],
-        *,
-        start_timeout_seconds: float | None = START_TIMEOUT_SECONDS,
-    ) -> None:
-        """`start_timeout_seconds` None: what a child waits for may take as long as it likes."""
-        self._children = children
-        self._start_timeout_seconds = start_timeout_seconds
+    def __init__(self, children: Sequence[Child], report: Callable[[str], None]) -> None:
+        self._states = {child.name: _ChildState(child) for child in children}
         self._report = report
-        self._hung_seconds = hung_seconds()
-        self._stopping = False
-        self._hung_up = self._outlives_terminal = False
+        self._hung_seconds = _read_hung_seconds()
+        self.is_stopping = False
+        self._got_sighup = self._outlives_terminal = False
         self._wake_read, self._wake_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._heartbeats = Heartbeats(len(children), CHECK_SECONDS)
         self._dying: list[Fork] = []
 
-    def start(self) -> None:
-        """Start every child and wait until each is ready. Raises StartFailed."""
+    def install_signal_handlers(self) -> None:
+        """Handle SIGTERM, SIGINT, SIGHUP and SIGCHLD. Each of them also ends a wait at once."""
         signal.set_wakeup_fd(self._wake_write)
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, self._stop_requested)
-        self._outlives_terminal = signal.signal(signal.SIGHUP, self._hang_up) == signal.SIG_IGN
+            signal.signal(number, self._note_stop_signal)
+        self._outlives_terminal = signal.signal(signal.SIGHUP, self._note_sighup) == signal.SIG_IGN
         signal.signal(signal.SIGCHLD, lambda *_: None)
-        storage = self._children[0]
-        self._launch_first(storage)
-        main_of(self._children[1].settings.role)  # meanwhile
-        self._await_ready(storage)
-        for child in self._children[1:]:
-            self._launch_first(child)
-        for child in self._children[1:]:
-            self._await_ready(child)
 
-    def _launch_first(self, child: Child) -> None:
-        try:
-            self._launch(child)
-        except OSError as error:
-            raise StartFailed(
-                f"the {child.name} process cannot be started: {error.strerror}"
-            ) from error
+    def start(self, timeout_seconds: float = START_TIMEOUT_SECONDS) -> None:
+        """Install the signal handlers, start the children and wait until all of them are ready.
 
-    def _stop_requested(self, *_: object) -> None:
-        self._stopping = True
-
-    def _hang_up(self, *_: object) -> None:
-        self._hung_up = True
-
-    def _reopen_logs(self) -> None:
-        """SIGHUP: processes open their logs of requests again; without such a file it means to
-        stop, as when the terminal goes, unless we were started to outlive that (`nohup`)."""
-        self._hung_up = False
-        logging = [child for child in self._children if child.settings.role in LOGGING]
-        if not any(child.settings.log_files for child in logging):
-            if not self._outlives_terminal:
-                self._stopping = True
-            return
-        for child in logging:
-            if child.process is not None:
-                child.process.send_signal(signal.SIGHUP)
+        The first child must be ready before the others start. The timeout applies to each child,
+        and restarts with each of its progress messages. Raises StartFailed.
+        """
+        self.install_signal_handlers()
+        first, *others = self._states.values()
+        self._launch_or_fail(first)
+        for state in others[:1]:
+            state.child.preload()  # while the first child starts
+        self._await_ready(first, timeout_seconds)
+        for state in others:
+            self._launch_or_fail(state)
+        for state in others:
+            self._await_ready(state, timeout_seconds)
 
     def run(self) -> None:
-        """Replace what ends until a signal asks to stop."""
-        while not self._stopping:
-            if self._hung_up:
-                self._reopen_logs()
-                continue
-            now = time.monotonic()
-            self._heartbeats.check(now)
-            self._dying = [process for process in self._dying if process.poll() is None]
-            for slot, child in enumerate(self._children):
-                self._end_if_hung(slot, child, now)
-                if child.process is not None and (status := child.process.poll()) is not None:
-                    self._ended(child, status, now)
-                if child.process is None and now >= child.restart_at:
-                    self._replace(child, now)
-            pending = [c.restart_at - now for c in self._children if c.process is None]
-            self._wait(min([*pending, CHECK_SECONDS]))
+        """Restart the children that exit or hang, until a signal requests a stop."""
+        while not self.is_stopping:
+            self.check_children()
+            self.wait(CHECK_SECONDS)
 
-    def _end_if_hung(self, slot: int, child: Child, now: float) -> None:
-        process, role = child.process, child.settings.role
-        if process is None or process.poll() is not None:
-            return
-        if child.killed_at is None:
-            silent = self._heartbeats.silent_seconds(slot)
-            if silent >= STILL_SECONDS:
-                _stand_in_for(child)
-            if silent >= self._hung_seconds * HUNG_FACTORS.get(role, 1.0):
-                self._report(f"{child.name} has stood still for {silent:.0f} s; it is killed")
-                # Unlike STOP this ends a stopped process, too: it does not wake again.
-                process.send_signal(signal.SIGKILL)
-                child.killed_at = now
-        elif now - child.killed_at >= DEATH_SECONDS and role != "storage":
-            self._dying.append(process)
-            self._ended(child, process.returncode, now)
+    def set_children(self, children: Sequence[Child]) -> None:
+        """Change the list of children: stop the omitted ones now; the next check starts new ones."""
+        names = {child.name for child in children}
+        for name in [name for name in self._states if name not in names]:
+            self._stop_group([self._states[name]])
+            self._states.pop(name).close_status()
+        previous, self._states = self._states, {}
+        for child in children:
+            self._states[child.name] = previous.get(child.name) or _ChildState(child)
+            self._states[child.name].child = child
 
-    def _ended(self, child: Child, status: int | None, now: float) -> None:
-        self._close_status(child)
-        _stand_in_for(child)
-        how = "is dying" if status is None else f"ended with status {status}"
-        said = child.words.decode(errors="replace").removeprefix("ready\n").strip()
-        self._report(f"{child.name} {how}{said and f' ({said})'}; starting it again")
-        if now - child.started > _CALM_SECONDS:
-            child.pause_seconds = _RESTART_PAUSE_SECONDS
-        child.process = child.killed_at = None
-        self._put_off(child, now)
+    def has_child(self, name: str) -> bool:
+        """Return whether the child is on the list, even if it is waiting for a restart."""
+        return name in self._states
 
-    def _replace(self, child: Child, now: float) -> None:
-        try:
-            self._launch(child)
-        except OSError as error:  # no memory, too many processes: that may pass
-            self._report(f"{child.name} cannot be started: {error.strerror}; trying again")
-            self._put_off(child, now)
+    def is_running(self, name: str) -> bool:
+        """Return whether the child had a process at the last check."""
+        return name in self._states and self._states[name].process is not None
 
-    def _put_off(self, child: Child, now: float) -> None:
-        child.restart_at = now + child.pause_seconds
-        child.pause_seconds = min(child.pause_seconds * 2, _RESTART_PAUSE_SECONDS_MAX)
+    def send_signal(self, name: str, number: int) -> None:
+        """Send a signal to the named child, if it is running."""
+        self._states[name].send_signal(number)
 
-    def tell(self, role: str, number: int) -> None:
-        """Send a signal to the children of a role."""
-        for child in self._children:
-            if child.settings.role == role and child.process is not None:
-                child.process.send_signal(number)
+    def check_children(self) -> None:
+        """Kill the children that hang, and start those that are not running and are due."""
+        now = time.monotonic()
+        self._dying = [process for process in self._dying if process.poll() is None]
+        for state in self._states.values():
+            self._kill_if_hung(state, now)
+            if state.process is not None and (status := state.process.poll()) is not None:
+                self._handle_exit(state, f"ended with status {status}", now)
+            if state.process is None and now >= state.restart_at:
+                try:
+                    self._launch(state)
+                except OSError as error:  # a lack of memory or process slots may be temporary
+                    name = state.child.name
+                    self._report(f"{name} cannot be started: {error.strerror}; trying again")
+                    state.schedule_restart(now)
+
+    def wait(self, seconds: float) -> None:
+        """Sleep until a signal, a child's status or a due restart, but at most `seconds`."""
+        states, now = self._states.values(), time.monotonic()
+        restarts = [s.restart_at - now for s in states if s.process is None and s.restart_at]
+        poller = select.poll()  # select(2) cannot handle descriptors above 1,023
+        for descriptor in (self._wake_read, *(s.status_fd for s in states if s.status_fd >= 0)):
+            poller.register(descriptor, select.POLLIN)
+        readable = dict(poller.poll(max(0.0, min([seconds, *restarts])) * 1000))
+        if self._wake_read in readable:
+            os.read(self._wake_read, 4096)
+        for state in states:
+            if state.status_fd in readable:
+                data = os.read(state.status_fd, 4096)
+                state.status_text += data
+                if not data:
+                    state.close_status()
+        if self._got_sighup:
+            self._handle_sighup()
 
     def stop(self) -> None:
-        """The console and then workers drain first, then the keeper or admin process, last the storage process."""
-        self._stopping = True
-        order = ("console", "worker", "keeper", "admin", "storage")
-        for role in order:
-            self._stop_group([c for c in self._children if c.settings.role == role])
+        """Stop all children, one `stop_group` after another."""
+        self.is_stopping = True
+        states = self._states.values()
+        for group in sorted({state.child.stop_group for state in states}):
+            self._stop_group([state for state in states if state.child.stop_group == group])
 
-    def _stop_group(self, group: list[Child]) -> None:
-        running = [child.process for child in group if child.process is not None]
-        for process in running:
-            process.send_signal(STOP)
-        deadline = time.monotonic() + DRAIN_SECONDS
-        for process in running:
-            if not process.wait(deadline - time.monotonic()):
+    def _stop_group(self, group: Iterable[_ChildState]) -> None:
+        running = [(state.child, state.process) for state in group if state.process is not None]
+        for child, process in running:
+            process.send_signal(child.stop_signal)
+        signaled_at = time.monotonic()
+        for child, process in running:
+            if not process.wait(signaled_at + child.stop_seconds - time.monotonic()):
                 process.send_signal(signal.SIGKILL)
-                process.wait(math.inf)
+                process.wait(child.kill_wait_seconds)
 
-    def _wait(self, seconds: float) -> None:
-        waiting = select.poll()  # select(2) takes no descriptor above 1,023
-        for descriptor in (self._wake_read, *(c.status for c in self._children if c.status >= 0)):
-            waiting.register(descriptor, select.POLLIN)
-        ready = [descriptor for descriptor, _ in waiting.poll(max(0.0, seconds) * 1000)]
-        if self._wake_read in ready:
-            os.read(self._wake_read, 4096)
-        for child in self._children:
-            if child.status in ready:
-                self._read_status(child)
+    def _note_stop_signal(self, *_: object) -> None:
+        self.is_stopping = True
 
-    def _read_status(self, child: Child) -> None:
-        data = os.read(child.status, 4096)
-        child.words += data
-        if not data:
-            self._close_status(child)
+    def _note_sighup(self, *_: object) -> None:
+        self._got_sighup = True
 
-    def _close_status(self, child: Child) -> None:
-        if child.status >= 0:
-            os.close(child.status)
-            child.status = -1
+    def _handle_sighup(self) -> None:
+        """Forward SIGHUP to the children that have log files.
 
-    def _await_ready(self, child: Child) -> None:
-        patience = self._start_timeout_seconds
-        deadline = None if patience is None else time.monotonic() + patience
-        while not self._has_answered(child):
-            if child.words.startswith(BUSY) and b"\n" in child.words:
-                told, _, child.words = child.words.partition(b"\n")
-                self._report(told.removeprefix(BUSY).decode(errors="replace"))
-                deadline = None if patience is None else time.monotonic() + patience
+        Without log files, SIGHUP means that the terminal has closed. The supervisor then stops,
+        unless the signal was ignored when it started, as under `nohup`.
+        """
+        self._got_sighup = False
+        with_logs = [state for state in self._states.values() if state.child.reopens_logs]
+        for state in with_logs:
+            state.send_signal(signal.SIGHUP)
+        if not with_logs and not self._outlives_terminal:
+            self.is_stopping = True
+
+    def _kill_if_hung(self, state: _ChildState, now: float) -> None:
+        process, child = state.process, state.child
+        if process is None or state.heartbeat is None or process.poll() is not None:
+            return
+        if state.killed_at is None:
+            silent_seconds = state.heartbeat.check(now)
+            if silent_seconds >= STALL_SECONDS:
+                child.on_unavailable()
+            if silent_seconds >= self._hung_seconds * (2 if child.owns_drives else 1):
+                self._report(
+                    f"{child.name} has not responded for {silent_seconds:.0f} s; killing it"
+                )
+                process.send_signal(signal.SIGKILL)  # only SIGKILL ends a suspended process
+                state.killed_at = now
+        elif now - state.killed_at >= DEATH_SECONDS and not child.owns_drives:
+            self._dying.append(process)
+            self._handle_exit(state, "was killed but has not exited yet", now)
+
+    def _handle_exit(self, state: _ChildState, outcome: str, now: float) -> None:
+        state.close_status()
+        state.child.on_unavailable()
+        detail = state.status_text.decode(errors="replace").removeprefix("ready\n").strip()
+        self._report(f"{state.child.name} {outcome}{detail and f' ({detail})'}; starting it again")
+        if now - state.started_at > _STABLE_SECONDS:
+            state.backoff_seconds = _BACKOFF_SECONDS_MIN
+        state.schedule_restart(now)
+
+    def _await_ready(self, state: _ChildState, timeout_seconds: float) -> None:
+        name, deadline = state.child.name, time.monotonic() + timeout_seconds
+        while True:
+            line, newline, rest = state.status_text.partition(b"\n")
+            if newline and not line.startswith(BUSY):
+                break
+            if newline:
+                self._report(line.removeprefix(BUSY).decode(errors="replace"))
+                state.status_text, deadline = rest, time.monotonic() + timeout_seconds
                 continue
-            if self._hung_up:
-                self._reopen_logs()
-            if self._stopping:
-                raise StartFailed("interrupted while starting")
-            assert child.process is not None
-            ended = child.process.poll() is not None
-            if child.status >= 0:
-                self._wait(0.0 if ended else 0.5)
-            if ended and b"\n" not in child.words:
-                raise StartFailed(f"the {child.name} process ended while starting")
-            if deadline is not None and time.monotonic() > deadline:
-                raise StartFailed(f"the {child.name} process did not become ready in time")
-        line = child.words.decode(errors="replace").partition("\n")[0]
-        if line.startswith("refused "):
-            raise StartFailed(line.removeprefix("refused "))
-        child.words.clear()
+            if self.is_stopping:
+                raise StartInterrupted("interrupted while starting")
+            assert state.process is not None
+            has_exited = state.process.poll() is not None
+            self.wait(0.0 if has_exited else 0.5)
+            if has_exited and b"\n" not in state.status_text:
+                raise StartFailed(f"the {name} process ended while starting")
+            if time.monotonic() > deadline:
+                raise StartFailed(f"the {name} process did not become ready in time")
+        if (message := line.decode(errors="replace")).startswith(FAILED):
+            raise StartFailed(message.removeprefix(FAILED))
+        state.status_text.clear()
 
-    @staticmethod
-    def _has_answered(child: Child) -> bool:
-        return b"\n" in child.words and not child.words.startswith(BUSY)
-
-    def _launch(self, child: Child) -> None:
-        main_of(child.settings.role)  # loaded here, it is there for every child to come
-        self._close_status(child)
-        child.words.clear()
-        child.status, write_end = os.pipe()
-        slot, heartbeats = self._children.index(child), self._heartbeats
-        heartbeats.reset(slot)
-        settings = msgspec.structs.replace(
-            child.settings,
-            status_fd=write_end,
-            heartbeat_fd=heartbeats.descriptor,
-            heartbeat_slot=slot,
-        )
+    def _launch_or_fail(self, state: _ChildState) -> None:
         try:
-            child.process = fork(
-                partial(run, settings), f"ostraka {child.name}", closing=self._not_for(child)
-            )
+            self._launch(state)
+        except OSError as error:
+            raise StartFailed(
+                f"the {state.child.name} process cannot be started: {error.strerror}"
+            ) from error
+
+    def _launch(self, state: _ChildState) -> None:
+        child = state.child
+        child.preload()
+        state.close_status()
+        state.status_text.clear()
+        state.heartbeat = heartbeat = Heartbeat(CHECK_SECONDS)
+        state.status_fd, write_end = os.pipe()
+
+        def run() -> int:
+            set_role(child.name.replace(" ", "-"))
+            return child.program(SupervisorLink(write_end, heartbeat))
+
+        try:
+            state.process = fork(run, f"ostraka {child.name}", self._descriptors_to_close(child))
         finally:
             os.close(write_end)
-        child.started = time.monotonic()
+        state.started_at = time.monotonic()
 
-    def _not_for(self, child: Child) -> set[int]:
-        """Descriptors that a child must not have: sockets of others would outlive them in it."""
-        given = {descriptor for other in self._children for descriptor in other.descriptors}
-        statuses = {other.status for other in self._children if other.status >= 0}
-        return (given - set(child.descriptors)) | statuses | {self._wake_read, self._wake_write}
+    def _descriptors_to_close(self, child: Child) -> set[int]:
+        """Return what `child` must not inherit. It would keep other children's sockets open."""
+        states = self._states.values()
+        listed = {descriptor for state in states for descriptor in state.child.descriptors}
+        pipes = {state.status_fd for state in states if state.status_fd >= 0}
+        return (listed - set(child.descriptors)) | pipes | {self._wake_read, self._wake_write}
+
+
+def _read_hung_seconds() -> float:
+    """Return the hang timeout from the environment, or the default if it is unset or invalid."""
+    try:
+        seconds = float(os.environ.get(HUNG_SECONDS, HUNG_DEFAULT_SECONDS))
+    except ValueError:
+        return HUNG_DEFAULT_SECONDS
+    return seconds if HUNG_SECONDS_MIN <= seconds <= HUNG_SECONDS_MAX else HUNG_DEFAULT_SECONDS

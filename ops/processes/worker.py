@@ -23,7 +23,7 @@ from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_at_signal
 from ops.runtime.process_metrics import PROCESS_VERB, ProcessWatch
-from ops.store.clients import Clients, connect, context_of, log_to_stderr
+from ops.store.clients import Clients, connect, context_of
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.descriptors import raise_descriptor_limit
 
@@ -37,7 +37,6 @@ async def run_worker(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     """The role's main."""
-    log_to_stderr()
     clients = await connect(settings, buffers=BUFFERS)
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessWatch(f"worker-{settings.number}").start()

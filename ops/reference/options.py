@@ -50,8 +50,8 @@ def variables() -> dict[str, str]:
         " default 86400, a day). Changes are copied twice a minute.",
         CANARY_SECONDS: "Seconds between the canary's test requests (0.1 to 3600; default: 5)."
         " 0 turns the canary off.",
-        HUNG_SECONDS: "Seconds after which `serve` and `gateway` replace a hung process (5 to 3600;"
-        " default 30). The storage process has twice as long.",
+        HUNG_SECONDS: "Seconds after which `serve`, `up` and `gateway` restart a hung process (5 to"
+        " 3600; default 30). Storage processes and nodes get twice as long.",
     }
     known[NODE_CA] = "CA of the nodes' certificates, PEM. Connections to the nodes then use TLS."
     for _, command in commands():

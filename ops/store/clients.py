@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import ssl
-import sys
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -323,14 +322,3 @@ def context_of(clients: Clients, encryption: EncryptionSettings, region: str = "
             customer_keys_over_http=encryption.customer_keys_over_http,
         ),
     )
-
-
-def log_to_stderr(level: int = logging.WARNING) -> None:
-    """Warnings and worse, one line each; the access log is apart."""
-    logging.basicConfig(
-        stream=sys.stderr,
-        level=logging.WARNING,
-        format="%(asctime)s %(levelname)s %(name)s %(message)s",
-    )
-    logging.getLogger("ostraka").setLevel(level)
-    asyncio.get_running_loop().set_debug(False)

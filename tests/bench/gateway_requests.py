@@ -30,7 +30,7 @@ from gateway.http.worker_state import WorkerState
 from gateway.metrics import RequestCounts
 from gateway.operations.registry import OPERATIONS
 from ops.config.process_settings import ClusterSettings, ProcessSettings
-from ops.processes.roles import GC_THRESHOLD
+from ops.processes.startup import GC_THRESHOLD
 from ops.store.clients import connect
 from ops.store.cluster_settings import cluster_settings
 from placement.runtime.malloc import tune_allocator

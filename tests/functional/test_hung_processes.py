@@ -1,4 +1,4 @@
-"""Hung processes of `serve` are replaced without data loss."""
+"""Hung processes of `serve` and `up` are replaced without data loss."""
 
 import os
 import signal
@@ -13,6 +13,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 from ops.config.environment import HUNG_SECONDS
 from tests.functional.test_serve import processes_of
 from tests.support.health_oracle import check_health
+from tests.support.local_cluster import descendants
+from tests.support.machines import START_SECONDS, killed_at_the_end, new_machines
 from tests.support.store_process import StoreProcess
 from tests.support.waiting import eventually
 
@@ -58,8 +60,8 @@ def test_a_worker_and_a_keeper_that_stand_still_are_replaced(tmp_path: Path) -> 
         eventually(lambda: bool(store.metrics()), 60)
         assert check_health(store).writes_work
         store.read(0.2)
-        assert "worker 0 has stood still" in store.output
-        assert "keeper has stood still" in store.output
+        assert "worker 0 has not responded" in store.output
+        assert "keeper has not responded" in store.output
         s3.close()
     finally:
         store.kill()
@@ -123,3 +125,36 @@ def test_no_connection_waits_for_a_worker_that_stands_still(tmp_path: Path) -> N
         assert check_health(store).writes_work
     finally:
         store.kill()
+
+
+def test_up_restarts_a_hung_node_keeper_and_agent(tmp_path: Path) -> None:
+    roles = ("node", "keeper", "agent")
+    with killed_at_the_end(new_machines(tmp_path, 1)) as (machine,):
+        machine.environment = {HUNG_SECONDS: "5"}
+        machine.up("--machines", "1")
+        machine.await_output("ready http://")
+        machine.await_output(" leads ")  # the keeper is ready, so its heartbeat has started
+        client = machine.client(machine.state / "credentials.json")
+        client.create_bucket(Bucket="hung")
+        client.put_object(Bucket="hung", Key="before", Body=b"before")
+        assert machine.process is not None
+        titles = {f"ostraka {role}\n" for role in roles}
+        processes = list(descendants(machine.process.pid))
+        hung = [pid for pid in processes if Path(f"/proc/{pid}/comm").read_text() in titles]
+        assert len(hung) == len(roles)
+        for pid in hung:
+            os.kill(pid, signal.SIGSTOP)
+        for role in roles:
+            machine.await_output(f"{role} has not responded")
+            machine.await_output(f"{role} ended with status -9; starting it again")
+
+        def reads_and_writes() -> bool:
+            try:
+                client.put_object(Bucket="hung", Key="after", Body=b"after")
+                body = client.get_object(Bucket="hung", Key="before")["Body"].read()
+            except (ClientError, BotoCoreError):
+                return False
+            return bool(body == b"before")
+
+        eventually(reads_and_writes, START_SECONDS)
+        assert set(processes) - set(descendants(machine.process.pid)) == set(hung)

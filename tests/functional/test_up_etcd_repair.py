@@ -146,6 +146,6 @@ def test_a_member_whose_port_is_taken_keeps_its_data(machines):
     victim.kill()
     with socket.create_server((victim.address, ETCD_PORT + 1)):
         victim.up()
-        eventually(lambda: victim.output.count("the etcd process ended") >= 6, 90)
+        eventually(lambda: victim.output.count("etcd ended with status") >= 6, 90)
     eventually(lambda: voter_ids(victim) == ids, 60)
     assert not list((victim.state / "etcd").glob("removed-*"))

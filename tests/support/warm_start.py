@@ -26,8 +26,7 @@ from typing import NoReturn
 REQUEST_SIZE_BYTES_MAX = 128 << 10
 LOADED_LATE = (
     "caio.linux_aio",
-    "ops.machine.etcd.runner",
-    "ops.machine.etcd.maintenance",
+    "ops.machine.children",
     "placement.balance_tuning",
     "placement.metastore.sqlite.wal_repair",
     "pydantic.v1",
@@ -173,11 +172,11 @@ def _load() -> None:
     import ops.processes.serve  # noqa: F401
     from gateway.metadata.sealing import CLUSTER_KEY_SIZE_BYTES, SealingKey
     from ops.cli.main import parser
-    from ops.processes.roles import main_of
+    from ops.processes.roles import load_role
     from placement.codec import codec_for
 
     for role in ("storage", "worker", "keeper", "admin", "console"):
-        main_of(role)
+        load_role(role)
     for late in LOADED_LATE:
         importlib.import_module(late)
     for with_admin in (False, True):

@@ -22,7 +22,7 @@ from ops.admin.drives.service import DriveService
 from ops.admin.drives.shares import with_another_drive
 from ops.admin.drives.views import DriveView, find_drives
 from ops.errors import Refused
-from ops.processes.storage.store_drives import DRIVES_VERB, DriveSize, next_map
+from ops.store.serve_map import DRIVES_VERB, DriveSize, next_map
 from ops.store.clients import Clients
 from ops.store.directory import Directory, load_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives

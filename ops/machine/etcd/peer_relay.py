@@ -20,7 +20,8 @@ from urllib.parse import urlsplit
 import msgspec
 from cryptography import x509
 
-from ops.machine.directory import PORTS, MachineFolder, MachineSettings
+from ops.config.cluster_ports import PORTS
+from ops.machine.directory import MachineFolder, MachineSettings
 from placement.rpc.handshake import format_address
 from placement.runtime.tls import TlsFiles, client_context
 

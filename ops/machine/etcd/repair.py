@@ -16,7 +16,7 @@ from ops.machine.etcd.comparison import Comparison, compare_members, voting
 from ops.machine.etcd.crashes import CrashRecord, read_crashes
 from ops.machine.etcd.gate import ClientGate
 from ops.machine.etcd.program import require_compatible_program
-from ops.processes.serve import say
+from ops.processes.output import print_status
 from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
 from placement.runtime.clock import Clock
 
@@ -101,7 +101,7 @@ class MemberRepair:
             for alarm in own.alarms:
                 if alarm.kind is AlarmKind.CORRUPT:
                     await self._etcd.maintenance.disarm(alarm)
-            say("etcd's members hold the same data: the CORRUPT alarm is cleared")
+            print_status("etcd's members hold the same data: the CORRUPT alarm is cleared")
 
     async def _check_offline(
         self, own: MemberStatus, members: Sequence[MemberStatus], crashes: CrashRecord
@@ -170,7 +170,7 @@ class MemberRepair:
             return
         if member.id != self._announced_id:  # etcd refuses removals for some seconds after a start
             self._announced_id = member.id
-            say(
+            print_status(
                 f"replacing etcd member {member.name} from the other members: {reason}. Its old data is kept on its"
                 " machine, in etcd/removed-*"
             )

@@ -9,9 +9,10 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
+from ops.config.cluster_ports import PORTS
 from ops.config.errors import ConfigError
 from ops.machine.commands import etcd_command, etcd_host
-from ops.machine.directory import PORTS, MachineFolder, MachineSettings, MachineState
+from ops.machine.directory import MachineFolder, MachineSettings, MachineState
 from ops.machine.etcd.crashes import (
     Cause,
     CrashRecord,
@@ -23,8 +24,8 @@ from ops.machine.etcd.crashes import (
 from ops.machine.etcd.gate import ClientGate
 from ops.machine.etcd.program import run_etcd, version_of
 from ops.processes.forks import fork
-from ops.processes.serve import complain
-from ops.processes.supervisor import listening_socket
+from ops.processes.output import is_json_log, print_error
+from ops.processes.sockets import listening_socket
 from placement.metastore.etcd.versions import minor_of
 from placement.rpc.handshake import format_address
 from placement.runtime.clock import SystemClock
@@ -51,7 +52,7 @@ def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineS
     try:
         command = _prepare(folder, settings, state, crashes)
     except (ConfigError, OSError, ValueError) as error:
-        complain(f"etcd cannot be started: {error}")
+        print_error(f"etcd cannot be started: {error}")
         return 1
     started = clock.monotonic()
     read, write = os.pipe()
@@ -70,7 +71,7 @@ def run_member(folder: MachineFolder, settings: MachineSettings, state: MachineS
         try:
             write_crashes(folder, record_exit(crashes, reason))
         except OSError as error:
-            complain(f"cannot write to {folder.etcd_data}: {error.strerror}")
+            print_error(f"cannot write to {folder.etcd_data}: {error.strerror}")
     status = 1 if etcd.returncode is None else etcd.returncode
     return status if status >= 0 else 128 - status
 
@@ -115,12 +116,12 @@ def _metrics_options(settings: MachineSettings) -> list[str]:
     """The metrics port follows the cluster's ports. It is optional, because earlier releases did not reserve it."""
     host, port = etcd_host(settings), settings.cluster_port + len(PORTS)
     if port in (settings.port, settings.admin_port, settings.s3.website_port):
-        complain(f"etcd runs without its metrics port: the gateway uses port {port}")
+        print_error(f"etcd runs without its metrics port: the gateway uses port {port}")
         return []
     try:
         listening_socket(host, port).close()
     except (OSError, OverflowError) as error:
-        complain(f"etcd runs without its metrics port: cannot listen on port {port}: {error}")
+        print_error(f"etcd runs without its metrics port: cannot listen on port {port}: {error}")
         return []
     return [f"--listen-metrics-urls=http://{format_address(host, port)}"]
 
@@ -135,7 +136,11 @@ def _forward_log(lines: Iterable[str]) -> str:
     reason = ""
     for line in lines:
         reason = reason or fatal_reason(line)
-        if not _HARMLESS.search(line):
+        if _HARMLESS.search(line):
+            continue
+        if is_json_log():
+            print_error(line.rstrip())
+        else:
             with contextlib.suppress(OSError):  # a full log disk must not stop etcd
                 os.write(sys.stderr.fileno(), line.encode(errors="replace"))
     return reason

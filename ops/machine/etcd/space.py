@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from ops.errors import Refused
-from ops.processes.serve import say
+from ops.processes.output import print_status
 from placement.errors import Compacted
 from placement.metastore.etcd import AlarmKind, EtcdMetastore, MemberStatus
 from placement.metastore.etcd.write_limit import reserve_bytes, write_limit_bytes
@@ -82,7 +82,7 @@ class SpaceMaintenance:
         if is_full and online and all(map(has_room, online)):
             for alarm in own.alarms:
                 await self._etcd.maintenance.disarm(alarm)
-            say("etcd has room again: the NOSPACE alarm is cleared")
+            print_status("etcd has room again: the NOSPACE alarm is cleared")
             return
         if (is_full or any(map(is_in_emergency, online))) and await self._compact(previous):
             return  # etcd frees the pages in the background

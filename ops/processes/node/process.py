@@ -23,8 +23,8 @@ from ops.monitoring.node_health import NodeHealth
 from ops.processes.node.adoption import adoption_of
 from ops.processes.node.drives import Successor, cluster_of, drives_of, served_before
 from ops.processes.node.stats import stats_handler
+from ops.processes.output import print_status
 from ops.runtime.process_metrics import ProcessWatch
-from ops.store.clients import log_to_stderr
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
 from ops.store.metadata_age import MetadataAge
@@ -74,9 +74,8 @@ class NodeOptions:
     """Where health and metrics are told; None: nowhere."""
 
 
-async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[str], None]) -> None:
+async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[], None]) -> None:
     """Until `stop`, or until another process takes this node's name. Raises Refused."""
-    log_to_stderr()
     watch = ProcessWatch("node").start()
     health = NodeHealth(watch)
     port = await _health_port(options.admin_listener, health)
@@ -97,7 +96,7 @@ async def _health_port(listener: socket.socket | None, health: NodeHealth) -> Ad
 
 
 async def _serve(
-    options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[str], None]
+    options: NodeOptions, health: NodeHealth, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
     clock, randomness = SystemClock(), SystemRandomness()
     try:
@@ -149,7 +148,8 @@ async def _serve(
         await _patiently(age.check)
         registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True
-        ready(record.name)
+        ready()
+        print_status(f"ready node {record.name}")
         remembering = start_supervised(
             partial(_remember, metastore, name, node, drives), clock, "remembering the drives"
         )

@@ -25,12 +25,10 @@ from ops.processes.storage.metadata_recovery import (
     refuse_without,
 )
 from ops.processes.storage.store_drives import (
-    DRIVES_VERB,
     MapKeeper,
     StoreDrives,
     listed_drives,
     log_copies,
-    next_map,
     not_forgotten,
     sizes_of,
     unneeded_slots,
@@ -38,6 +36,7 @@ from ops.processes.storage.store_drives import (
 from ops.processes.storage.store_run import begin_run, finish_choice
 from ops.runtime.process_metrics import PROCESS_VERB, CommitFacts, MetadataFacts, ProcessWatch
 from ops.store.directory import DirectoryRefused, raise_format
+from ops.store.serve_map import DRIVES_VERB, next_map
 from ops.store.survey import survey_store
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable

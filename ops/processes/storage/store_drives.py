@@ -5,38 +5,29 @@ What is removed there holds nothing any more, as whoever removes it has made sur
 """
 
 import asyncio
-import dataclasses
 import logging
-import statistics
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
 from gateway.metadata import keys
-from ops.config.process_settings import NODE, DriveEntry, ProcessSettings, drive_entries
+from ops.config.process_settings import DriveEntry, ProcessSettings, drive_entries
 from ops.processes.storage.metadata_recovery import identities
 from ops.store.directory import DirectoryRefused, load_directory
 from ops.store.map_store import RACES_MAX, MapStore
-from placement.balance import balance_map, rebalance_with_drives
-from placement.cluster_map import ClusterMap, DriveState, MapDrive
+from ops.store.serve_map import DriveSize, next_map
+from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import Compacted, MetastoreUnavailable
-from placement.ids import DriveId, Epoch, Slot
-from placement.map_changes import LINEAGE_MAX, replace_in_slot, weight_of
+from placement.ids import DriveId, Slot
+from placement.map_changes import replace_in_slot
 from placement.metastore.interface import Metastore
 from placement.rpc.server import Request
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait, start_supervised
-from placement.schemes import Scheme, default_scheme
 from storage_node.drive.supervisor import DriveConfig
 from storage_node.metadata_log.log import MetadataLog
 from storage_node.node import Node
-
-DRIVES_VERB = 98
-"""Of the storage process: the list of drives has changed. It answers why it cannot follow that, or ""."""
-HOST = "local"
-ZONE = "local"
 
 log = logging.getLogger("ostraka.storage")
 
@@ -85,76 +76,9 @@ def not_forgotten(settings: ProcessSettings, now: ClusterMap | None) -> list[Dri
     return had
 
 
-class DriveSize(NamedTuple):
-    """The size of a drive's filesystem, and its device number. Both are 0 if unknown."""
-
-    capacity_bytes: int = 0
-    device: int = 0
-
-
 def sizes_of(node: Node) -> dict[DriveId, DriveSize]:
     """Return the sizes that the node last measured."""
     return {r.drive: DriveSize(r.capacity_bytes, r.device) for r in node.reports()}
-
-
-def next_map(
-    now: ClusterMap | None,
-    drives: Mapping[Slot, DriveId | None],
-    asked: Scheme | None = None,
-    removed: Collection[Slot] = (),
-    sizes: Mapping[DriveId, DriveSize] | None = None,
-) -> ClusterMap | None:
-    """The map that fits these drives by slot (None where one is away), without `removed` ones that were emptied;
-    None for no change.
-
-    Data written under an earlier map stays where it is until it is moved, so that map stays open.
-    """
-    known = now.drives if now else ()
-    slots = {drive.slot for drive in known} | set(removed)
-    new = {slot: drive for slot, drive in drives.items() if drive is not None and slot not in slots}
-    added = _weighted(new, known, sizes or {})
-    if now is None:
-        return balance_map(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
-    kept = tuple(d for d in now.drives if d.slot not in removed or d.state is DriveState.UP)
-    # Every process here is of this version: a map of version 0.1.0 gets the newest form at once.
-    updated = dataclasses.replace(
-        now, scheme=asked or now.scheme, drives=kept, binds_fragments=now.balanced
-    )
-    if not added and updated == now:
-        return None
-    now = updated
-    return dataclasses.replace(
-        rebalance_with_drives(now, now.drives + added) if added else now,
-        epoch=Epoch(now.epoch + 1),
-        open_epochs=(now.epoch, *now.open_epochs) if added else now.open_epochs,
-        lineage=(*now.lineage, now.epoch)[-LINEAGE_MAX:] if added else now.lineage,
-    )
-
-
-def _weighted(
-    new: Mapping[Slot, DriveId], known: Sequence[MapDrive], sizes: Mapping[DriveId, DriveSize]
-) -> tuple[MapDrive, ...]:
-    """Weight new drives by size, in proportion to the known drives, whose weights stay as they are.
-
-    Earlier versions gave every drive the weight 1. Directories on one filesystem get equal weights.
-    """
-    measured = [(d.weight, sizes.get(d.drive_id, DriveSize())) for d in known]
-    measured = [(weight, size) for weight, size in measured if size.capacity_bytes]
-    by_size = sum(weight_of(size.capacity_bytes) for _, size in measured)
-    scale = sum(weight for weight, _ in measured) / by_size if measured else 1.0
-    by_device = {size.device: weight for weight, size in measured if size.device}
-    weights: dict[Slot, float] = {}
-    for slot, drive in new.items():
-        size = sizes.get(drive, DriveSize())
-        if size.capacity_bytes:
-            weights[slot] = by_device.get(size.device, scale * weight_of(size.capacity_bytes))
-            if size.device:
-                by_device[size.device] = weights[slot]
-    usual = statistics.median([*(drive.weight for drive in known), *weights.values()] or [1.0])
-    return tuple(
-        MapDrive(slot, drive, NODE, HOST, ZONE, weights.get(slot, usual))
-        for slot, drive in new.items()
-    )
 
 
 def unneeded_slots(now: ClusterMap) -> frozenset[Slot]:

@@ -1,5 +1,5 @@
 """What a request held goes with its last reference. What is left to the collector of cycles piles up
-until that comes (`ops.processes.roles.GC_THRESHOLD`): a hundred megabytes where it holds a body's bytes."""
+until that comes (`ops.processes.startup.GC_THRESHOLD`): a hundred megabytes where it holds a body's bytes."""
 
 import asyncio
 import gc

@@ -8,7 +8,7 @@ from ops.admin.drives.edits import require_room
 from ops.admin.drives.out import plan_out
 from ops.admin.drives.plans import plan_change
 from ops.admin.drives.views import DriveView
-from ops.processes.storage.store_drives import DriveSize, next_map
+from ops.store.serve_map import DriveSize, next_map
 from placement.ids import DriveId, Slot
 from placement.map_changes import MapChangeError, add_drives, drain, first_map, replace, reweight
 from placement.membership.records import DriveRecord

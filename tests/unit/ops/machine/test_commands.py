@@ -1,16 +1,14 @@
 """What `ostraka up` refuses, and how it says what to do."""
 
 import asyncio
-import errno
 import os
 import pwd
 import re
 import shutil
 import socket
 import subprocess
-import time
 from pathlib import Path
-from types import SimpleNamespace
+from typing import Any
 
 import msgspec
 import pytest
@@ -18,14 +16,20 @@ from typer.testing import CliRunner
 
 from ops.cli.main import app
 from ops.config.errors import ConfigError
+from ops.config.log_options import LogFormat, LogLevel, LogOptions
 from ops.config.port_options import S3Options
 from ops.machine import preflight as demands
-from ops.machine import service, supervisor
+from ops.machine import service
 from ops.machine.agent import find_ready_url
-from ops.machine.commands import gateway_command, keeper_command
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.etcd.program import find_etcd
-from ops.machine.options import changed, new_machine
+from ops.machine.options import (
+    GivenS3Options,
+    MachineOptions,
+    SettingChanges,
+    apply_changes,
+    new_machine,
+)
 from placement.runtime.tls import server_context
 from storage_node.formats.identity import IDENTITY_NAME
 from tests.support.doubles.certificates import certificate_for_loopback
@@ -117,28 +121,11 @@ def test_a_gateway_that_speaks_tls_is_found_ready(tmp_path: Path) -> None:
     asyncio.run(scene())
 
 
-def test_a_process_for_which_there_is_no_memory_ends_no_other(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    folder = MachineFolder(tmp_path / "state")
-    folder.make()
-    settings = MachineSettings(name="m1", address="m1", drives=[])
-    machine = supervisor.MachineSupervisor(folder, settings, lambda _: None)
-    monkeypatch.setattr(machine, "_wanted", lambda: dict.fromkeys(("node", "gateway"), lambda: 0))
-    started: list[str] = []
-
-    def fork(_: object, name: str, closing: object) -> object:
-        if name == "ostraka node" and not started:
-            raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
-        started.append(name)
-        return SimpleNamespace(poll=lambda: None)
-
-    monkeypatch.setattr(supervisor, "fork", fork)
-    machine._look()
-    assert started == ["ostraka gateway"]
-    time.sleep(0.25)
-    machine._look()
-    assert started == ["ostraka gateway", "ostraka node"]
+def changed(
+    settings: MachineSettings, machine: dict[str, Any], s3: dict[str, Any]
+) -> MachineSettings:
+    given = GivenS3Options(S3Options(**s3), tuple(s3))
+    return apply_changes(settings, SettingChanges(MachineOptions(**machine), (), given))
 
 
 def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> None:
@@ -153,10 +140,10 @@ def test_an_option_that_is_said_later_changes_nothing_else(tmp_path: Path) -> No
     known = folder.settings()
     assert known == first
     later = changed(known, {}, {"audit_log": str(tmp_path / "audit"), "region": "us-east-1"})
-    words = " ".join(gateway_command(later))
-    assert words.startswith("gateway --bind 0.0.0.0 --port 9010 --admin-port 9001 ")
-    assert words.endswith(f"--domain s3.example --audit-log {tmp_path / 'audit'} --encrypt-at-rest")
-    assert keeper_command(later)[-1] == "--encrypt-at-rest"
+    assert (later.bind, later.port, later.admin_port) == ("0.0.0.0", 9010, 9001)
+    assert later.s3 == S3Options(
+        domain=["s3.example"], audit_log=str(tmp_path / "audit"), encrypt_at_rest=True
+    )
     with pytest.raises(ConfigError, match="--port 9102 is one of the ports between the machines"):
         changed(known, {"port": 9102}, {})
     with pytest.raises(ConfigError, match="--tls-cert and --tls-key must"):
@@ -236,3 +223,16 @@ def test_a_machine_that_has_left_does_not_start_with_the_system(tmp_path: Path) 
     assert not Path(condition).exists()
     folder.leave()
     assert Path(condition).exists()
+
+
+def test_the_service_gets_the_logging_options(tmp_path: Path) -> None:
+    settings = MachineSettings(name="m1", address="m1", drives=["/mnt/d1"])
+    for logs, suffix in (
+        (LogOptions(), ""),
+        (
+            LogOptions(log_level=LogLevel.INFO, log_format=LogFormat.JSON),
+            " --log-level=info --log-format=json",
+        ),
+    ):
+        text = service.unit(MachineFolder(tmp_path), settings, "/bin/true", logs.to_argv())
+        assert f"ExecStart=/bin/true up --foreground --dir {tmp_path}{suffix}\n" in text

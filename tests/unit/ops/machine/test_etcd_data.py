@@ -12,9 +12,9 @@ import pytest
 from ops.errors import Refused
 from ops.machine import agent
 from ops.machine import directory as machine_folder
+from ops.machine.children import Machine
 from ops.machine.directory import MachineFolder
 from ops.machine.set_up import begin_cluster
-from ops.machine.supervisor import MachineSupervisor
 from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
 from placement.metastore.memory import MemoryMetastore
@@ -59,7 +59,7 @@ def test_a_member_of_etcd_whose_data_are_gone_does_not_begin_an_empty_cluster(
     folder, settings = first_machine(tmp_path)
     metastore: Any = MemoryMetastore(SystemClock())
     here = agent.Agent(folder, settings, metastore, b"")
-    machine = MachineSupervisor(folder, settings, lambda _: None)
+    machine = Machine(folder, settings)
     assert here._has_member()  # that has not run yet
     assert "etcd" in machine._wanted()
     put_etcd_data(folder, "all keys")
@@ -86,12 +86,12 @@ def test_etcd_runs_on_without_its_data_while_others_may_need_it(
     assert begun.etcd is not None
     etcd = msgspec.structs.replace(begun.etcd, has_run=True)
     folder.write_state(msgspec.structs.replace(begun, etcd=etcd))
-    machine = MachineSupervisor(folder, settings, lambda _: None)
-    running: Any = SimpleNamespace(fork=object())
-    machine._processes["etcd"] = running
+    machine = Machine(folder, settings)
+    running: Any = SimpleNamespace(process=object())
+    machine._supervisor._states["etcd"] = running
     assert "etcd" in machine._wanted()
     assert "`ostraka admin backup create FILE` now" in capsys.readouterr().err
-    running.fork = None
+    running.process = None
     assert "etcd" not in machine._wanted()
     assert "`ostraka up --restore FILE" in capsys.readouterr().err
 
@@ -138,7 +138,7 @@ def test_a_machine_waits_for_the_disk_of_etcds_data(
     monkeypatch.setattr(machine_folder, "missing_mount", lambda _: "/etcd")
     with pytest.raises(Refused, match="/etcd is not mounted"):
         asyncio.run(here._keep_member(own, {"m1": own}))
-    assert "etcd" not in MachineSupervisor(folder, settings, lambda _: None)._wanted()
+    assert "etcd" not in Machine(folder, settings)._wanted()
     assert "/etcd is not mounted" in capsys.readouterr().err
     assert not changes
     monkeypatch.setattr(machine_folder, "missing_mount", lambda _: None)

@@ -132,8 +132,9 @@ def test_etcd_that_stops_by_itself_counts_as_crashed(folder, ending, crashes):
     """etcd exits with status 0 if its log is that of a removed member. Only crashes lead to a replacement."""
     (folder.etcd_data / "member" / "wal").mkdir(parents=True)
     (folder.etcd_data / "member" / "wal" / "0.wal").touch()
-    script = "import sys; from pathlib import Path; from ops.machine import etcd_runner, folder;"
-    script += f"etcd_runner._prepare = lambda *_: ['sh', '-c', {ending!r}];"
-    script += "f = folder.MachineFolder(Path(sys.argv[1])); etcd_runner.run_member(f, f.settings(), f.state())"
+    script = "import sys; from pathlib import Path; from ops.machine import directory;"
+    script += "from ops.machine.etcd import runner;"
+    script += f"runner._prepare = lambda *_: ['sh', '-c', {ending!r}];"
+    script += "f = directory.MachineFolder(Path(sys.argv[1])); runner.run_member(f, f.settings(), f.state())"
     subprocess.run([sys.executable, "-c", script, folder.path], check=True)
     assert read_crashes(folder).count == crashes

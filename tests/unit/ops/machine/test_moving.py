@@ -16,7 +16,7 @@ from placement.membership.records import MachineRecord
 from placement.metastore.etcd import EtcdMember
 
 BEFORE = MachineSettings(name="m1", address="10.0.0.1", bind="10.0.0.1", drives=[])
-MOVED = with_address(BEFORE, {"address": "10.0.0.2"})
+MOVED = with_address(BEFORE, "10.0.0.2")
 
 
 def member(number, name, host, *, learner=False):
@@ -24,9 +24,9 @@ def member(number, name, host, *, learner=False):
 
 
 def test_unfinished_moves_remember_every_former_address():
-    again = with_address(MOVED, {"address": "10.0.0.3"})
+    again = with_address(MOVED, "10.0.0.3")
     assert (again.bind, again.former_addresses) == ("10.0.0.3", ["10.0.0.1", "10.0.0.2"])
-    assert with_address(again, {}) == again
+    assert with_address(again, None) == again
 
 
 def test_a_member_that_holds_the_new_url_is_moved_out_of_the_way_first():

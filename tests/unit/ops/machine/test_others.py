@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from ops.config.cluster_ports import PORTS, machine_addresses
 from ops.errors import Refused
-from ops.machine.directory import PORTS
-from ops.machine.peers import Absences, addresses_of, demand_gone
+from ops.machine.peers import Absences, demand_gone
 from placement.membership.records import MachineRecord
 from placement.runtime.clock import SystemClock
 from tests.support.local_cluster import free_ports
@@ -28,7 +28,7 @@ def test_the_others_are_known_by_the_first_of_their_ports() -> None:
         machine("m1", "https://10.0.0.1:9105"),
         machine("m2", "https://m2.example:9105"),
     ]
-    known = addresses_of(machines, but="m1")
+    known = machine_addresses(machines, exclude="m1")
     assert known == {"m2": "m2.example:9100", "m3": "[fd00::3]:9200"}
 
 

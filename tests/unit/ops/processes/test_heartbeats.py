@@ -1,71 +1,51 @@
-"""Heartbeats show which process hangs."""
+"""Tests that heartbeats reveal a hung process."""
 
 import asyncio
-import os
 
 import pytest
 
 from ops.processes import heartbeats
-from ops.processes.heartbeats import Heartbeats, Pulse
+from ops.processes.heartbeats import Heartbeat
 
 
-def test_a_child_that_beats_is_not_silent_and_one_that_stops_is() -> None:
-    beats = Heartbeats(2, check_seconds=2.0)
-    pulse = Pulse(os.dup(beats.descriptor), 1)
+def beat_once(heartbeat: Heartbeat) -> None:
+    async def start() -> None:
+        heartbeat.start()
 
-    async def beat() -> None:
-        pulse.begin()
-
-    asyncio.run(beat())
-    for now in (10.0, 12.0, 14.0):
-        beats.check(now)
-    assert beats.silent_seconds(1) == 4.0
-    assert beats.silent_seconds(0) == 0.0  # it has not begun
-    asyncio.run(beat())
-    beats.check(16.0)
-    assert beats.silent_seconds(1) == 0.0
+    asyncio.run(start())
 
 
-def test_the_time_in_which_the_supervisor_stood_still_itself_does_not_count() -> None:
-    beats = Heartbeats(1, check_seconds=2.0)
-    pulse = Pulse(os.dup(beats.descriptor), 0)
-
-    async def beat() -> None:
-        pulse.begin()
-
-    asyncio.run(beat())
-    beats.check(10.0)
-    beats.check(10_000.0)  # everything was stopped, or the machine slept
-    assert beats.silent_seconds(0) == 2.0
+def test_silence_is_measured_from_the_last_beat() -> None:
+    heartbeat = Heartbeat(check_seconds=2.0)
+    beat_once(heartbeat)
+    assert [heartbeat.check(now) for now in (10.0, 12.0, 14.0)] == [0.0, 2.0, 4.0]
+    beat_once(heartbeat)
+    assert heartbeat.check(16.0) == 0.0
 
 
-def test_a_process_that_takes_the_place_of_a_silent_one_begins_anew() -> None:
-    beats = Heartbeats(1, check_seconds=2.0)
-    pulse = Pulse(os.dup(beats.descriptor), 0)
-
-    async def beat() -> None:
-        pulse.begin()
-
-    asyncio.run(beat())
-    for now in (10.0, 12.0, 14.0):
-        beats.check(now)
-    beats.reset(0)
-    beats.check(16.0)
-    assert beats.silent_seconds(0) == 0.0
+def test_a_child_that_has_not_started_beating_is_not_silent() -> None:
+    heartbeat = Heartbeat(check_seconds=2.0)
+    assert [heartbeat.check(now) for now in (10.0, 12.0, 14.0)] == [0.0, 0.0, 0.0]
 
 
-def test_it_beats_for_as_long_as_the_loop_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_in_which_the_supervisor_was_suspended_does_not_count() -> None:
+    heartbeat = Heartbeat(check_seconds=2.0)
+    beat_once(heartbeat)
+    heartbeat.check(10.0)
+    assert heartbeat.check(10_000.0) == 2.0
+
+
+def test_the_counter_wraps_around_without_becoming_zero(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(heartbeats, "BEAT_SECONDS", 0.001)
-    beats = Heartbeats(1, check_seconds=2.0)
-    pulse = Pulse(os.dup(beats.descriptor), 0)
+    heartbeat = Heartbeat(check_seconds=2.0)
 
-    async def long() -> None:
-        pulse.begin()
-        seen: set[bytes] = set()
+    async def watch() -> None:
+        heartbeat.start()
+        values: set[int] = set()
         async with asyncio.timeout(20):
-            while len(seen) < 255:  # the byte goes round, and is never "not yet"
-                seen.add(os.pread(beats.descriptor, 1, 0))
+            while len(values) < 255:
+                values.add(heartbeat._byte[0])
                 await asyncio.sleep(0)
-        assert b"\0" not in seen
+        assert 0 not in values
 
-    asyncio.run(long())
+    asyncio.run(watch())

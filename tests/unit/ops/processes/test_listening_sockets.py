@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from ops.processes.supervisor import listening_socket, listening_sockets
+from ops.processes.sockets import listening_socket, listening_sockets
 
 
 def close(*sockets: socket.socket) -> None:

@@ -1,18 +1,19 @@
-"""The supervisor when the kernel refuses a call."""
+"""Tests the supervisor's list of children, its stop order, and failing system calls."""
 
 import errno
 import os
 import resource
 import signal
+import time
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from ops.config.process_settings import ProcessSettings
 from ops.processes import supervisor
 from ops.processes.supervisor import Child, StartFailed, Supervisor
 
-WORKER = ProcessSettings(role="worker", cluster_key=b"", workers=1)
+WORKER = Child("worker 0", lambda _: 0)
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
@@ -32,7 +33,7 @@ def test_a_process_that_cannot_be_started_now_is_started_later(
     monkeypatch.setattr(supervisor, "fork", fork)
     said: list[str] = []
     with pytest.raises(EnoughSeen):
-        Supervisor([Child("worker 0", WORKER, ())], said.append).run()
+        Supervisor([WORKER], said.append).run()
     assert said == ["worker 0 cannot be started: Resource temporarily unavailable; trying again"]
 
 
@@ -44,7 +45,7 @@ def test_a_store_whose_processes_cannot_be_made_says_so(monkeypatch: pytest.Monk
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     try:
         with pytest.raises(StartFailed, match=r"worker 0 .* Resource temporarily unavailable"):
-            Supervisor([Child("worker 0", WORKER, ())], lambda _: None).start()
+            Supervisor([WORKER], lambda _: None).start()
     finally:
         signal.set_wakeup_fd(-1)
         for number, handler in handlers.items():
@@ -56,8 +57,54 @@ def test_a_supervisor_that_was_left_many_open_files_works() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 2048), hard))
     left = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     try:
-        Supervisor([Child("worker 0", WORKER, ())], lambda _: None)._wait(0.0)
+        Supervisor([WORKER], lambda _: None).wait(0.0)
     finally:
         for descriptor in left:
             os.close(descriptor)
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+
+
+def test_a_child_that_cannot_be_forked_does_not_hold_up_the_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    started: list[str] = []
+
+    def fork(_: object, name: str, closing: object) -> object:
+        if name == "ostraka node" and not started:
+            raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
+        started.append(name)
+        return SimpleNamespace(poll=lambda: None)
+
+    monkeypatch.setattr(supervisor, "fork", fork)
+    running = Supervisor([Child(name, lambda _: 0) for name in ("node", "gateway")], lambda _: None)
+    running.check_children()
+    assert started == ["ostraka gateway"]
+    time.sleep(0.25)
+    running.check_children()
+    assert started == ["ostraka gateway", "ostraka node"]
+
+
+def test_children_follow_the_list_and_stop_group_by_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    events: list[str] = []
+
+    def fork(_: object, title: str, closing: object) -> object:
+        def wait(_: float) -> bool:
+            events.append(f"wait {name}")
+            return True
+
+        name = title.removeprefix("ostraka ")
+        events.append(f"start {name}")
+        return SimpleNamespace(
+            poll=lambda: None, wait=wait, send_signal=lambda _: events.append(f"stop {name}")
+        )
+
+    monkeypatch.setattr(supervisor, "fork", fork)
+    a, b, c, d = (Child(name, lambda _: 0, stop_group=int(name == "b")) for name in "abcd")
+    running = Supervisor([a, b], lambda _: None)
+    running.check_children()
+    running.set_children([b, c, d])
+    running.check_children()
+    assert ", ".join(events) == "start a, start b, stop a, wait a, start c, start d"
+    events.clear()
+    running.stop()
+    assert ", ".join(events) == "stop c, stop d, wait c, wait d, stop b, wait b"

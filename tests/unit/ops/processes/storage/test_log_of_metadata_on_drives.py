@@ -17,9 +17,9 @@ from ops.errors import Refused
 from ops.processes.storage.metadata_opening import _bring_log, _open
 from ops.processes.storage.metadata_recovery import identities, node_of, read_drives_log
 from ops.processes.storage.process import _have_repaired
-from ops.processes.storage.store_drives import next_map
 from ops.rebuild import migration
 from ops.store.directory import Directory
+from ops.store.serve_map import next_map
 from placement.errors import MetastoreFull
 from placement.ids import DriveId, Slot
 from placement.metastore.commit_log import LogRecord, Place

@@ -12,10 +12,11 @@ import pytest
 
 from ops.config.process_settings import DriveEntry, ProcessSettings
 from ops.config.serve import drive_settings
-from ops.processes.storage.store_drives import StoreDrives, next_map, not_forgotten
+from ops.processes.storage.store_drives import StoreDrives, not_forgotten
 from ops.store.directory import DirectoryRefused, load_directory, open_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
 from ops.store.map_store import MapStore
+from ops.store.serve_map import next_map
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId, Epoch, Slot
 from placement.map_changes import MapChangeError, close_epochs, drain, replace_in_slot, with_scheme

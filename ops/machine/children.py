@@ -1,0 +1,216 @@
+"""Defines the processes of `ostraka up`: etcd, the agent, the node, the gateway and the keeper.
+
+Which of them run depends on DIR/state.json. etcd runs only on a machine that has a member, and the
+gateway and the keeper run only once the cluster has a map.
+"""
+
+import contextlib
+import math
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+from urllib.parse import urlsplit
+
+from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
+from ops.config.errors import ConfigError
+from ops.machine.agent import run_agent
+from ops.machine.directory import MachineFolder, MachineSettings, MachineState
+from ops.machine.etcd.runner import run_member
+from ops.machine.file_repair import FileWatch
+from ops.machine.peers import NOT_FOUND
+from ops.processes.gateway_command import run_gateway
+from ops.processes.node.process import NodeOptions, absolute_drives, run_node, server_tls
+from ops.processes.output import print_error
+from ops.processes.sockets import open_port
+from ops.processes.startup import run_cluster_process
+from ops.processes.supervisor import Child, Supervisor, SupervisorLink
+from ops.processes.systemd import STOPPING, notify
+
+POLL_SECONDS: Final = 0.1
+_STOP_GROUPS: Final = {"gateway": 0, "keeper": 1, "agent": 1, "node": 2, "etcd": 3}
+_STOP_SECONDS: Final = {"gateway": 75.0, "node": 60.0}
+_STOP_SECONDS_DEFAULT: Final = 20.0
+_ETCD_WARNING_SECONDS: Final = 60.0
+
+_Program = Callable[[SupervisorLink], int]
+
+
+class Machine:
+    """Runs the processes that one machine of a cluster needs, under a supervisor."""
+
+    def __init__(self, folder: MachineFolder, settings: MachineSettings) -> None:
+        self._folder = folder
+        self._settings = settings
+        self._supervisor = Supervisor((), print_error)
+        self._stderr_fd = 2
+        """The descriptor that the children get as their standard error."""
+        self._state = folder.state()
+        self._state_seen: object = None
+        self._files = FileWatch(folder, print_error)
+        self._tells_at = time.monotonic() + _ETCD_WARNING_SECONDS
+        """The time at which to warn that no etcd member accepts connections."""
+        self._advice = ""
+        """The last message that was printed about missing etcd data."""
+
+    def run(self) -> None:
+        """Run until SIGTERM or SIGINT, or until the machine has left its cluster.
+
+        The caller must be ignoring SIGHUP. Otherwise an early SIGHUP stops the machine.
+        """
+        supervisor = self._supervisor
+        supervisor.install_signal_handlers()
+        if sys.stderr.isatty():
+            # A terminal shows only the important messages. A service's journal gets everything.
+            self._stderr_fd = os.open(
+                self._folder.log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600
+            )
+        try:
+            while not supervisor.is_stopping and not self._folder.has_left():
+                supervisor.set_children([self._child(*entry) for entry in self._wanted().items()])
+                supervisor.check_children()
+                supervisor.wait(POLL_SECONDS)
+        finally:
+            notify(STOPPING)
+            supervisor.stop()
+
+    def _wanted(self) -> dict[str, _Program]:
+        """Return the programs that should be running now, by name and in start order."""
+        folder, settings, state = self._folder, self._settings, self._newest_state()
+        wanted: dict[str, _Program] = {}
+        if self._has_member(state):
+            wanted["etcd"] = lambda _: run_member(folder, settings, state)
+        if not self._supervisor.has_child("node") and not self._etcd_listens():
+            if time.monotonic() > self._tells_at:
+                self._tells_at = math.inf
+                print_error(NOT_FOUND)
+            return wanted  # the other processes would only log that they are waiting for etcd
+        wanted |= {"agent": self._run_agent, "node": self._run_node}
+        if state.mapped:
+            wanted |= {"gateway": self._run_gateway, "keeper": self._run_keeper}
+        return wanted
+
+    def _child(self, name: str, program: _Program) -> Child:
+        def run(link: SupervisorLink) -> int:
+            os.setsid()  # signals from the terminal must reach only the supervisor
+            os.dup2(self._stderr_fd, 2)
+            for variable in (ROOT_ACCESS_KEY, ROOT_SECRET_KEY, "NOTIFY_SOCKET"):
+                os.environ.pop(variable, None)
+            try:
+                return program(link)
+            except ConfigError as error:
+                print_error(str(error))
+                return 2
+
+        return Child(
+            name,
+            run,
+            stop_group=_STOP_GROUPS[name],
+            stop_signal=signal.SIGTERM,
+            stop_seconds=_STOP_SECONDS.get(name, _STOP_SECONDS_DEFAULT),
+            kill_wait_seconds=_STOP_SECONDS_DEFAULT,
+            owns_drives=name == "node",
+            reopens_logs=name in ("gateway", "keeper"),
+        )
+
+    def _run_agent(self, link: SupervisorLink) -> int:
+        return run_cluster_process("agent", partial(run_agent, self._folder), link.heartbeat)
+
+    def _run_node(self, link: SupervisorLink) -> int:
+        folder, settings = self._folder, self._settings
+        _discard_stdout()
+        try:
+            drives = absolute_drives(settings.drives)
+        except ValueError as error:
+            raise ConfigError(str(error)) from error
+        health_port = settings.inner_port("node health")
+        options = NodeOptions(
+            cluster=folder.cluster_settings(),
+            drives=drives,
+            listen_host=settings.bind,
+            listen_port=settings.inner_port("node"),
+            advertise_host=settings.address,
+            host=settings.name,
+            zone=settings.zone,
+            tls=server_tls(folder.certificate, folder.key),
+            admin_listener=open_port(settings.bind, health_port, "--cluster-port"),
+        )
+        return run_cluster_process("node", partial(run_node, options), link.heartbeat)
+
+    def _run_gateway(self, _: SupervisorLink) -> int:
+        """Run a gateway. It has no heartbeat, because it only supervises its own workers."""
+        settings, s3 = self._settings, self._settings.s3
+        if "-" not in (s3.access_log, s3.audit_log):
+            _discard_stdout()
+        config = s3.to_config(settings.bind, settings.port, settings.admin_port)
+        return run_gateway(self._folder.cluster_settings(), config)
+
+    def _run_keeper(self, link: SupervisorLink) -> int:
+        # Imported in the child, so that the other processes do not load the background jobs.
+        from ops.processes.keeper_command import keeper_options, run_cluster_keeper
+
+        settings, cluster = self._settings, self._folder.cluster_settings()
+        if settings.s3.audit_log != "-":
+            _discard_stdout()
+        port = settings.inner_port("keeper")
+        options = keeper_options(cluster, settings.s3, settings.bind, port, settings.grace)
+        return run_cluster_process("keeper", partial(run_cluster_keeper, options), link.heartbeat)
+
+    def _newest_state(self) -> MachineState:
+        seen = self._folder.state_stamp()
+        self._files.check(now=seen != self._state_seen)
+        if seen != self._state_seen:
+            with contextlib.suppress(ConfigError):  # damaged; the next check repairs or reports it
+                self._state, self._state_seen = self._folder.state(), seen
+        return self._state
+
+    def _has_member(self, state: MachineState) -> bool:
+        """Whether etcd is to run. Where its data are gone it does not start, but goes on if it runs: it knows all, and
+        the others may need its vote."""
+        if state.etcd is None or self._folder.has_member(state):
+            self._advice = ""
+            return state.etcd is not None
+        runs = self._supervisor.is_running("etcd")
+        if (advice := self._advice_without_data(runs=runs)) != self._advice:
+            self._advice = advice
+            print_error(advice)
+        return runs
+
+    def _advice_without_data(self, *, runs: bool) -> str:
+        folder = self._folder
+        is_alone = folder.endpoints.read_text().split() == [self._settings.etcd_url()]
+        if is_alone:
+            self._tells_at = math.inf  # there is nobody to wait for
+        if advice := folder.unmounted_etcd():
+            return advice
+        gone = f"etcd's data are gone from {folder.etcd_data}"
+        if not is_alone:
+            return f"{gone}: the other members give them again"
+        if runs:
+            return (
+                f"{gone}, and no other machine has them. Until etcd ends they can be saved: run `ostraka admin backup"
+                " create FILE` now, and do not stop this machine before"
+            )
+        return (
+            f"{gone}, and no other machine has them. Put them back, or mount their disk, and it goes on. Else stop this"
+            f" machine, move {folder.path} away and begin again with the same drives: `ostraka up --restore FILE"
+            f" --drive …`, where FILE is a backup or the {folder.cluster_key.name} that was in {folder.path}"
+        )
+
+    def _etcd_listens(self) -> bool:
+        for url in self._folder.endpoints.read_text().split():
+            where = urlsplit(url)
+            with contextlib.suppress(OSError):
+                socket.create_connection((where.hostname or "", where.port or 0), 0.2).close()
+                return True
+        return False
+
+
+def _discard_stdout() -> None:
+    """Suppress a child's "ready" lines. The agent announces when the whole machine is ready."""
+    with open(os.devnull, "w") as null:
+        os.dup2(null.fileno(), 1)

@@ -1,0 +1,88 @@
+"""The start-up that every Ostraka process with an event loop goes through."""
+
+import asyncio
+import gc
+import signal
+from collections.abc import Awaitable, Callable, Sequence
+
+from ops.errors import Refused
+from ops.processes.event_loop import run_event_loop
+from ops.processes.heartbeats import Heartbeat
+from ops.processes.output import print_error
+from ops.processes.systemd import READY, notify
+from placement.runtime.descriptors import raise_descriptor_limit
+from placement.runtime.malloc import HeapTrimmer, tune_allocator
+
+GC_THRESHOLD = 100_000
+"""Allocations between collections of the youngest generation. Requests create hardly any cycles,
+and Python's default of 700 adds more than 10% to the cost of a request."""
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+
+Main = Callable[[asyncio.Event, Callable[[], None]], Awaitable[None]]
+"""A process's main function. It gets an event that tells it to stop, and a function to call once
+it is ready."""
+
+
+def run_process(
+    main: Main,
+    stop_signals: Sequence[int],
+    heartbeat: Heartbeat | None = None,
+    on_ready: Callable[[asyncio.Event], None] = lambda _: None,
+) -> None:
+    """Tune the process, then run `main` on an event loop until it returns.
+
+    The `stop_signals` set the stop event. A `main` that is not ready yet is cancelled instead: it
+    may wait forever for other processes, and has no work to finish. Once `main` is ready, the
+    heartbeat starts and `on_ready` is called with the stop event.
+    """
+    tune_allocator()
+    raise_descriptor_limit()
+    gc.set_threshold(GC_THRESHOLD, 50, 100)
+
+    async def run() -> None:
+        loop, task, stop = asyncio.get_running_loop(), asyncio.current_task(), asyncio.Event()
+        loop.set_debug(False)
+        is_ready = False
+
+        def request_stop() -> None:
+            if not is_ready and not stop.is_set() and task is not None:
+                task.cancel()
+            stop.set()
+
+        def ready() -> None:
+            nonlocal is_ready
+            is_ready = True
+            if heartbeat is not None:
+                heartbeat.start()
+            _settle_memory()
+            on_ready(stop)
+
+        for number in stop_signals:
+            loop.add_signal_handler(number, request_stop)
+        try:
+            await main(stop, ready)
+        except asyncio.CancelledError:
+            if not stop.is_set():
+                raise
+
+    run_event_loop(run())
+
+
+def run_cluster_process(role: str, main: Main, heartbeat: Heartbeat | None = None) -> int:
+    """Run a cluster's node, keeper or agent until SIGTERM or SIGINT, and return its exit status."""
+    # Log rotation must not end the process. A role that has log files installs its own handler.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        run_process(main, STOP_SIGNALS, heartbeat, lambda _: notify(READY))
+    except Refused as error:
+        print_error(f"{role}: {error}")
+        return 1
+    return 0
+
+
+def _settle_memory() -> None:
+    """Start returning unused heap memory, and exempt start-up's objects from garbage collection."""
+    if (heap := HeapTrimmer.for_process()) is not None:
+        heap.watch()
+    gc.collect()
+    gc.freeze()
