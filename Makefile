@@ -87,33 +87,17 @@ lock: $(BIN)/python
 clean:
 	@rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
-# The fastest of those that run and are new enough: a build without profile-guided optimisation, as
-# version managers make them, is a quarter to a third slower. A shim may exist and not run. They take turns,
-# since a busy machine is slow for seconds on end.
+# The system's Python comes first: version managers build theirs without profile-guided optimization,
+# which makes it a quarter to a third slower. PYTHON overrides the choice.
+IS_USABLE := import ensurepip, sqlite3, ssl, sys, venv; sys.exit(not (3, 11) <= sys.version_info < (3, 14))
 $(BIN)/python:
-	@declare -A best_us=()
-	pythons=($${PYTHON:-python3.11 python3.12 python3.13 /usr/bin/python3 python3 python})
-	for turn in 1 2 3 4 5 6 7 8; do
-	    for python in "$${pythons[@]}"; do
-	        if [ "$$turn" -gt 1 ] && [ -z "$${best_us[$$python]:-}" ]; then continue; fi
-	        took_us=$$("$$python" ops/interpreter_speed.py 2>/dev/null) || continue
-	        if [ "$$took_us" -lt "$${best_us[$$python]:-1000000000}" ]; then best_us[$$python]=$$took_us; fi
-	    done
+	@for python in $${PYTHON:-/usr/bin/python3 python3.13 python3.12 python3.11 python3}; do
+	    "$$python" -c "$(IS_USABLE)" 2>/dev/null || continue
+	    echo "setting up $(VENV) with $$("$$python" --version) ($$python)"
+	    exec "$$python" -m venv $(VENV)
 	done
-	fastest= fastest_us=
-	for python in "$${pythons[@]}"; do
-	    took_us=$${best_us[$$python]:-}
-	    if [ -z "$$took_us" ]; then continue; fi
-	    if [ -z "$$fastest" ] || [ "$$took_us" -lt $$((fastest_us * 19 / 20)) ]; then
-	        fastest=$$python fastest_us=$$took_us
-	    fi
-	done
-	if [ -z "$$fastest" ]; then
-	    echo "Ostraka needs Python 3.11, 3.12 or 3.13; set PYTHON to one" >&2
-	    exit 1
-	fi
-	echo "setting up $(VENV) with $$("$$fastest" --version) ($$fastest)"
-	"$$fastest" -m venv $(VENV)
+	echo "Ostraka needs Python 3.11, 3.12 or 3.13 with the venv module; set PYTHON to one" >&2
+	exit 1
 
 # Versions and hashes are pinned; the project itself is linked in place, without a second resolver
 # or an unpinned build environment.

@@ -22,10 +22,10 @@ from ops.admin.drives.service import DriveService
 from ops.admin.drives.shares import with_another_drive
 from ops.admin.drives.views import DriveView, find_drives
 from ops.errors import Refused
-from ops.store.serve_map import DRIVES_VERB, DriveSize, next_map
 from ops.store.clients import Clients
 from ops.store.directory import Directory, load_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
+from ops.store.serve_map import DRIVES_VERB, DriveSize, next_map
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId, Slot
