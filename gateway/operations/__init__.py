@@ -1,1 +1,1 @@
-"""S3 operations, one file a resource family: decode, handle, encode, one registry row each."""
+"""The S3 operations. Each has a decoder, a handler, an encoder and an entry in the registry."""

@@ -1,4 +1,4 @@
-"""ACLs in requests and responses: headers, bodies, and the owner and grants of new objects."""
+"""Parses, resolves and renders ACLs, and determines the owner and grants of new objects."""
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,7 +23,7 @@ GRANT_HEADERS: Final = {
     "x-amz-grant-write-acp": acl.WRITE_ACP,
     "x-amz-grant-full-control": acl.FULL_CONTROL,
 }
-"""In the order in which their grants are listed."""
+"""Maps each grant header to its permission, in the order in which the grants are listed."""
 _ALL_HEADERS: Final = frozenset({CANNED_HEADER, *GRANT_HEADERS})
 _GRANTEE: Final = re.compile(
     r'\s*(id|emailAddress|uri)\s*=\s*(?:"([^"]*)"|([^",\s]+))\s*', re.IGNORECASE
@@ -32,22 +32,24 @@ _KINDS: Final = {"id": CANONICAL_USER, "emailaddress": BY_EMAIL, "uri": GROUP}
 
 
 class AclAsked(NamedTuple):
-    """What a request's headers (or document) ask for: a canned list, or grants."""
+    """The ACL that a request specifies: either a canned ACL or explicit grants."""
 
     canned: str | None
     grants: tuple[RequestedGrant, ...] = ()
 
 
 class ObjectAccess(NamedTuple):
-    """Whose an object is (an account id), and its list."""
+    """The owner (an account ID) and the ACL of an object."""
 
     owner: str
     grants: acl.Grants | None
 
 
 def acl_asked(headers: Mapping[str, str], query: Mapping[str, str] = {}) -> AclAsked | None:
-    """The list that headers ask for, which presigned requests may carry in the query; None when they
-    ask for none. Raises InvalidArgument, InvalidRequest."""
+    """Parse the ACL headers, which a presigned request may carry in its query.
+
+    Return None if there are none. Raises InvalidArgument or InvalidRequest.
+    """
     given: Mapping[str, str] = headers
     if _ALL_HEADERS.isdisjoint(headers):
         if not query or _ALL_HEADERS.isdisjoint(query):
@@ -88,14 +90,20 @@ def _header_grants(name: str, text: str, permission: str) -> list[RequestedGrant
 async def resolve(
     context: Context, asked: AclAsked, *, owner: str, bucket_owner: str, of_bucket: bool
 ) -> acl.Grants | None:
-    """The list to store. Raises InvalidArgument, UnresolvableGrantByEmailAddress."""
+    """Convert a requested ACL to the grants to store.
+
+    Raises InvalidArgument, UnresolvableGrantByEmailAddress or MalformedACLError.
+    """
     if asked.canned is not None:
         return acl.canned_grants(asked.canned, owner, bucket_owner, of_bucket=of_bucket)
     return await resolve_grants(context, asked.grants)
 
 
 async def resolve_grants(context: Context, wanted: Sequence[RequestedGrant]) -> acl.Grants:
-    """Grants by account id or group. Raises as `resolve`, and MalformedACLError."""
+    """Resolve each grantee to an account ID or a group, dropping duplicate grants.
+
+    Raises InvalidArgument, UnresolvableGrantByEmailAddress or MalformedACLError.
+    """
     if len(wanted) > acl.GRANTS_MAX:
         raise S3Error(ErrorCode.MALFORMED_ACL)
     grants: list[tuple[str, str]] = []
@@ -127,7 +135,7 @@ async def _grantee(context: Context, grant: RequestedGrant) -> str:
 
 
 def own_access(entry: BucketEntry, principal: Principal) -> ObjectAccess:
-    """Whose a new object is that comes without a list.
+    """Return the owner and default ACL of a new object whose request specifies no ACL.
 
     Source: S3 User Guide, "Controlling ownership of objects".
     """
@@ -147,8 +155,10 @@ def _without_list(owner: str) -> ObjectAccess:
 async def access_of_new(
     context: Context, entry: BucketEntry, principal: Principal, asked: AclAsked | None
 ) -> ObjectAccess:
-    """Whose a new object is, and its list. Raises AccessControlListNotSupported, AccessDenied (public
-    lists are blocked), and as `resolve`.
+    """Return the owner and ACL of a new object, following the bucket's ownership controls.
+
+    Raises AccessControlListNotSupported, AccessDenied for a blocked public ACL, or an error from
+    `resolve`.
     """
     if asked is None:
         return own_access(entry, principal)
@@ -172,17 +182,17 @@ async def _gives_bucket_owner_all(context: Context, asked: AclAsked, owner: str)
 
 
 def demand_not_public(entry: BucketEntry, grants: acl.Grants | None) -> None:
-    """AccessDenied for a public list where the bucket blocks those."""
+    """Raise AccessDenied if the ACL is public and the bucket has BlockPublicAcls enabled."""
     block = entry.record.public_access_block
     if block is not None and block[0] and acl.is_public(grants):
         raise access_denied()
 
 
-# Showing
+# Rendering
 
 
 class Person(NamedTuple):
-    """An account as lists and listings show it."""
+    """An account's canonical ID and display name, as shown in ACLs and listings."""
 
     canonical_id: str
     name: str
@@ -191,7 +201,10 @@ class Person(NamedTuple):
 async def people(
     context: Context, account_ids: Iterable[str], caller: Principal
 ) -> dict[str, Person]:
-    """The accounts by id. One that was deleted is shown by its id; the caller's own is not read."""
+    """Look up the canonical ID and display name of each account ID.
+
+    A deleted account is shown by its account ID. The caller's own account needs no read.
+    """
     wanted = sorted(set(account_ids) - {caller.account_id})
     found = await context.metadata.accounts.many(wanted)
     persons = {
@@ -205,7 +218,7 @@ async def people(
 
 
 def person_element(name: str, person: Person) -> str:
-    """`<Owner>` or `<Initiator>`."""
+    """Render an account as an `<Owner>` or `<Initiator>` element."""
     return (
         f"<{name}>{element('ID', person.canonical_id)}"
         f"{element('DisplayName', person.name)}</{name}>"
@@ -213,7 +226,7 @@ def person_element(name: str, person: Person) -> str:
 
 
 def acl_elements(owner: str, grants: acl.Grants | None, persons: Mapping[str, Person]) -> list[str]:
-    """The children of an AccessControlPolicy; groups come first."""
+    """Render the child elements of an AccessControlPolicy, with group grants first."""
     effective = acl.effective(grants, owner)
     ordered = sorted(effective, key=lambda grant: grant[0] not in acl.GROUPS)
     lines = [_grant_element(grantee, permission, persons) for grantee, permission in ordered]
@@ -238,21 +251,21 @@ def _grant_element(grantee: str, permission: str, persons: Mapping[str, Person])
 
 
 class Owned(Protocol):
-    """A listed record."""
+    """A record in a listing that has an owner."""
 
     @property
     def owner(self) -> str:
-        """An account id."""
+        """The owner's account ID."""
         ...
 
 
 async def owner_elements(
     context: Context, entry: BucketEntry, records: Sequence[Owned], principal: Principal
 ) -> dict[str, str]:
-    """`<Owner>` by the owner that a listed record names. Only others than the caller are read."""
+    """Return the rendered `<Owner>` element for each owner account ID in the records."""
     named = {record.owner for record in records}
     bucket_owner = entry.record.owner
-    # Where lists do not count, everything is the bucket owner's.
+    # With ACLs disabled, the bucket owner owns every object.
     shown = {each: bucket_owner if entry.record.ownership == ENFORCED else each for each in named}
     persons = await people(context, shown.values(), principal)
     return {each: person_element("Owner", persons[shown[each]]) for each in named}

@@ -1,4 +1,6 @@
-"""What operations on a bucket and its settings share: their input, and finding or changing the bucket."""
+"""Helpers shared by bucket operations for decoding their input and reading or updating the
+bucket.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,38 +18,39 @@ from gateway.s3.message import Principal, S3Request
 
 @dataclass(frozen=True, slots=True)
 class BucketNamed:
-    """Input of everything that needs no more than a bucket."""
+    """The bucket that a request addresses, and the caller."""
 
     bucket: str
     principal: Principal
 
 
 def bucket_named(request: S3Request) -> BucketNamed:
-    """Decode the bucket and the caller."""
     assert request.bucket is not None
     return BucketNamed(request.bucket, get_principal(request))
 
 
 def required_document(request: S3Request) -> bytes:
-    """The document of a request that is nothing without one. Raises MissingRequestBodyError."""
+    """Return the request's XML body. Raises MissingRequestBodyError if it is empty."""
     if not request.document:
         raise S3Error(ErrorCode.MISSING_REQUEST_BODY)
     return request.document
 
 
 async def find_bucket(context: Context, named: BucketNamed) -> BucketEntry:
-    """The bucket as it is now. Raises NoSuchBucket, NotBucketOwner, AccessDenied."""
+    """Read the bucket's current entry. Raises NoSuchBucket, NotBucketOwner or AccessDenied."""
     return await context.metadata.bucket(named.bucket, named.principal)
 
 
 async def change_bucket(
     context: Context, named: BucketNamed, change: Callable[[BucketRecord], BucketRecord]
 ) -> BucketEntry:
-    """Replace the bucket's record by what `change` makes of it; the bucket as it is then. Raises BucketBusy,
-    what `change` raises, and as `find_bucket`."""
+    """Apply `change` to the bucket's record and return the updated entry.
+
+    Raises BucketBusy, or an error from `change` or `find_bucket`.
+    """
     return await context.metadata.change_bucket(named.bucket, named.principal, change)
 
 
 async def set_in_bucket(context: Context, named: BucketNamed, **fields: Any) -> None:
-    """Give these fields of the bucket's record new values. Raises as `change_bucket`."""
+    """Set fields of the bucket's record. Raises the same errors as `change_bucket`."""
     await change_bucket(context, named, lambda record: msgspec.structs.replace(record, **fields))

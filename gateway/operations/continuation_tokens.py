@@ -1,4 +1,4 @@
-"""Continuation tokens of listings by name: the last name of a page, as clients send it back."""
+"""Continuation tokens for listings sorted by name. A token encodes the last name of a page."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from typing import Final
@@ -9,12 +9,12 @@ _TOKEN_LENGTH_MAX: Final = 1024
 
 
 def token_after(name: str) -> str:
-    """The token for what comes after that name."""
+    """Return the continuation token for the page that follows `name`."""
     return urlsafe_b64encode(name.encode()).decode()
 
 
 def name_before(token: str) -> str:
-    """The name in a token; "" for an empty one. Raises InvalidArgument."""
+    """Return the name in a continuation token, or "" for an empty one. Raises InvalidArgument."""
     if len(token) > _TOKEN_LENGTH_MAX:
         raise invalid_token(token)
     try:
@@ -24,7 +24,7 @@ def name_before(token: str) -> str:
 
 
 def invalid_token(token: str) -> S3Error:
-    """InvalidArgument for a token that no listing here gave."""
+    """Return the InvalidArgument error for a malformed continuation token."""
     return invalid_argument(
         "continuation-token", token, "The continuation token provided is incorrect"
     )

@@ -89,12 +89,12 @@ def _malformed_policy(error: MalformedPolicy) -> S3Error:
 
 
 def _unavailable(message: str) -> Callable[..., S3Error]:
-    """503, with what the client's operator should look at: SDKs print it after their last attempt."""
+    """Return a factory for a 503 error. SDKs print its message after their last retry."""
     return lambda _: S3Error(ErrorCode.SERVICE_UNAVAILABLE, message)
 
 
 ERROR_MAP: dict[type[Exception], Row] = {
-    # Asked for something that is not so
+    # Client errors
     TagRefused: _invalid_tag,
     TooManyTags: _too_many_tags,
     EncryptionRefused: _encryption,
@@ -114,7 +114,7 @@ ERROR_MAP: dict[type[Exception], Row] = {
     metadata.ObjectLocked: _locked,
     metadata.QuotaExceeded: _quota_exceeded,
     metadata.SessionExpired: ErrorCode.EXPIRED_TOKEN,
-    # Lost a race; SDKs try again
+    # Lost races, which SDKs retry
     metadata.ConditionalConflict: ErrorCode.CONDITIONAL_REQUEST_CONFLICT,
     metadata.BucketBusy: ErrorCode.OPERATION_ABORTED,
     metadata.Contended: ErrorCode.SLOW_DOWN,
@@ -122,7 +122,7 @@ ERROR_MAP: dict[type[Exception], Row] = {
     metadata.RelianceBroken: ErrorCode.OPERATION_ABORTED,
     metadata.PresumptionBroken: ErrorCode.OPERATION_ABORTED,
     metadata.GroupReclaimed: ErrorCode.SERVICE_UNAVAILABLE,
-    # Accounts are made and deleted on the admin port; a signer's may vanish meanwhile
+    # Accounts are managed on the admin port, so the caller's can be deleted mid-request
     metadata.NoSuchAccount: ErrorCode.ACCESS_DENIED,
     metadata.AccountExists: ErrorCode.OPERATION_ABORTED,
     metadata.AccountInUse: ErrorCode.OPERATION_ABORTED,
@@ -138,10 +138,10 @@ ERROR_MAP: dict[type[Exception], Row] = {
         "The metadata of this object is damaged. Upload the object again, or delete it.",
     ),
     RecordError: ErrorCode.INTERNAL_ERROR,
-    # The store below
+    # Storage and metadata store failures
     placement.MetastoreUnavailable: _unavailable("The store's metadata cannot be reached."),
     placement.MetastoreFull: _unavailable(
-        "The store is full: there is no room for more metadata. Reads and deletes go on."
+        "The store is full: there is no room for more metadata. Reads and deletes still work."
     ),
     placement.MetastoreDenied: ErrorCode.SERVICE_UNAVAILABLE,
     placement.NewerFormat: ErrorCode.SERVICE_UNAVAILABLE,
@@ -155,27 +155,28 @@ ERROR_MAP: dict[type[Exception], Row] = {
     placement.ProtocolError: ErrorCode.INTERNAL_ERROR,
     placement.PlacementError: ErrorCode.INTERNAL_ERROR,
     objects.StoreFull: _unavailable(
-        "The store is full: its drives have no room for new objects. Delete objects, or add drives. "
-        "What deletes free can be used about half a minute later."
+        "The store is full: its drives have no room for new objects. Delete objects or add "
+        "drives. Space from deleted objects becomes available after about 30 seconds."
     ),
     objects.NotEnoughDrives: _unavailable(
-        "Too few drives of the store take writes now. Reads may go on."
+        "Too few drives are accepting writes. Reads may still work."
     ),
     objects.WriteFellShort: ErrorCode.SERVICE_UNAVAILABLE,
     objects.PlacementChanged: ErrorCode.SERVICE_UNAVAILABLE,
     objects.BlobOutOfReach: _unavailable(
-        "Too many drives that hold this object are away. It can be read when they are back."
+        "Too many drives that hold this object are offline. It can be read when they are back "
+        "online."
     ),
     objects.BlobDamaged: _unavailable(
-        "The data of this object cannot be read now: too much of it is missing or damaged. "
-        "The operator of the store must look at it."
+        "This object cannot be read because too much of its data is missing or damaged. Contact "
+        "the operator of the store."
     ),
     objects.ObjectsError: ErrorCode.INTERNAL_ERROR,
 }
 
 
 def to_s3_error(error: Exception) -> S3Error | None:
-    """The answer to an error of the layers below; None for one that is our bug."""
+    """Convert a lower layer's exception to an S3Error. Return None if it is unexpected (a bug)."""
     if isinstance(error, S3Error):
         return error
     for kind in type(error).__mro__:

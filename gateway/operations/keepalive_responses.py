@@ -1,8 +1,8 @@
-"""Answers to long work: status and headers go out before it is done, then blanks, then its document.
+"""Keeps the connection alive during long operations by sending the headers early, then spaces.
 
-Clients give up when nothing comes for a while; the AWS SDK for C++ does so after 3 seconds. Source: API
-Reference, CopyObject and CompleteMultipartUpload: white space keeps the connection from timing out, and
-a 200 may hold an error.
+Clients time out on a silent connection, the AWS SDK for C++ after only 3 seconds. S3 does the same,
+which is why a 200 response can contain an error. Source: S3 API Reference, CopyObject and
+CompleteMultipartUpload.
 """
 
 import asyncio
@@ -15,20 +15,22 @@ from gateway.s3.message import UNSIZED, Buffer, S3Response
 from gateway.s3.xml import DECLARATION, XML_HEADERS
 
 PATIENCE_SECONDS: Final = 1.0
-"""How long an answer may take until its head goes out, and between blanks."""
+"""How long to wait before sending the response headers, and between runs of spaces."""
 _BLANKS: Final = b" " * 64
-"""So many at a time: curl measures bytes a second, and rounds down."""
+"""Many spaces are sent at once, because curl rounds its bytes-per-second measurement down."""
 
 In = TypeVar("In")
 Out = TypeVar("Out")
 Headers = list[tuple[str, str]]
 Announce = Callable[[Headers], None]
-"""Takes the headers of the answer, but for those of every document. From then on only long work is left
-to do."""
+"""A callback through which a handler provides its response headers before it starts slow work.
+
+The headers common to all XML responses are added separately.
+"""
 
 
 class Late(NamedTuple):
-    """Stands for a result that is still being made."""
+    """The response headers and the running task of an operation that has not finished yet."""
 
     headers: Headers
     result: "asyncio.Task[Any]"
@@ -37,7 +39,7 @@ class Late(NamedTuple):
 def in_time(
     handle: Callable[[Context, In, Announce], Coroutine[Any, Any, Out]],
 ) -> Callable[[Context, In], Awaitable[Out | Late]]:
-    """An operation's `handle` that gives `Late` when the work takes long."""
+    """Wrap an operation's handler so that it returns `Late` if the work takes too long."""
 
     async def run(context: Context, asked: In) -> Out | Late:
         head: asyncio.Future[Headers] = asyncio.get_running_loop().create_future()
@@ -52,7 +54,7 @@ def in_time(
             await _wait(work, head)
         if work.done():
             return work.result()
-        # A client that has left never asks for the document.
+        # Retrieve the exception, since the result is never read if the client disconnects.
         work.add_done_callback(lambda done: done.cancelled() or done.exception())
         return Late(head.result(), work)
 
@@ -60,7 +62,7 @@ def in_time(
 
 
 def encode_in_time(encode: Callable[[Out], S3Response]) -> Callable[[Out | Late], S3Response]:
-    """The `encode` that belongs to `in_time`."""
+    """Wrap an operation's encoder so that it also accepts the `Late` that `in_time` may return."""
 
     def run(result: Out | Late) -> S3Response:
         if isinstance(result, Late):
@@ -72,7 +74,10 @@ def encode_in_time(encode: Callable[[Out], S3Response]) -> Callable[[Out | Late]
 
 
 class LateDocument:
-    """Implements `gateway.s3.message.ResponseStream`. `refuse` makes an answer of an error: the pipeline sets it."""
+    """A response stream that sends spaces until the operation's XML result is ready.
+
+    The request pipeline sets `refuse`, which converts an exception to an error response.
+    """
 
     refuse: Callable[[Exception], S3Response]
 
@@ -82,7 +87,9 @@ class LateDocument:
         self._encode = encode
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """The declaration comes first: XML allows no blanks before it."""
+        """Yield the XML declaration, which must precede any whitespace, then spaces and the
+        result.
+        """
         declaration, work = DECLARATION.encode(), self._late.result
         try:
             yield [declaration]
@@ -93,13 +100,13 @@ class LateDocument:
             assert isinstance(document, bytes)
             yield [document.removeprefix(declaration)]
         finally:
-            await _wait(work)  # also for a client that has left: what was begun comes to its end
+            await _wait(work)  # finish the work even if the client has disconnected
 
     def _answer(self) -> S3Response:
         try:
             response = self._encode(self._late.result.result())
             if not set(self._late.headers) <= set(response.headers):
-                # Somebody else wrote meanwhile, and it became another version than was said.
+                # A concurrent write changed the version ID that the headers announced.
                 raise S3Error(ErrorCode.SERVICE_UNAVAILABLE)
         except Exception as error:
             return self.refuse(error)
@@ -111,7 +118,7 @@ async def _wait(
     *others: "asyncio.Future[Any]",
     timeout_seconds: float | None = None,
 ) -> None:
-    """For the first to end. Who is cancelled meanwhile cancels the work."""
+    """Wait until the first future finishes or the timeout expires. Cancellation cancels `work`."""
     try:
         await asyncio.wait(
             (work, *others), timeout=timeout_seconds, return_when=asyncio.FIRST_COMPLETED

@@ -1,7 +1,7 @@
-"""Storage classes in requests: validation, and the scheme that each selects.
+"""Validates the storage class of a request and selects its scheme.
 
-A class that no store of this kind has is NotImplemented; one with a name of the operator's own that has
-no scheme is InvalidStorageClass.
+A class that Ostraka never supports is NotImplemented. A custom class for which the operator has
+configured no scheme is InvalidStorageClass.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,10 @@ _PLAIN: Final = Kept()
 
 
 def class_asked(headers: Mapping[str, str]) -> str:
-    """The storage class of a write, "" for STANDARD. Raises NotImplemented, InvalidStorageClass."""
+    """Parse a write's storage class, "" for STANDARD.
+
+    Raises NotImplemented or InvalidStorageClass.
+    """
     name = headers.get(STORAGE_CLASS)
     if name is None or name == STANDARD:
         return ""
@@ -41,7 +44,7 @@ def class_asked(headers: Mapping[str, str]) -> str:
 
 
 def kept_in(context: Context, entry: BucketEntry, storage_class: str) -> Kept:
-    """How a new object of that class is kept in the bucket. Raises InvalidStorageClass."""
+    """Return the storage class and scheme for a new object. Raises InvalidStorageClass."""
     bucket_scheme = entry.record.scheme
     if not storage_class and bucket_scheme is None:
         return _PLAIN
@@ -54,6 +57,6 @@ def kept_in(context: Context, entry: BucketEntry, storage_class: str) -> Kept:
 
 
 async def shares_scheme(context: Context, kept: Kept, source: ObjectRecord) -> bool:
-    """Whether a copy that is kept so may refer to the source's own bytes. Raises BlobDamaged."""
+    """Return whether the source's blobs already use the copy's scheme. Raises BlobDamaged."""
     blobs = await ways_stored(source, context.objects)
     return stays_put(kept, source.scheme, blobs, context.objects.schemes)

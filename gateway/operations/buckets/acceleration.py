@@ -1,4 +1,4 @@
-"""Transfer acceleration settings of a bucket. They can only be suspended."""
+"""Transfer Acceleration settings of a bucket. Only the Suspended status is supported."""
 
 from dataclasses import dataclass
 
@@ -17,7 +17,7 @@ from gateway.s3.xml import element, xml_response
 
 @dataclass(frozen=True, slots=True)
 class SetAcceleration:
-    """Input of put."""
+    """Input of PutBucketAccelerateConfiguration."""
 
     named: BucketNamed
     enables: bool

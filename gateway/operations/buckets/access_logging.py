@@ -28,7 +28,7 @@ from gateway.s3.xml import xml_response
 
 @dataclass(frozen=True, slots=True)
 class SetLogging:
-    """Input of put; `target` None switches it off."""
+    """Input of PutBucketLogging. A `logging` of None disables logging."""
 
     named: BucketNamed
     target: LoggingFields | None
@@ -51,7 +51,10 @@ async def _set(context: Context, asked: SetLogging) -> None:
 
 
 async def _target(context: Context, owner: str, bucket: str) -> BucketEntry:
-    """Logs stay within an account. Raises InvalidTargetBucketForLogging."""
+    """Read the target bucket for access logs, which must belong to the account `owner`.
+
+    Raises InvalidTargetBucketForLogging.
+    """
     try:
         entry = await context.metadata.buckets.read_unasked(bucket)
     except NoSuchBucket:

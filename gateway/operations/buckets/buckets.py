@@ -26,7 +26,7 @@ _CREATE = "s3:CreateBucket"
 _OWNERSHIP = "x-amz-object-ownership"
 PRIVATE = "private"
 LEGACY_REGION = "us-east-1"
-"""The region that has no LocationConstraint, and where making one's own bucket again succeeds."""
+"""The region that has no LocationConstraint, and where re-creating your own bucket succeeds."""
 BUCKETS_A_PAGE_MAX = 10_000
 _OBJECT_LOCK = "x-amz-bucket-object-lock-enabled"
 _NAMESPACE = "x-amz-bucket-namespace"
@@ -42,7 +42,7 @@ def _arn(bucket: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ListBucketsInput:
-    """`limit` is None when the client asked for no pages: then it gets all there can be."""
+    """Input of ListBuckets. `limit` is None if the client did not request pagination."""
 
     principal: Principal
     prefix: str
@@ -53,7 +53,7 @@ class ListBucketsInput:
 
 @dataclass(frozen=True, slots=True)
 class ListBucketsOutput:
-    """A page and the question it answers."""
+    """A page of buckets and the ListBuckets input that produced it."""
 
     asked: ListBucketsInput
     page: OwnedBuckets
@@ -93,7 +93,7 @@ def _encode_list_buckets(output: ListBucketsOutput) -> S3Response:
     lines = [
         f"<Bucket><Name>{each.name}</Name>"
         f"<CreationDate>{format_modified(each.created_ms)}</CreationDate>"
-        # Older clients know no region here; AWS sends it only to those that ask for pages.
+        # AWS includes the region only if the request has a parameter.
         f"{_region_of(output, each.region)}{element('BucketArn', _arn(each.name))}</Bucket>"
         for each in output.page.buckets
     ]
@@ -120,8 +120,11 @@ def _region_of(output: ListBucketsOutput, region: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class CreateBucketInput:
-    """`location` is the LocationConstraint, None when there is none; `regional` asks for a name in the
-    account's own namespace."""
+    """Input of CreateBucket.
+
+    `location` is the LocationConstraint, or None. `regional` is true if the bucket is requested in
+    the account regional namespace.
+    """
 
     bucket: str
     principal: Principal
@@ -189,8 +192,8 @@ async def _create_bucket(context: Context, asked: CreateBucketInput) -> str:
             raise
         found = await context.metadata.bucket(asked.bucket, asked.principal)
         if found.record.acl != grants:
-            # AWS would reset the list here: a request to create must not open, or close, what is
-            # there.
+            # AWS would reset the ACL here, but CreateBucket must not change who can access an
+            # existing bucket.
             raise S3Error(
                 ErrorCode.BUCKET_ALREADY_EXISTS, details={"BucketName": asked.bucket}
             ) from None
@@ -198,8 +201,10 @@ async def _create_bucket(context: Context, asked: CreateBucketInput) -> str:
 
 
 def _needed_besides(asked: CreateBucketInput) -> Iterator[str]:
-    """The permissions for what the bucket is to have from the start. Source: S3 API Reference,
-    CreateBucket, "Permissions"."""
+    """Yield the additional permissions that the new bucket's initial settings require.
+
+    Source: S3 API Reference, CreateBucket, "Permissions".
+    """
     if asked.tags:
         yield "s3:TagResource"
     if asked.acl is not None and asked.acl.canned != PRIVATE:
@@ -212,11 +217,14 @@ def _needed_besides(asked: CreateBucketInput) -> Iterator[str]:
 
 
 def _check_location(location: str | None, region: str) -> None:
-    """Source: S3 API Reference, CreateBucket, LocationConstraint."""
-    # AWS has no constraint for us-east-1; clients that send it or an empty one mean it all the same.
+    """Reject a LocationConstraint that does not match this store's region.
+
+    Source: S3 API Reference, CreateBucket, LocationConstraint.
+    """
+    # AWS takes no constraint for us-east-1. Accept both an explicit and an empty one.
     if location == region or (region == LEGACY_REGION and not location):
         return
-    if region == LEGACY_REGION:  # AWS makes buckets of all regions from there, if it knows them
+    if region == LEGACY_REGION:  # in us-east-1, AWS treats this as an unknown region
         raise S3Error(
             ErrorCode.INVALID_LOCATION_CONSTRAINT, details={"LocationConstraint": str(location)}
         )
@@ -235,7 +243,7 @@ def _encode_created(bucket: str) -> S3Response:
 
 
 async def _head(context: Context, asked: BucketNamed) -> BucketEntry:
-    """A refusal tells the region too: clients ask without credentials to learn it."""
+    """Handle HeadBucket. AccessDenied includes the region, which clients probe for anonymously."""
     try:
         return await find_bucket(context, asked)
     except S3Error as error:
@@ -249,7 +257,7 @@ async def _delete_bucket(context: Context, asked: BucketNamed) -> None:
 
 
 def _encode_head(entry: BucketEntry) -> S3Response:
-    """It also tells other stores of this kind that replicas keep their ids here."""
+    """Encode a HeadBucket response, telling other Ostraka stores that replicas keep version IDs."""
     return S3Response(
         200,
         [

@@ -37,14 +37,14 @@ from gateway.s3.xml import xml_response
 from placement.errors import PlacementError
 
 PREFLIGHT: Final = "Preflight"
-"""Label of preflight requests in logs and metrics."""
+"""The operation label for CORS preflight requests in logs and metrics."""
 _REQUESTED_METHOD: Final = "access-control-request-method"
 _REQUESTED_HEADERS: Final = "access-control-request-headers"
 
 
 @dataclass(frozen=True, slots=True)
 class SetCors:
-    """Input of put, and of delete (no rules)."""
+    """Input of PutBucketCors, and of DeleteBucketCors (with no rules)."""
 
     named: BucketNamed
     rules: CorsRules = ()
@@ -74,9 +74,10 @@ def _encode(rules: CorsRules) -> S3Response:
 
 
 async def answer_preflight(context: Context, request: S3Request) -> S3Response:
-    """200 with what the first rule allows. Nobody signs a preflight, so it is answered to anybody.
+    """Respond to a CORS preflight request using the first rule that matches.
 
-    Raises BadRequest (not a preflight), AccessForbidden (no rule allows the request).
+    Preflight requests are never signed, so no authorization is needed. Raises BadRequest if the
+    request is not a valid preflight, and AccessForbidden if no rule allows it.
     """
     origin = request.headers.get("origin")
     if not origin:
@@ -124,15 +125,17 @@ async def answer_preflight(context: Context, request: S3Request) -> S3Response:
 async def headers_of_answer(
     context: Context, bucket: str, method: str, headers: dict[str, str]
 ) -> list[tuple[str, str]]:
-    """What the bucket's rules add to the answer to a request with an Origin, be it an error. A
-    bucket that cannot be looked up adds nothing: the answer itself is already made."""
+    """Return the CORS headers to add to the response to a request that has an Origin header.
+
+    If the bucket cannot be read, no headers are added, because the response is already complete.
+    """
     try:
         entry = await context.metadata.buckets.guess(bucket)
     except (MetadataError, PlacementError):
         return []
     if not entry.cors:
         return []
-    # AWS believes what a preflight asks for on other requests too.
+    # AWS honors the preflight headers on other requests too.
     method = headers.get(_REQUESTED_METHOD, method)
     wanted = requested_headers(headers.get(_REQUESTED_HEADERS, ""))
     origin = headers["origin"]

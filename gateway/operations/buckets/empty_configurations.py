@@ -1,7 +1,7 @@
-"""Analytics, metrics and tiering configurations: reads answer that there are none. Writes are not
-supported (`gateway.unsupported_operations`).
+"""Analytics, metrics and Intelligent-Tiering configurations, which are always empty.
 
-Source: S3 API Reference, ListBucketMetricsConfigurations and the others.
+Writes are not supported (`gateway.unsupported_operations`). Source: S3 API Reference,
+ListBucketMetricsConfigurations and related operations.
 """
 
 from typing import Final, NamedTuple
@@ -15,7 +15,11 @@ from gateway.s3.xml import element, xml_response
 
 
 class _Family(NamedTuple):
-    """`name` as in operations and permissions, `argument` of the query, `page` the root of lists."""
+    """A kind of bucket configuration that is always empty.
+
+    `name` appears in operation and permission names, `argument` is the query parameter, and `page`
+    is the root element of the list response.
+    """
 
     name: str
     argument: str

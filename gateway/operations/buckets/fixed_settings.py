@@ -1,4 +1,4 @@
-"""Bucket settings with one possible value. Writing that value succeeds; any other is not supported."""
+"""Bucket settings that are fixed at their default. Setting any other value is NotImplemented."""
 
 from dataclasses import dataclass
 
@@ -28,7 +28,10 @@ def _encode_access_by_tags(_: BucketEntry) -> S3Response:
 
 @dataclass(frozen=True, slots=True)
 class SetFixed:
-    """Input of a put. `unoffered` names what it asks for beside what holds anyway; "" for nothing."""
+    """Input of PutBucketRequestPayment and PutBucketAbac.
+
+    `unoffered` is the name of the unsupported feature that the request enables, or "".
+    """
 
     named: BucketNamed
     unoffered: str
@@ -36,12 +39,12 @@ class SetFixed:
 
 def _decode_payer(request: S3Request) -> SetFixed:
     asks = enables_requester_pays(request.document)
-    return SetFixed(bucket_named(request), "That requesters pay" if asks else "")
+    return SetFixed(bucket_named(request), "Requester Pays" if asks else "")
 
 
 def _decode_access_by_tags(request: S3Request) -> SetFixed:
     asks = enables_abac(request.document)
-    return SetFixed(bucket_named(request), "Access by a bucket's tags" if asks else "")
+    return SetFixed(bucket_named(request), "Attribute-based access control" if asks else "")
 
 
 async def _set(context: Context, asked: SetFixed) -> None:

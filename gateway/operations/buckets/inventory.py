@@ -40,7 +40,7 @@ _FIELDS: Final = frozenset(OPTIONAL_FIELDS)
 
 @dataclass(frozen=True, slots=True)
 class SetInventory:
-    """Input of put."""
+    """Input of PutBucketInventoryConfiguration."""
 
     named: BucketNamed
     configuration: InventoryFields
@@ -48,7 +48,7 @@ class SetInventory:
 
 @dataclass(frozen=True, slots=True)
 class InventoryNamed:
-    """Input of get and delete."""
+    """Input of GetBucketInventoryConfiguration and DeleteBucketInventoryConfiguration."""
 
     named: BucketNamed
     id: str
@@ -56,7 +56,7 @@ class InventoryNamed:
 
 @dataclass(frozen=True, slots=True)
 class ListInventories:
-    """Input of list. `after` is the id that the page before ended with."""
+    """Input of ListBucketInventoryConfigurations. `after` is the last ID of the previous page."""
 
     named: BucketNamed
     token: str
@@ -65,7 +65,7 @@ class ListInventories:
 
 @dataclass(frozen=True, slots=True)
 class Inventories:
-    """A page, in the order of ids."""
+    """A page of inventory configurations, sorted by ID."""
 
     token: str
     rules: InventoryRules
@@ -107,7 +107,10 @@ def _with(record: BucketRecord, rules: InventoryRules) -> BucketRecord:
 
 
 async def _destination(context: Context, owner: str, rule: InventoryRule) -> BucketEntry:
-    """Reports stay within an account. Raises InvalidS3DestinationBucket."""
+    """Read the destination bucket for inventory reports, which must belong to `owner`.
+
+    Raises InvalidS3DestinationBucket.
+    """
     try:
         entry = await context.metadata.buckets.read_unasked(rule.bucket)
     except NoSuchBucket:

@@ -29,8 +29,11 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 
 PACKED_SIZE_BYTES_MAX = 1 << 20
-"""Room for 1,000 rules with the longest prefixes. A bucket's record carries them, and etcd takes
-1.5 MiB a request."""
+"""Maximum stored size of a lifecycle configuration.
+
+This fits 1,000 rules with the longest prefixes. The rules are part of the bucket's record, and etcd
+limits a request to 1.5 MiB.
+"""
 _ID_SIZE_BYTES = 16
 _MINIMUM = "x-amz-transition-default-minimum-object-size"
 _MOVES = ("transitions", "noncurrent_transitions")
@@ -38,7 +41,7 @@ _MOVES = ("transitions", "noncurrent_transitions")
 
 @dataclass(frozen=True, slots=True)
 class SetLifecycle:
-    """Input of put, and of delete (no rules)."""
+    """Input of PutBucketLifecycleConfiguration, and of DeleteBucketLifecycle (with no rules)."""
 
     named: BucketNamed
     rules: list[LifecycleFields] = field(default_factory=list)
@@ -54,13 +57,13 @@ def _decode_put(request: S3Request) -> SetLifecycle:
 
 
 def lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
-    """The rule that a document's fields make."""
+    """Build a lifecycle rule from the fields parsed from its XML."""
     moves = {name: tuple(Transition(**move) for move in fields.get(name, ())) for name in _MOVES}
     return LifecycleRule(**{**fields, **moves})
 
 
 def lifecycle_fields(rule: LifecycleRule) -> LifecycleFields:
-    """The same back: all fields, as `rule_element` takes them."""
+    """Convert a lifecycle rule to the fields that `rule_element` renders."""
     fields = msgspec.structs.asdict(rule)
     for name in _MOVES:
         fields[name] = tuple(msgspec.structs.asdict(move) for move in fields[name])
@@ -68,7 +71,10 @@ def lifecycle_fields(rule: LifecycleRule) -> LifecycleFields:
 
 
 def _rule(context: Context, fields: LifecycleFields, minimum: str) -> LifecycleRule:
-    """A rule as it is kept. Raises InvalidArgument, MalformedXML, NotImplemented."""
+    """Build and validate a lifecycle rule, generating an ID if it has none.
+
+    Raises InvalidArgument, MalformedXML or NotImplemented.
+    """
     identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
     rule = lifecycle_rule({**fields, "id": identity, "transition_minimum": minimum})
     for move in (*rule.transitions, *rule.noncurrent_transitions):
@@ -80,12 +86,12 @@ def _rule(context: Context, fields: LifecycleFields, minimum: str) -> LifecycleR
 
 
 def _demand_class(context: Context, name: str) -> None:
-    """Raises NotImplemented, MalformedXML."""
+    """Raise NotImplemented or MalformedXML unless objects can transition to this storage class."""
     reason = why_not_offered(name)
     if reason is not None:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.")
     if name not in WATERFALL and context.objects.schemes.for_class(name) is None:
-        raise malformed_xml("StorageClass is one that objects can be moved to")
+        raise malformed_xml("StorageClass must be a class that objects can transition to")
 
 
 async def _set(context: Context, asked: SetLifecycle) -> None:
@@ -121,7 +127,7 @@ async def _put(context: Context, asked: SetLifecycle) -> str:
 
 
 def _encode_put(minimum: str) -> S3Response:
-    """AWS tells the default too, and Terraform compares it."""
+    """Encode the response. Like AWS, include the default minimum size, which Terraform checks."""
     return S3Response(200, [(_MINIMUM, minimum or ALL_CLASSES)])
 
 

@@ -30,9 +30,9 @@ from placement.ids import BucketId
 from placement.metastore.interface import Range, prefix_end
 
 KEEP_ALIVE_SECONDS: Final = 0.5
-"""Between blanks, and between looks whether the client is still there."""
+"""The interval between keep-alive spaces, and between checks that the client is connected."""
 BUCKET_SECONDS: Final = 10.0
-"""How long a stream may outlive its bucket, or the permission to listen there."""
+"""How long a stream may continue after its bucket is deleted or the permission is revoked."""
 _PERMISSION: Final = "s3:ListenNotification"
 _PING_SECONDS_MAX: Final = 3600
 _NAMES_MAX: Final = 20_000
@@ -46,8 +46,11 @@ _HEADERS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Listen:
-    """`bucket` is None for all that the caller's account owns. `ping_seconds` > 0: empty documents at that
-    pace, in place of blanks. `token` is that of the caller's session."""
+    """Input of ListenNotification and ListenBucketNotification.
+
+    `bucket` is None for all buckets of the caller's account. If `ping_seconds` is positive, empty
+    documents are sent at that interval instead of spaces. `token` is the caller's session token.
+    """
 
     principal: Principal
     bucket: str | None
@@ -58,7 +61,7 @@ class Listen:
     token: str | None = None
 
     def asks_for(self, change: ObjectChange) -> bool:
-        """Whether the change is to be told."""
+        """Return whether the change matches the requested events, prefix and suffix."""
         family = change.event.partition(":")[0]
         return (
             not self.events.isdisjoint((f"s3:{change.event}", f"s3:{family}:*"))
@@ -88,12 +91,14 @@ def _decode(request: S3Request) -> Listen:
 
 
 class EventStream:
-    """Implements `gateway.s3.message.ResponseStream`. It ends when its connection does, when the store cannot tell
-    whether it missed something, and when the bucket is gone or closed to the caller: clients then ask again,
-    and learn why."""
+    """A response stream of object events in MinIO's format.
+
+    The stream ends when the connection closes, when events may have been missed, or when the bucket
+    is deleted or access is revoked. Clients then reconnect and receive the appropriate error.
+    """
 
     def __init__(self, context: Context, asked: Listen, entry: BucketEntry | None) -> None:
-        """`entry` is that of the bucket which was named."""
+        """`entry` is the bucket to watch, or None for all buckets of the account."""
         self.size_bytes = ENDLESS
         self._context = context
         self._asked = asked
@@ -103,8 +108,11 @@ class EventStream:
             self._names.known[entry.bucket_id] = entry.name, entry.record
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """The head goes out with the first group: once nothing will be missed. Empty groups write nothing,
-        and show whether the client has left."""
+        """Yield events and keep-alive data.
+
+        The response headers are sent with the first group, when no later event can be missed. An
+        empty group writes nothing but detects a disconnected client.
+        """
         clock, ping_seconds = self._context.clock, self._asked.ping_seconds
         bucket_id = None if self._entry is None else self._entry.bucket_id
         changes = self._context.metadata.object_changes.follow(bucket_id)
@@ -147,7 +155,7 @@ class EventStream:
         return found
 
     async def _may_go_on(self) -> bool:
-        """Judged by what the caller's key and policies are now."""
+        """Return whether the caller may still listen, given their current key and policies."""
         asked, metadata = self._asked, self._context.metadata
         principal = asked.principal
         try:
@@ -164,16 +172,16 @@ class EventStream:
 
 
 class _BucketNames:
-    """The buckets of one account, by their ids."""
+    """A cache of the names and records of one account's buckets, keyed by bucket ID."""
 
     def __init__(self, context: Context, account_id: str) -> None:
         self._metastore = context.metadata.metastore
         self._account_id = account_id
         self.known: dict[bytes, tuple[str, BucketRecord] | None] = {}
-        """None: another account's."""
+        """A value of None marks another account's bucket."""
 
     async def of(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
-        """Its name, and its record as it was created; None for another account's."""
+        """Return a bucket's name and its record at creation, or None if another account owns it."""
         if bucket_id not in self.known:
             prefix = keys.owned_buckets(self._account_id)
             owned = await self._metastore.range(Range(prefix, prefix_end(prefix)))
@@ -187,7 +195,7 @@ class _BucketNames:
 
 
 def line_of(change: ObjectChange, bucket: str, record: BucketRecord, *, now_ms: int) -> bytes:
-    """The event as MinIO sends it, which is not quite as AWS does."""
+    """Render an event as one JSON line in MinIO's format, which differs slightly from AWS's."""
     event = {
         "eventVersion": "2.0",
         "eventSource": "ostraka:s3",
@@ -235,7 +243,7 @@ async def _listen(context: Context, asked: Listen) -> EventStream:
 def _operation(name: str, resource: ResourceKind) -> AnyOperation:
     return Operation(
         name=name,
-        # AWS passes over arguments that it does not know, and lists.
+        # Any other value of `events` is ignored, as in AWS, and the request is a listing.
         match=RouteMatch("GET", resource, ("events=s3:*",)),
         permission=f"s3:{name}",
         decode=_decode,

@@ -1,4 +1,4 @@
-"""ListObjects and ListObjectsV2, and what they share with ListObjectVersions."""
+"""ListObjects and ListObjectsV2, and helpers shared with the other listing operations."""
 
 import binascii
 from base64 import urlsafe_b64decode, urlsafe_b64encode
@@ -41,14 +41,14 @@ _ORIGINS = {number: origin for origin, number in _TOKEN_ORIGINS.items()}
 
 @dataclass(frozen=True, slots=True)
 class ListInput:
-    """What both operations ask. `keys_max` is as the answer repeats it."""
+    """Input of ListObjects and ListObjectsV2."""
 
     bucket: str
     principal: Principal
     prefix: str
     delimiter: str
     marker: str
-    """marker or start-after, as given."""
+    """The marker or start-after parameter, as the client sent it."""
     question: Question
     url_encoded: bool
     token: str | None = None
@@ -57,7 +57,7 @@ class ListInput:
 
 @dataclass(frozen=True, slots=True)
 class ListOutput:
-    """The answer beside its question. `owners` is empty where none are to be shown."""
+    """A page of objects and the input that produced it. `owners` is empty if none are shown."""
 
     asked: ListInput
     listing: Listing
@@ -69,16 +69,16 @@ class ListOutput:
 
 
 class Asked(Protocol):
-    """What is written the same way in every listing."""
+    """The input of any listing operation, reduced to how its keys are encoded."""
 
     @property
     def url_encoded(self) -> bool:
-        """Whether keys are to be escaped as in URLs."""
+        """Whether keys are URL-encoded in the response."""
         ...
 
 
 def wants_urls(request: S3Request) -> bool:
-    """Whether keys are asked for URL-encoded. Raises InvalidArgument for another encoding."""
+    """Return whether the request has encoding-type=url. Raises InvalidArgument for other values."""
     encoding = request.query.get("encoding-type")
     if encoding is not None and encoding != "url":
         raise invalid_argument(
@@ -88,10 +88,13 @@ def wants_urls(request: S3Request) -> bool:
 
 
 def check_arguments(request: S3Request) -> bool:
-    """As `wants_urls`, for listings of objects. Raises InvalidArgument for what those do not take."""
+    """Validate an object listing's options, and return whether its keys are to be URL-encoded.
+
+    Raises InvalidArgument for an unknown encoding or optional attribute.
+    """
     url_encoded = wants_urls(request)
     for attribute in request.headers.get(_OPTIONAL_ATTRIBUTES, "RestoreStatus").split(","):
-        # Nothing is ever archived here, so no key has a restore status to tell.
+        # Objects are never archived, so there is no restore status to report.
         if attribute.strip() != "RestoreStatus":
             raise invalid_argument(
                 _OPTIONAL_ATTRIBUTES, attribute, "Invalid optional object attribute specified"
@@ -106,7 +109,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
     marker = query.get(marker_name, "")
     plain_prefix, plain_delimiter = prefix.encode(), delimiter.encode()
-    if token:  # an empty one is repeated in the answer and means nothing
+    if token:  # an empty token is echoed but otherwise ignored
         after: Position | None = _read_token(token)
     else:
         position_of = after_marker if marker_name == "marker" else after_start
@@ -120,13 +123,13 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
         question=Question(plain_prefix, plain_delimiter, after, keys_max(query.get("max-keys"))),
         url_encoded=url_encoded,
         token=token,
-        # The older operation always tells the owner.
+        # ListObjects (V1) always includes the owner.
         fetch_owner=marker_name == "marker" or query.get("fetch-owner", "").lower() == "true",
     )
 
 
 def keys_max(text: str | None) -> int:
-    """Beyond 1,000 S3 gives 1,000."""
+    """Parse the max-keys parameter. As in S3, the result is capped at 1,000."""
     if not text:
         return KEYS_MAX
     digits = text.removeprefix("-")
@@ -155,7 +158,7 @@ def _decode_v2(request: S3Request) -> ListInput:
 
 
 def make_token(position: Position) -> str:
-    """A continuation token: where to go on, so that it outlives restarts and deletes."""
+    """Encode a listing position as a continuation token that survives restarts and deletes."""
     raw = bytes((_TOKEN_VERSION, _TOKEN_ORIGINS[position.origin])) + position.key
     return urlsafe_b64encode(raw).decode()
 
@@ -180,7 +183,7 @@ async def _list(context: Context, asked: ListInput) -> ListOutput:
     listing = await list_keys(context.metadata.pages(entry), asked.question)
     records = listed_objects(listing.values)
     owners: dict[str, str] = {}
-    # S3 tells nobody in particular whose the objects are.
+    # S3 does not reveal owners to anonymous callers.
     if asked.fetch_owner and asked.principal.account_id != ANONYMOUS_ACCOUNT_ID:
         owners = await owner_elements(context, entry, records, asked.principal)
     return ListOutput(asked, listing, records, owners)
@@ -190,28 +193,28 @@ async def _list(context: Context, asked: ListInput) -> ListOutput:
 
 
 def _escape_url(text: str) -> str:
-    """encoding-type=url: as S3 does, but a space is %20, which every decoder reads."""
+    """URL-encode text like S3, except that a space becomes %20, which every decoder understands."""
     return quote(text, safe=_URL_SAFE)
 
 
 def texts(asked: Asked) -> Callable[[str], str]:
-    """How a key is written."""
+    """Return the function that escapes a key for this listing's response."""
     return _escape_url if asked.url_encoded else escape
 
 
 def names_of(keys: list[bytes], asked: Asked) -> list[str]:
-    """Keys as they are written. All at once, which is much cheaper than one by one."""
+    """Escape all keys for a listing response in one pass, which is much faster than one by one."""
     together = b"\n".join(keys).decode()
     written = quote(together, safe=_URL_SAFE + "\n") if asked.url_encoded else escape(together)
     names = written.split("\n")
     if len(names) == len(keys):
         return names
-    text = texts(asked)  # some key has a line break
+    text = texts(asked)  # a key contains a line break
     return [text(key.decode()) for key in keys]
 
 
 def checksum_summary(checksum: ListedChecksum | None) -> str:
-    """The algorithm and type of a listed object's checksum."""
+    """Render the checksum algorithm and type elements of a listed object."""
     if checksum is None:
         return ""
     return (
@@ -221,7 +224,7 @@ def checksum_summary(checksum: ListedChecksum | None) -> str:
 
 
 def _contents(output: ListOutput) -> list[str]:
-    """One element a key: the hot loop of listings."""
+    """Render one `<Contents>` element per key. This is the hot loop of a listing."""
     names = names_of(output.listing.keys, output.asked)
     owners = output.owners
     owner, summary, second, stamp = "", "", -1, ""
@@ -250,7 +253,7 @@ def _contents(output: ListOutput) -> list[str]:
 
 
 def prefix_elements(prefixes: Sequence[bytes], asked: Asked) -> list[str]:
-    """The common prefixes."""
+    """Render one `<CommonPrefixes>` element per prefix."""
     text = texts(asked)
     return [
         f"<CommonPrefixes><Prefix>{text(prefix.decode())}</Prefix></CommonPrefixes>"
@@ -259,12 +262,12 @@ def prefix_elements(prefixes: Sequence[bytes], asked: Asked) -> list[str]:
 
 
 def asked_element(name: str, text: str, asked: Asked) -> str:
-    """A text of the question, repeated in the answer, or a key."""
+    """Render an element that holds a key, prefix or delimiter, in the listing's encoding."""
     return f"<{name}>{texts(asked)(text)}</{name}>"
 
 
 def _tail(output: ListOutput) -> list[str]:
-    """What closes the head of every answer."""
+    """Render the MaxKeys, Delimiter, EncodingType and IsTruncated elements."""
     asked = output.asked
     tail = [element("MaxKeys", str(asked.question.keys_max))]
     if asked.delimiter:

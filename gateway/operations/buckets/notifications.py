@@ -41,7 +41,7 @@ from gateway.s3.xml import xml_response
 from placement.metastore.interface import Txn
 
 PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
-"""Bound of what a bucket's record carries: every read of the bucket reads it."""
+"""Maximum stored size of the configuration, which is loaded with every read of the bucket."""
 _ID_SIZE_BYTES: Final = 16
 _UNIQUE_SIZE_BYTES: Final = 8
 _SKIP: Final = "x-amz-skip-destination-validation"
@@ -49,7 +49,7 @@ _SKIP: Final = "x-amz-skip-destination-validation"
 
 @dataclass(frozen=True, slots=True)
 class SetNotifications:
-    """Input of put. `is_silent`: the destinations are told nothing of it."""
+    """Input of PutBucketNotificationConfiguration. With `is_silent`, no test event is sent."""
 
     named: BucketNamed
     rules: list[NotificationFields]
@@ -78,7 +78,7 @@ def _rule(context: Context, fields: NotificationFields) -> NotificationRule:
 
 
 async def _demand_destinations(context: Context, rules: NotificationRules) -> None:
-    """Raises InvalidArgument."""
+    """Raise InvalidArgument unless every rule's destination exists."""
     for rule in rules:
         name = destination_of(rule)
         if name is None or not await context.metadata.destinations.has(name):

@@ -20,7 +20,7 @@ from gateway.s3.xml import element, xml_response
 
 @dataclass(frozen=True, slots=True)
 class SetOwnership:
-    """Input of put, and of delete ("")."""
+    """Input of PutBucketOwnershipControls, and of DeleteBucketOwnershipControls (with "")."""
 
     named: BucketNamed
     ownership: str

@@ -34,7 +34,7 @@ from gateway.s3.xml import boolean_element, xml_response
 
 @dataclass(frozen=True, slots=True)
 class PutPolicy:
-    """Input of PutBucketPolicy; `text` is the document as it came."""
+    """Input of PutBucketPolicy. `text` is the policy document exactly as received."""
 
     named: BucketNamed
     text: bytes
@@ -50,8 +50,11 @@ def _decode_put(request: S3Request) -> PutPolicy:
 
 
 def _demand_own(record: BucketRecord, asked: BucketNamed) -> None:
-    """A policy is its owner's account's to see and to change, whomever it lets: S3 API Reference,
-    "PutBucketPolicy", "GetBucketPolicy", "DeleteBucketPolicy"."""
+    """Raise MethodNotAllowed unless the caller belongs to the account that owns the bucket.
+
+    Other accounts cannot read or change a bucket policy, whatever it allows. Source: S3 API
+    Reference, PutBucketPolicy, GetBucketPolicy and DeleteBucketPolicy.
+    """
     if asked.principal.account_id != record.owner:
         raise S3Error(ErrorCode.METHOD_NOT_ALLOWED)
 
@@ -61,7 +64,7 @@ async def _put(context: Context, asked: PutPolicy) -> None:
     packed = pack_policy(asked.text)
     metadata = context.metadata
     entry = await metadata.bucket(asked.named.bucket, asked.named.principal)
-    _demand_own(entry.record, asked.named)  # before he learns who there is
+    _demand_own(entry.record, asked.named)  # before revealing which principals exist
     principals = await bind_principals(metadata.identities, metadata.accounts, asked.policy)
 
     def change(record: BucketRecord) -> BucketRecord:
@@ -100,7 +103,9 @@ async def _status(context: Context, asked: BucketNamed) -> bool:
 
 
 def is_public_bucket(entry: BucketEntry) -> bool:
-    """Public by its policy or, where lists count, by its list."""
+    """Return whether the bucket is public through its policy or through an ACL that is in
+    effect.
+    """
     record = entry.record
     if entry.policy is not None and is_public(entry.policy):
         return True
@@ -120,7 +125,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         decode=_decode_put,
         handle=_put,
         encode=lambda _: S3Response(204),
-        # Somewhat more than the rule admits, so that it answers what AWS answers.
+        # Larger than the policy limit, so that an oversized policy gets AWS's error.
         document_limit_bytes=4 * BUCKET_POLICY_SIZE_BYTES_MAX,
     ),
     Operation(

@@ -21,7 +21,7 @@ Block = tuple[bool, bool, bool, bool]
 
 @dataclass(frozen=True, slots=True)
 class SetBlock:
-    """Input of put, and of delete (None)."""
+    """Input of PutPublicAccessBlock, and of DeletePublicAccessBlock (with None)."""
 
     named: BucketNamed
     block: Block | None

@@ -45,13 +45,13 @@ from gateway.s3.xml import element, xml_response
 from placement.metastore.interface import Put, Txn
 
 PACKED_SIZE_BYTES_MAX: Final = 64 * 1024
-"""Bound of what a bucket's record carries: every read of the bucket reads it."""
+"""Maximum stored size of the configuration, which is loaded with every read of the bucket."""
 _ID_SIZE_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
 class SetReplication:
-    """Input of put."""
+    """Input of PutBucketReplication."""
 
     named: BucketNamed
     role: str
@@ -63,7 +63,7 @@ def _decode_put(request: S3Request) -> SetReplication:
 
 
 def _rule(context: Context, fields: ReplicationFields) -> ReplicationRule:
-    """A rule as it is kept. Raises TagRefused."""
+    """Build a replication rule, validating its tags and generating an ID if it has none."""
     check_tags(fields["tags"], count_max=OBJECT_TAGS_MAX)
     identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
     return ReplicationRule(**{**fields, "id": identity})
@@ -72,7 +72,10 @@ def _rule(context: Context, fields: ReplicationFields) -> ReplicationRule:
 async def _demand_destinations(
     context: Context, owner: str, rules: tuple[ReplicationRule, ...]
 ) -> None:
-    """Raises InvalidArgument, InvalidRequest, NotImplemented."""
+    """Check the number of destinations, and that `owner` may replicate to each remote store.
+
+    Raises InvalidArgument, InvalidRequest or NotImplemented.
+    """
     targets = {_target(rule.arn) for rule in rules}
     if len(targets) > 1 and any(rule.priority is None for rule in rules):
         raise S3Error(
@@ -89,20 +92,24 @@ async def _demand_destinations(
         if remote is None or not remote.is_for(owner):
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
-                f"The operator has named no store {name!r} to replicate buckets to.",
+                f"No remote store {name!r} is configured for this account. The operator must add "
+                "it first.",
             )
 
 
 def _target(arn: str) -> Target:
-    """Raises InvalidArgument, NotImplemented."""
+    """Parse a destination ARN, which must specify a remote store.
+
+    Raises InvalidArgument or NotImplemented.
+    """
     target = target_of(arn)
     if target is None or not is_legacy_bucket_name(target.bucket):
         raise invalid_argument("Bucket", arn, "Invalid bucket ARN")
     if not target.remote:
         raise S3Error(
             ErrorCode.NOT_IMPLEMENTED,
-            "Buckets are replicated to other stores only, which the operator names: their ARNs are "
-            "arn:aws:s3:::STORE/BUCKET.",
+            "Buckets can be replicated only to other stores that the operator has configured. Use "
+            "an ARN of the form arn:aws:s3:::STORE/BUCKET.",
         )
     return target
 
@@ -143,7 +150,7 @@ async def _get(context: Context, asked: BucketNamed) -> Replication:
 
 
 async def _delete(context: Context, asked: BucketNamed) -> None:
-    """Deleting what is not there succeeds, as at AWS."""
+    """Delete the replication configuration. As in AWS, this succeeds if there is none."""
     await set_in_bucket(context, asked, replication=b"")
 
 

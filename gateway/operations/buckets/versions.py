@@ -35,12 +35,12 @@ from gateway.s3.headers import format_modified
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, xml_response
 
-# The bucket's state
+# Versioning state
 
 
 @dataclass(frozen=True, slots=True)
 class SetVersioning:
-    """Input of PutBucketVersioning: "Enabled" or "Suspended"."""
+    """Input of PutBucketVersioning. `state` is "Enabled" or "Suspended"."""
 
     named: BucketNamed
     state: str
@@ -86,7 +86,7 @@ def _encode_state(entry: BucketEntry) -> S3Response:
 
 @dataclass(frozen=True, slots=True)
 class ListVersions:
-    """What a client asks. `marker_version` is None when no version is named beside the key."""
+    """Input of ListObjectVersions. `marker_version` is None if there is no version-id-marker."""
 
     bucket: str
     principal: Principal
@@ -101,7 +101,7 @@ class ListVersions:
 
 @dataclass(frozen=True, slots=True)
 class Versions:
-    """The answer beside its question."""
+    """A page of object versions and the input that produced it."""
 
     asked: ListVersions
     listing: VersionListing[ListedVersion]
@@ -156,8 +156,8 @@ async def _start(
     if len(version) > RANDOM_SIZE_BYTES:
         return VersionPosition(From.AT, key, order_of(version))
     found = await context.metadata.versions.find(entry, asked.key_marker, version)
-    # A null version that was deleted since it was listed tells no order: better to list some
-    # versions of its key again than to leave some out.
+    # If the marker's null version has been deleted, its position is unknown. Repeating some
+    # versions of the key is safer than skipping any.
     return VersionPosition(From.AT, key, None if found is None else found.record.order)
 
 
@@ -186,7 +186,7 @@ def _encode_list(output: Versions) -> S3Response:
 
 
 def _next(output: Versions) -> list[str]:
-    """Where to go on: behind the last version, or behind a common prefix."""
+    """Render the markers for the next page, from the last version or common prefix listed."""
     match output.listing.last:
         case None:
             return []

@@ -28,7 +28,7 @@ from gateway.s3.xml import xml_response
 
 @dataclass(frozen=True, slots=True)
 class SetWebsite:
-    """Input of put, and of delete (none)."""
+    """Input of PutBucketWebsite, and of DeleteBucketWebsite (with None)."""
 
     named: BucketNamed
     website: Website | None = None
@@ -39,7 +39,7 @@ def _decode_put(request: S3Request) -> SetWebsite:
 
 
 def website_of(fields: WebsiteFields) -> Website:
-    """The value of a document's fields."""
+    """Build a website configuration from the fields parsed from its XML."""
     everything = fields.get("redirect_all")
     return Website(
         redirect_all=None if everything is None else Redirect(**everything),
@@ -53,7 +53,7 @@ def website_of(fields: WebsiteFields) -> Website:
 
 
 def website_fields(website: Website) -> WebsiteFields:
-    """The fields of a value."""
+    """Convert a website configuration to the fields that `website_elements` renders."""
     fields = msgspec.structs.asdict(website)
     if website.redirect_all is not None:
         fields["redirect_all"] = msgspec.structs.asdict(website.redirect_all)

@@ -1,1 +1,1 @@
-"""S3 operations of multipart uploads."""
+"""S3 multipart upload operations."""

@@ -1,8 +1,8 @@
-"""CompleteMultipartUpload: turns the parts into an object exactly once, also when it is retried.
+"""CompleteMultipartUpload, which turns the parts into an object exactly once, even if retried.
 
-The upload is set `completing`, which makes its parts stand still; the part table is written to a
-blob if it is long; then one transaction commits the object and sets the upload `done`. Whoever
-repeats the request, after a crash or beside it, finds the state and goes on from there.
+The upload is first set to `completing`, which freezes its parts. A long part table is then written
+to a blob. Finally, one transaction commits the object and sets the upload to `done`. A repeated
+request, whether concurrent or after a crash, resumes from the recorded state.
 """
 
 import re
@@ -86,14 +86,17 @@ from gateway.s3.xml import element, xml_response
 from placement.ids import GroupId
 
 INLINE_TABLE_SIZE_BYTES_MAX = 512
-"""A part table up to this size stays in the object's record; a longer one becomes a blob."""
+"""Maximum size of a part table that is stored in the object's record instead of in a blob."""
 _TRIES = 8
 _OBJECT_SIZE = "x-amz-mp-object-size"
 
 
 @dataclass(frozen=True, slots=True)
 class Complete:
-    """Input. `listed` is the part list as the rules see it, `parts` with the client's checksums."""
+    """Input of CompleteMultipartUpload.
+
+    `listed` holds the part numbers and ETags. `parts` also has the client's checksums.
+    """
 
     named: UploadNamed
     listed: tuple[ListedPart, ...]
@@ -110,8 +113,7 @@ class Complete:
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """The object, as its completion told it at first, the version id to answer with, and what
-    lifecycle rules have in store for it."""
+    """Result of CompleteMultipartUpload: the committed record, version ID and expiration header."""
 
     asked: Complete
     record: ObjectRecord
@@ -121,7 +123,7 @@ class Completed:
 
 @dataclass(frozen=True, slots=True)
 class Assembly:
-    """What the chosen parts make; `unused` parts were uploaded but not listed."""
+    """The object that the listed parts form. `unused` holds parts uploaded but not listed."""
 
     parts: tuple[PartRef, ...]
     size_bytes: int
@@ -178,12 +180,14 @@ def _object_size(headers: Mapping[str, str]) -> int | None:
     return size_bytes
 
 
-# Rules in S3's words
+# Validation
 
 
 def assemble(asked: Complete, upload: UploadRecord, entries: Sequence[PartEntry]) -> Assembly:
-    """The object that the listed parts make. Raises InvalidPart, InvalidPartOrder, EntityTooSmall,
-    BadDigest, InvalidRequest."""
+    """Validate the client's part list and compute the object's size, ETag and checksum.
+
+    Raises InvalidPart, InvalidPartOrder, EntityTooSmall, BadDigest or InvalidRequest.
+    """
     known = {
         entry.number: KnownPart(entry.record.etag, entry.record.size_bytes) for entry in entries
     }
@@ -269,7 +273,9 @@ def _checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Checksum:
 
 
 def _demand_checksum(asked: Complete, upload: UploadRecord, computed: Checksum) -> None:
-    """The client's own checksum of the whole object, and its type."""
+    """Check the object checksum and checksum type that the client sent against the computed
+    ones.
+    """
     if asked.checksum_type is not None and asked.checksum_type.value != computed.type:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -281,7 +287,7 @@ def _demand_checksum(asked: Complete, upload: UploadRecord, computed: Checksum) 
     algorithm, text = asked.checksum
     if algorithm.text != computed.algorithm:
         if not upload.checksum_algorithm:
-            return  # AWS passes over one that the upload was not created for.
+            return  # AWS ignores a checksum that the upload was not created with.
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             "Checksum Type mismatch occurred, expected checksum Type: "
@@ -298,7 +304,7 @@ def _demand_checksum(asked: Complete, upload: UploadRecord, computed: Checksum) 
 def _demand_part_checksums(
     asked: Complete, upload: UploadRecord, chosen: Sequence[PartEntry]
 ) -> None:
-    """Checksums in the part list must be the parts'; a composite checksum needs all of them."""
+    """Check the checksums in the part list. A composite checksum requires one for every part."""
     own = algorithm_of(upload)
     needed = bool(upload.checksum_algorithm) and (
         checksum_type_of(upload) is ChecksumType.COMPOSITE
@@ -339,7 +345,7 @@ async def _complete(context: Context, asked: Complete) -> Completed:
         state, same = upload.record.state, upload.record.token == asked.token
         if state == DONE:
             result = upload.record.result
-            # An upload that was done during this request succeeded, whatever became of its object.
+            # If the upload completed during this request, succeed even if the object was deleted.
             was_deleted = previous is None and not attempt
             if not same or result is None or was_deleted:
                 raise no_such_upload(asked.named)
@@ -353,7 +359,7 @@ async def _complete(context: Context, asked: Complete) -> Completed:
             _, again, _ = await _find(context, asked.named)
             if again.mod_revision == upload.mod_revision:
                 raise
-            continue  # what was read was the end of another completion
+            continue  # another completion changed the upload while its parts were read
         frozen: UploadEntry | None = upload
         if state != COMPLETING or not same:
             demand_write(asked.conditions, asked.named.key, previous)
@@ -363,7 +369,7 @@ async def _complete(context: Context, asked: Complete) -> Completed:
         committed = await _finish_or_reopen(context, asked, bucket, frozen, previous, assembly)
         if committed is not None:
             return _completed(asked, bucket, committed)
-    raise Contended("the upload keeps changing")
+    raise Contended("the upload was modified concurrently too many times")
 
 
 def _completed(asked: Complete, bucket: BucketEntry, record: ObjectRecord) -> Completed:
@@ -397,8 +403,11 @@ async def _finish_or_reopen(
     previous: ObjectEntry | None,
     assembly: Assembly,
 ) -> ObjectRecord | None:
-    """None when what was relied on changed: then look again. After a refusal the upload is open
-    again; after an unknown outcome it is left as it is, for the client to ask again."""
+    """Commit the object. Return None if a precondition failed and the caller should retry.
+
+    If the commit is rejected, the upload is reopened. If its outcome is unknown, the upload is left
+    unchanged for the client to retry.
+    """
     try:
         return await _finish(context, asked, bucket, upload, previous, assembly)
     except RelianceBroken:
@@ -433,8 +442,8 @@ async def _finish(
             size_bytes=assembly.size_bytes,
             etag=assembly.etag,
             etag_parts=len(assembly.parts),
-            # S3 User Guide, "Working with object metadata": the date of a multipart upload's
-            # initiation.
+            # A multipart object's date is the upload's initiation time (S3 User Guide, "Working
+            # with object metadata").
             modified_ms=upload.record.created_ms,
             commit_id=commit_id,
             parts=assembly.parts if manifest is None else (),

@@ -38,7 +38,7 @@ _NUMBER_MAX = 2**31 - 1
 
 
 def _number(request: S3Request, name: str, default: int) -> int:
-    """A count or part number among the query's arguments."""
+    """Parse a nonnegative integer query parameter."""
     text = request.query.get(name)
     if not text:
         return default
@@ -63,7 +63,7 @@ def _checksum_elements(upload: UploadRecord) -> str:
 
 @dataclass(frozen=True, slots=True)
 class ListParts:
-    """Input. `marker` is the part number to list after."""
+    """Input of ListParts. The listing starts after the part number `marker`."""
 
     named: UploadNamed
     marker: int
@@ -73,7 +73,7 @@ class ListParts:
 
 @dataclass(frozen=True, slots=True)
 class ListedParts:
-    """The answer beside its question."""
+    """A page of parts and the ListParts input that produced it."""
 
     asked: ListParts
     upload: UploadRecord
@@ -96,7 +96,7 @@ async def _list_parts(context: Context, asked: ListParts) -> ListedParts:
     parts = await uploads.page_of_parts(
         context.metadata, bucket, upload, after=asked.marker, limit=asked.parts_max
     )
-    if parts is None:  # completed or aborted meanwhile, and its parts with it
+    if parts is None:  # the upload was completed or aborted concurrently
         raise no_such_upload(asked.named)
     record = upload.record
     persons = await people(context, (record.owner, record.initiator), asked.named.principal)
@@ -141,7 +141,7 @@ def _encode_parts(listed: ListedParts) -> S3Response:
 
 @dataclass(frozen=True, slots=True)
 class ListUploads:
-    """Input. The markers are as the client gave them."""
+    """Input of ListMultipartUploads. The markers are as the client sent them."""
 
     bucket: str
     principal: Principal
@@ -155,7 +155,7 @@ class ListUploads:
 
 @dataclass(frozen=True, slots=True)
 class ListedUploads:
-    """The answer beside its question."""
+    """A page of uploads and the ListMultipartUploads input that produced it."""
 
     asked: ListUploads
     listing: Listing[UploadRecord]
@@ -204,7 +204,7 @@ def _encode_uploads(listed: ListedUploads) -> S3Response:
         case PastPrefix(prefix):
             next_key = prefix.decode()
         case None if listing.items:
-            # S3 names the last upload also where nothing comes after it.
+            # S3 returns the next markers even on the last page.
             next_key, next_id = listing.items[-1].key.decode(), listing.items[-1].upload_id.hex()
         case None:
             pass

@@ -48,7 +48,7 @@ _TRIES = 3
 
 @dataclass(frozen=True, slots=True)
 class CopyPart:
-    """Input of UploadPartCopy; no `range` means the whole source."""
+    """Input of UploadPartCopy. If `range` is None, the whole source is copied."""
 
     named: UploadNamed
     number: int
@@ -71,7 +71,7 @@ def _decode(request: S3Request) -> CopyPart:
 
 
 def _window(asked: CopyPart, source: ObjectEntry) -> tuple[int, int]:
-    """(offset, length) of the source; a range must lie within it, as a copy's must."""
+    """Return the (offset, length) to copy. The range must be entirely within the source."""
     size_bytes = source.record.size_bytes
     offset, length = 0, size_bytes
     if asked.range is not None:
@@ -93,7 +93,7 @@ def _window(asked: CopyPart, source: ObjectEntry) -> tuple[int, int]:
 
 
 class CopiedPart(NamedTuple):
-    """The part, and the version id of its source to answer with."""
+    """Result of UploadPartCopy: the new part and the source's version ID."""
 
     part: NewPart
     source_version: str
@@ -123,7 +123,7 @@ async def _copy(context: Context, asked: CopyPart, announce: Announce) -> Copied
             )
             return CopiedPart(part, version)
         except BlobDamaged:
-            # Unless it was replaced meanwhile, the data cannot be read at present.
+            # Retry if the source was replaced concurrently. Otherwise its data is unreadable.
             _, again = await find_source(context, asked.source, asked.named.principal)
             if again.mod_revision == source.mod_revision:
                 raise
@@ -131,7 +131,7 @@ async def _copy(context: Context, asked: CopyPart, announce: Announce) -> Copied
 
 
 def _nothing_announced() -> None:
-    """A copy's bytes were verified as they were read."""
+    """Do nothing, because copied bytes are verified as they are read."""
 
 
 def _headers(encryption: bytes, source_version: str) -> Headers:
@@ -144,7 +144,7 @@ def _headers(encryption: bytes, source_version: str) -> Headers:
 def _encode(copied: CopiedPart) -> S3Response:
     part = copied.part
     checksum = ""
-    if part.upload.checksum_algorithm:  # S3 tells none that nobody asked for.
+    if part.upload.checksum_algorithm:  # S3 returns a checksum only if the upload requested one.
         algorithm, value = shown_checksum(part.upload, part.record)
         checksum = element(algorithm.element, encode_base64(value))
     response = xml_response(

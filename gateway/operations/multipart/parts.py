@@ -1,4 +1,4 @@
-"""What UploadPart and UploadPartCopy share: finding the upload and storing a part."""
+"""Helpers shared by the multipart operations for finding an upload and storing a part."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -33,14 +33,14 @@ from gateway.s3.message import Principal, RequestBody, S3Request
 from placement.ids import GroupId, UploadId
 
 DEFAULT_ALGORITHM = ChecksumAlgorithm.CRC64NVME
-"""Computed over every part of an upload that names none, so that the object has a checksum."""
+"""The checksum computed for uploads that specify none, so that every object has a checksum."""
 STALE_COMPLETION_MS = 60_000
-"""A completion that has not ended by then was cut off: a further part reopens the upload."""
+"""The age at which a completion counts as interrupted, so that a new part reopens the upload."""
 
 
 @dataclass(frozen=True, slots=True)
 class UploadNamed:
-    """An upload as a request names it."""
+    """The multipart upload that a request addresses, and the caller."""
 
     bucket: str
     key: str
@@ -50,14 +50,13 @@ class UploadNamed:
 
 @dataclass(frozen=True, slots=True)
 class NewPart:
-    """A part that is stored."""
+    """A newly stored part and the record of its upload."""
 
     record: PartRecord
     upload: UploadRecord
 
 
 def upload_named(request: S3Request) -> UploadNamed:
-    """The upload of a request with an uploadId argument."""
     assert request.bucket is not None
     assert request.key is not None
     return UploadNamed(
@@ -66,15 +65,17 @@ def upload_named(request: S3Request) -> UploadNamed:
 
 
 def no_such_upload(named: UploadNamed) -> S3Error:
-    """The answer for an upload that never was, was aborted, or is completed."""
+    """Return the error for an upload that does not exist, was aborted or is complete."""
     return S3Error(ErrorCode.NO_SUCH_UPLOAD, details={"UploadId": named.upload_id})
 
 
 async def look_up(
     context: Context, named: UploadNamed
 ) -> tuple[BucketEntry, UploadId, UploadEntry | None, ObjectEntry | None]:
-    """What is there of an upload, in whatever state, and the object of its key. Raises NoSuchUpload
-    for what is no id, NoSuchBucket, NotBucketOwner."""
+    """Return the bucket, the upload ID, the upload in any state and the key's current object.
+
+    Raises NoSuchUpload for a malformed ID, NoSuchBucket or NotBucketOwner.
+    """
     bucket = await context.metadata.bucket(named.bucket, named.principal)
     upload_id = uploads.parse_upload_id(named.upload_id)
     if upload_id is None:
@@ -84,7 +85,10 @@ async def look_up(
 
 
 async def find_unfinished(context: Context, named: UploadNamed) -> tuple[BucketEntry, UploadEntry]:
-    """The upload, open or completing. Raises NoSuchUpload, NoSuchBucket, NotBucketOwner."""
+    """Find an upload that is open or completing.
+
+    Raises NoSuchUpload, NoSuchBucket or NotBucketOwner.
+    """
     bucket, _, upload, _ = await look_up(context, named)
     if upload is None or upload.record.state == DONE:
         raise no_such_upload(named)
@@ -92,8 +96,10 @@ async def find_unfinished(context: Context, named: UploadNamed) -> tuple[BucketE
 
 
 async def find_open(context: Context, named: UploadNamed) -> tuple[BucketEntry, UploadEntry]:
-    """The upload, open for parts. OperationAborted while a completion is under way; one that was
-    cut off is undone."""
+    """Find an upload that accepts parts, reopening it if its completion was interrupted.
+
+    Raises OperationAborted while a completion is in progress.
+    """
     bucket, upload = await find_unfinished(context, named)
     if upload.record.state == COMPLETING:
         age_ms = context.clock.now_ms() - upload.record.completing_ms
@@ -108,7 +114,7 @@ async def find_open(context: Context, named: UploadNamed) -> tuple[BucketEntry, 
 
 
 def algorithm_of(upload: UploadRecord) -> ChecksumAlgorithm:
-    """The checksum that every part of the upload gets."""
+    """Return the checksum algorithm that is computed for every part of the upload."""
     return (
         ChecksumAlgorithm(upload.checksum_algorithm)
         if upload.checksum_algorithm
@@ -117,12 +123,12 @@ def algorithm_of(upload: UploadRecord) -> ChecksumAlgorithm:
 
 
 def checksum_type_of(upload: UploadRecord) -> ChecksumType:
-    """What the checksum of the upload's object covers."""
+    """Return the checksum type of the object that the upload will create."""
     return ChecksumType(upload.checksum_type) if upload.checksum_type else ChecksumType.FULL_OBJECT
 
 
 def shown_checksum(upload: UploadRecord, part: PartRecord) -> tuple[ChecksumAlgorithm, bytes]:
-    """The checksum that answers tell of a part: the client's own, if it sent one."""
+    """Return the part checksum to show in responses, preferring the one that the client sent."""
     if part.declared_algorithm:
         return ChecksumAlgorithm(part.declared_algorithm), part.declared
     return algorithm_of(upload), part.checksum
@@ -131,8 +137,10 @@ def shown_checksum(upload: UploadRecord, part: PartRecord) -> tuple[ChecksumAlgo
 async def key_for_part(
     context: Context, upload: UploadRecord, asked: EncryptionAsked | None
 ) -> bytes | None:
-    """The upload's data key; None when its parts are stored plain. A part of an upload with a
-    customer's key must bring the same one. Raises EncryptionRefused."""
+    """Return the upload's data key, or None if the upload is not encrypted.
+
+    For SSE-C, the part must come with the same customer key as the upload, or it is rejected.
+    """
     if not upload.encryption and asked is None:
         return None
     envelope = envelope_of(upload.encryption)
@@ -145,38 +153,40 @@ async def key_for_part(
 
 
 class PartDigests:
-    """The digests of a part: what the client's body demands, and the upload's checksum, when that is
-    another one."""
+    """The digests of a part: those that the request needs, plus the upload's checksum if
+    different.
+    """
 
     def __init__(self, asked: Digests, algorithm: ChecksumAlgorithm) -> None:
         self._asked = asked
         self._own = None if asked.algorithm is algorithm else Digests(algorithm, md5=False)
 
     def update_md5(self, buffer: memoryview) -> None:
-        """Feed MD5."""
         self._asked.update_md5(buffer)
 
     def update_rest(self, buffer: memoryview) -> None:
-        """Feed every other algorithm."""
+        """Update all digests except MD5."""
         self._asked.update_rest(buffer)
         if self._own is not None:
             self._own.update_rest(buffer)
 
     @property
     def etag(self) -> bytes:
-        """MD5 of the part."""
+        """The part's MD5."""
         return self._asked.md5
 
     @property
     def checksum(self) -> bytes:
-        """Of the upload's algorithm."""
+        """The part's checksum in the upload's algorithm."""
         value = (self._own or self._asked).checksum
         assert value is not None
         return value
 
     @property
     def declared(self) -> tuple[str, bytes]:
-        """Name and value of the client's checksum, when it is not the upload's; else ("", b"")."""
+        """The client's checksum as (algorithm, value) if not the upload's algorithm, or ("",
+        b"").
+        """
         value = self._asked.checksum
         if self._own is None or self._asked.algorithm is None or value is None:
             return "", b""
@@ -186,7 +196,10 @@ class PartDigests:
 async def _demand_room(
     context: Context, bucket: BucketEntry, upload: UploadEntry, number: int, size_bytes: int
 ) -> None:
-    """Before the part is received. The one that it replaces is only looked at where it matters."""
+    """Raise QuotaExceeded if a part would not fit, before its body is received.
+
+    The part that it replaces is read only if the quota would otherwise be exceeded.
+    """
     quotas = context.metadata.quotas
     try:
         quotas.demand(bucket, Amount(size_bytes))
@@ -209,8 +222,10 @@ async def store_part(
     verify: Callable[[], None],
     data_key: bytes | None,
 ) -> NewPart:
-    """Receive a part, `verify` it, make it durable and the upload's part of that number.
-    `data_key` as `key_for_part` gives it."""
+    """Receive a part, call `verify`, store the part durably and commit it to the upload.
+
+    `data_key` is the result of `key_for_part`.
+    """
     bucket, upload = found
     if context.metadata.quotas.active:
         await _demand_room(context, bucket, upload, number, body.size_bytes)
@@ -270,7 +285,7 @@ async def store_part(
     except RelianceBroken as error:
         if error.key != upload.key:
             raise
-        await find_open(context, named)  # says what became of the upload
+        await find_open(context, named)  # raises NoSuchUpload if the upload has ended
         raise S3Error(ErrorCode.OPERATION_ABORTED) from error
     return NewPart(part, upload.record)
 

@@ -1,5 +1,4 @@
-"""CreateMultipartUpload, UploadPart and AbortMultipartUpload, and the registry rows of all
-multipart operations."""
+"""CreateMultipartUpload, UploadPart and AbortMultipartUpload."""
 
 from dataclasses import dataclass
 
@@ -91,7 +90,10 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Created:
-    """The upload begun. `encryption` is its envelope, `ending` tells when it is given up."""
+    """Result of CreateMultipartUpload.
+
+    `encryption` is the encoded envelope, and `ending` holds the x-amz-abort-* headers.
+    """
 
     asked: Create
     upload_id: str
@@ -130,7 +132,7 @@ async def _create(context: Context, asked: Create) -> Created:
         sealed = await new_encryption(context, asked.encryption, bucket)
     encryption = b"" if sealed is None else sealed.encoded
     now_ms = context.clock.now_ms()
-    lock_of_version(bucket.record, asked.lock, context.clock)  # refused now, not at the end
+    lock_of_version(bucket.record, asked.lock, context.clock)  # validate before any parts are sent
     access = await access_of_new(context, bucket, asked.principal, asked.acl)
     upload_id = uploads.new_upload_id(now_ms, context.randomness)
     algorithm, kind = asked.checksum if asked.checksum is not None else (None, None)
@@ -213,8 +215,11 @@ def _decode_part(request: S3Request) -> UploadPart:
 
 
 def _demand_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) -> None:
-    """A part's checksum must be of the upload's algorithm; a composite one needs it from the client.
-    Of a full-object checksum the parts' own are computed here when they are not sent."""
+    """Raise InvalidRequest unless the part's checksum uses the upload's algorithm.
+
+    A composite checksum requires one from the client. For a full-object checksum it is optional,
+    because the gateway computes it.
+    """
     if not upload.checksum_algorithm:
         return
     algorithm = algorithm_of(upload)
@@ -265,8 +270,7 @@ def _encode_part(part: NewPart) -> S3Response:
 
 
 async def _abort(context: Context, named: UploadNamed) -> None:
-    """Nothing is left to do for an upload that ended lately, completed or aborted: S3 says so for a
-    while, to clients that clean up or ask again."""
+    """Abort an upload. As in S3, this succeeds if the upload was recently completed or aborted."""
     for _ in range(_ABORT_TRIES):
         bucket, upload_id, upload, _ = await look_up(context, named)
         if upload is None:
@@ -278,7 +282,7 @@ async def _abort(context: Context, named: UploadNamed) -> None:
         now_ms = context.clock.now_ms()
         if await upload_commits.abort(context.metadata, bucket, upload, now_ms=now_ms):
             return
-    raise Contended("the upload keeps changing")
+    raise Contended("the upload was modified concurrently too many times")
 
 
 def _encode_abort(_: None) -> S3Response:

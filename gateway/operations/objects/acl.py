@@ -38,7 +38,7 @@ from gateway.s3.xml import xml_response
 
 @dataclass(frozen=True, slots=True)
 class NewAcl:
-    """What a put asks for. `owner` is the canonical id that the document names, if it does."""
+    """The ACL in a put request. `owner` is the canonical ID in the body's Owner element, if any."""
 
     asked: AclAsked
     owner: str | None
@@ -46,7 +46,7 @@ class NewAcl:
 
 @dataclass(frozen=True, slots=True)
 class PutBucketAcl:
-    """Input."""
+    """Input of PutBucketAcl."""
 
     named: BucketNamed
     new: NewAcl
@@ -54,7 +54,7 @@ class PutBucketAcl:
 
 @dataclass(frozen=True, slots=True)
 class PutObjectAcl:
-    """Input."""
+    """Input of PutObjectAcl."""
 
     named: ObjectNamed
     new: NewAcl
@@ -63,14 +63,14 @@ class PutObjectAcl:
 
 @dataclass(frozen=True, slots=True)
 class ObjectAcl:
-    """Output of GetObjectAcl: the document's children, and the version id to answer with."""
+    """Result of GetObjectAcl: the rendered elements and the version ID for the response."""
 
     children: list[str]
     told_version: str
 
 
 def _new_acl(request: S3Request) -> NewAcl:
-    """From the headers or the document, not both."""
+    """Parse the ACL from either the headers or the body. Specifying both is an error."""
     asked = acl_asked(request.headers, request.query)
     has_document = bool(request.document.strip())
     if asked is not None:
@@ -102,14 +102,16 @@ def _decode_put_object(request: S3Request) -> PutObjectAcl:
 async def _grants(
     context: Context, entry: BucketEntry, new: NewAcl, owner: str, *, of_bucket: bool
 ) -> acl.Grants | None:
-    """The list to store for what that account owns. Raises AccessControlListNotSupported,
-    AccessDenied, and as `acl_grants.resolve`."""
+    """Return the grants to store for a bucket or object that belongs to the account `owner`.
+
+    Raises AccessControlListNotSupported, AccessDenied, or an error from resolving the grantees.
+    """
     if entry.record.ownership == ENFORCED:
         raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
     if new.owner is not None:
         named = await context.metadata.accounts.by_canonical_id(new.owner)
         if named is not None and named != owner:
-            raise access_denied()  # a list cannot give away what it is about
+            raise access_denied()  # an ACL cannot transfer ownership
     grants = await resolve(
         context,
         new.asked,
@@ -127,7 +129,7 @@ async def _put_bucket(context: Context, asked: PutBucketAcl) -> None:
     grants = await _grants(context, entry, asked.new, entry.record.owner, of_bucket=True)
 
     def change(record: BucketRecord) -> BucketRecord:
-        if record.ownership == ENFORCED:  # set meanwhile
+        if record.ownership == ENFORCED:  # ACLs were disabled concurrently
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return msgspec.structs.replace(record, acl=grants)
 
@@ -135,7 +137,7 @@ async def _put_bucket(context: Context, asked: PutBucketAcl) -> None:
 
 
 async def _put_object(context: Context, asked: PutObjectAcl) -> str:
-    """The version id to answer with."""
+    """Set an object's ACL and return the version ID for the response."""
     named = asked.named
     entry, current = await find_version(
         context, named.bucket, named.key, named.principal, named.version, changing="PUT"
@@ -144,7 +146,7 @@ async def _put_object(context: Context, asked: PutObjectAcl) -> str:
     grants = await _grants(context, entry, asked.new, owner, of_bucket=False)
 
     def change(record: ObjectRecord) -> ObjectRecord:
-        if record.owner != owner:  # replaced by another's meanwhile
+        if record.owner != owner:  # another account overwrote the object
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return msgspec.structs.replace(record, acl=grants)
 
@@ -175,7 +177,7 @@ async def _shown(
     grants: acl.Grants | None,
     principal: Principal,
 ) -> list[str]:
-    """Where lists do not count, everything is the bucket owner's."""
+    """Render an ACL. With ACLs disabled, it shows only the bucket owner's full control."""
     if entry.record.ownership == ENFORCED:
         owner, grants = entry.record.owner, None
     named = {grantee for grantee, _ in acl.effective(grants, owner)} - acl.GROUPS.keys()

@@ -32,7 +32,7 @@ _ATTRIBUTES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "Obj
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Input of GetObjectAttributes: parts after `marker`, at most `parts_max`."""
+    """Input of GetObjectAttributes. At most `parts_max` parts after `marker` are returned."""
 
     bucket: str
     key: str
@@ -46,7 +46,7 @@ class Ask:
 
 @dataclass(frozen=True, slots=True)
 class Attributes:
-    """What was asked, of what is there."""
+    """The object found by GetObjectAttributes, and the input that selects its attributes."""
 
     asked: Ask
     record: ObjectRecord
@@ -82,7 +82,7 @@ def _decode(request: S3Request) -> Ask:
 
 
 def _parts_max(request: S3Request) -> int:
-    """S3 passes over a bound that is no number."""
+    """Parse x-amz-max-parts. As in S3, an invalid value is ignored."""
     try:
         return min(_number(request, "x-amz-max-parts", PARTS_DEFAULT), PARTS_DEFAULT)
     except S3Error:
@@ -123,7 +123,7 @@ def _encode(found: Attributes) -> S3Response:
     if "ETag" in wanted:
         children.append(element("ETag", etag_text(record)))
     if "Checksum" in wanted and record.checksum is not None:
-        # Only here S3 tells a composite checksum without the number of its parts.
+        # In this response only, S3 omits the part count from a composite checksum.
         checksum = msgspec.structs.replace(record.checksum, parts=0)
         children.append(f"<Checksum>{checksum_elements(checksum)}</Checksum>")
     if found.parts:

@@ -1,4 +1,4 @@
-"""What a copy that shares its source's blobs tells of its bytes: ETag and checksum."""
+"""Computes the ETag and checksum of a copy that shares its source's blobs."""
 
 import asyncio
 from collections.abc import Sequence
@@ -28,11 +28,11 @@ async def copy_digests(
     source: ObjectRecord,
     source_key: bytes | None,
 ) -> CopyDigests:
-    """The source's own where they hold for the copy; else its bytes are read.
+    """Return a copy's ETag and checksum, reading the source only if its own do not apply.
 
-    S3 writes a copy as one object: its ETag is the MD5 of the bytes, and its checksum covers all of
-    them (API Reference, "Object"; User Guide, "Checking object integrity"). A multipart object of more
-    than 5 GiB, which S3 does not copy, keeps its own ETag.
+    S3 writes a copy as a single part: its ETag is the MD5 of the bytes, and its checksum covers all
+    of them (API Reference, "Object"; User Guide, "Checking object integrity"). A multipart object
+    over 5 GiB, which S3 cannot copy, keeps its ETag.
     """
     found, known = source.checksum, (source.etag, source.etag_parts)
     joins = source.etag_parts > 0 and source.size_bytes <= OBJECT_SIZE_BYTES_MAX
@@ -68,7 +68,7 @@ async def _read(
         if sum(map(len, group)) <= INLINE_SIZE_BYTES_MAX:
             _feed_md5(digests, group)
             _feed_rest(digests, group)
-        else:  # the group may be reused as soon as the next one is asked for
+        else:  # wait for both threads, since requesting the next group may reuse the buffers
             halves = (
                 loop.run_in_executor(None, _feed_md5, digests, group),
                 loop.run_in_executor(None, _feed_rest, digests, group),

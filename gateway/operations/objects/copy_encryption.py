@@ -1,5 +1,7 @@
-"""Copies across encryption settings and schemes: which share the source's blobs, and how others are
-stored again."""
+"""Decides whether a copy can share its source's blobs, and rewrites the data if it cannot.
+
+The decision depends on the encryption settings and the scheme.
+"""
 
 from collections.abc import Awaitable
 from typing import NamedTuple
@@ -40,23 +42,27 @@ from gateway.s3.errors import ErrorCode, S3Error
 
 
 class Transfer(NamedTuple):
-    """How a copy's bytes come to their new record: `source_key` opens an encrypted source;
-    `rewrites` when they are stored again, then in the form of `sealed` (None: plain)."""
+    """The plan for copying an object's data.
+
+    `source_key` decrypts an encrypted source. If `rewrites` is true, the data is stored again,
+    encrypted with `sealed` unless that is None. Otherwise the copy shares the source's blobs.
+    """
 
     source_key: bytes | None
     sealed: Sealed | None
     rewrites: bool
 
     def encryption(self, source: ObjectRecord) -> bytes:
-        """Of the copy."""
+        """Return the encoded encryption envelope of the copy, or b"" if it is not encrypted."""
         if not self.rewrites:
             return source.encryption
         return b"" if self.sealed is None else self.sealed.encoded
 
 
 class NewCopy(NamedTuple):
-    """A copy that is stored again: where to, and its record as far as it does not depend on the
-    bytes."""
+    """The destination of a copy whose data is rewritten. `record` lacks the data-dependent
+    fields.
+    """
 
     entry: BucketEntry
     key: str
@@ -74,13 +80,14 @@ async def judge_transfer(
     entry: BucketEntry,
     kept: Kept,
 ) -> Transfer:
-    """What the request, the destination's bucket and the source make of a copy.
+    """Decide whether a copy shares the source's blobs or rewrites them, and obtain the keys.
 
-    Raises EncryptionRefused, what key services raise, and InvalidRequest for a source that is too
-    long to be stored again.
+    Raises an encryption or key service error, or InvalidRequest if the source is too large to be
+    rewritten.
     """
     is_long = source.size_bytes > OBJECT_SIZE_BYTES_MAX
-    # What is too long to be stored again stays as the default scheme was, for which nobody asked.
+    # If neither side specifies a scheme, a source too large to rewrite keeps its old default
+    # scheme.
     shares = (is_long and kept.scheme is None and source.scheme is None) or await shares_scheme(
         context, kept, source
     )
@@ -108,8 +115,10 @@ async def judge_transfer(
 
 
 def shares_blobs(source: EncryptionEnvelope | None, wanted: Wanted | None) -> bool:
-    """Whether a copy may refer to the source's own bytes: when they are encrypted as is wanted,
-    under the same key. What was encrypted unasked may stay so."""
+    """Return whether the source's encryption and key match those required for the copy.
+
+    Data that was only encrypted at rest may be shared with a copy that requests no encryption.
+    """
     if source is None:
         return wanted is None
     if wanted is None:
@@ -134,8 +143,10 @@ def shares_blobs(source: EncryptionEnvelope | None, wanted: Wanted | None) -> bo
 async def store_again(
     context: Context, copy: NewCopy, source: ObjectRecord, transfer: Transfer
 ) -> ObjectRecord:
-    """Read the source, store it as one blob in the wanted form, and publish the copy's record.
-    Raises BlobDamaged when the source cannot be read, and what a PUT raises."""
+    """Read the source, store its data as one new blob and commit the copy's record.
+
+    Raises BlobDamaged if the source cannot be read, or any error of PutObject.
+    """
     sealed = transfer.sealed
     keeps_md5 = sealed is None or sealed.keeps_md5
     checksum = copy.record.checksum

@@ -1,5 +1,8 @@
-"""CopyObject: adds a record for the same blobs where possible, reads the bytes where the source has no
-ETag or checksum that holds for the copy, and stores them again where encryption or scheme demand it."""
+"""CopyObject, which shares the source's blobs where possible.
+
+The data is read if the source's ETag or checksum does not apply to the copy, and is stored again if
+the encryption or the scheme differs.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -86,8 +89,10 @@ _DIRECTIVES = frozenset({"COPY", "REPLACE"})
 
 @dataclass(frozen=True, slots=True)
 class CopySource:
-    """What x-amz-copy-source names, and the conditions on it. `version` is None for the current
-    one, b"" for the null one."""
+    """The object in x-amz-copy-source, and the conditions on it.
+
+    `version` is None for the current version and b"" for the null version.
+    """
 
     bucket: str
     key: str
@@ -97,7 +102,7 @@ class CopySource:
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """Input of CopyObject. `headers` and `tags` None: the source's are copied."""
+    """Input of CopyObject. If `headers` or `tags` is None, the source's values are copied."""
 
     bucket: str
     key: str
@@ -112,27 +117,27 @@ class Copy:
     acl: AclAsked | None
     encryption: EncryptionAsked | None
     redirect: tuple[tuple[str, str], ...] = ()
-    """Where a website sends whoever asks for the copy; the source's is not copied."""
+    """The copy's website redirect header. The source's redirect is not copied."""
     storage_class: str = ""
-    """The copy's; the source's is not copied."""
+    """The copy's storage class. The source's class is not copied."""
     unchanged: bool = False
-    """The object is copied to itself, and the request asks for no change."""
+    """True if the object is copied onto itself and the request changes nothing."""
 
 
 def copy_source(headers: Mapping[str, str]) -> CopySource:
-    """Read x-amz-copy-source and its conditions. Raises InvalidArgument."""
+    """Parse x-amz-copy-source and its conditional headers. Raises InvalidArgument."""
     text = headers[COPY_SOURCE]
     path, asks, query = text.partition("?")
-    # S3 decodes it as a form's field, where `+` is a space: clients send both `+` and %20 for one.
+    # S3 decodes `+` as a space here, and clients send both `+` and %20.
     bucket, _, key = _decoded(path.replace("+", " "), text).removeprefix("/").partition("/")
     if bucket.startswith("arn:"):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, details={"Header": COPY_SOURCE})
-    if not is_bucket_name(bucket):  # often a URL
+    if not is_bucket_name(bucket):  # often a URL passed by mistake
         raise invalid_argument(COPY_SOURCE, text, "Invalid copy source bucket name")
     if not key:
         raise invalid_argument(COPY_SOURCE, text, "Invalid copy source object key")
     name, _, version = query.partition("=")
-    if asks and (name != "versionId" or "&" in version):  # a "?" of the key is sent as %3F
+    if asks and (name != "versionId" or "&" in version):  # a "?" in the key is sent as %3F
         raise invalid_argument(COPY_SOURCE, text, "Unsupported copy source parameter.")
     return CopySource(
         bucket,
@@ -144,7 +149,7 @@ def copy_source(headers: Mapping[str, str]) -> CopySource:
 
 def _decoded(text: str, whole: str) -> str:
     try:
-        # Header text is latin-1: what was sent as plain UTF-8 is brought back first.
+        # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         return decode_escapes(text.encode("latin-1"))
     except (S3Error, UnicodeError):
         raise invalid_argument(COPY_SOURCE, whole, "Invalid copy source encoding") from None
@@ -153,9 +158,11 @@ def _decoded(text: str, whole: str) -> str:
 async def find_source(
     context: Context, source: CopySource, principal: Principal
 ) -> tuple[BucketEntry, ObjectEntry]:
-    """The source as it is now, its conditions judged. Raises NoSuchBucket, NoSuchKey,
-    NoSuchVersion, NotBucketOwner, AccessDenied, PreconditionFailed; InvalidRequest for a delete
-    marker."""
+    """Look up the source of a copy, authorize reading it and evaluate its conditions.
+
+    Raises NoSuchBucket, NoSuchKey, NoSuchVersion, NotBucketOwner, AccessDenied, PreconditionFailed,
+    or InvalidRequest for a delete marker.
+    """
     admission = get_authorizer(principal)
     if admission is not None:
         version_id = None if source.version is None else version_text(source.version)
@@ -221,8 +228,7 @@ def _decode(request: S3Request) -> Copy:
 
 
 class Copied(NamedTuple):
-    """The new object, the version ids to answer with (its own and the source's), and what lifecycle
-    rules have in store for it."""
+    """Result of CopyObject: the new record, both version IDs and the expiration header."""
 
     record: ObjectRecord
     version: str
@@ -255,7 +261,7 @@ async def _handle(context: Context, copy: Copy, announce: Announce) -> Copied:
                     context, copy.algorithm, source.record, transfer.source_key
                 )
                 record = msgspec.structs.replace(record, **digests._asdict())
-                # Nobody reads all the bytes here, and whoever copies an object relies on its copy.
+                # The data may not have been read, so check that its shards exist before committing.
                 blobs = await body_blobs(source.record, context.objects)
                 await context.objects.demand_shards(blobs)
                 committed = await context.metadata.commits.commit(
@@ -268,8 +274,8 @@ async def _handle(context: Context, copy: Copy, announce: Announce) -> Copied:
                     cause=copy.cause,
                 )
         except (RelianceBroken, BlobDamaged) as error:
-            # The source was replaced or deleted meanwhile: copy what is there now. Else the data
-            # cannot be read at present.
+            # Retry if the source was replaced or deleted concurrently. Otherwise its data is
+            # unreadable.
             _, again = await find_source(context, copy.source, copy.principal)
             if isinstance(error, BlobDamaged) and again.mod_revision == source.mod_revision:
                 raise
@@ -281,15 +287,15 @@ async def _handle(context: Context, copy: Copy, announce: Announce) -> Copied:
 def _copied(copy: Copy, entry: BucketEntry, source: ObjectEntry, record: ObjectRecord) -> Copied:
     return Copied(
         record,
-        # Other than of a put, S3 tells of a copy's null version in a suspended bucket too.
+        # Unlike PutObject, CopyObject reports the null version in a suspended bucket.
         shown_version(entry, record),
-        made_version(source.record),  # S3 names no null version as a source
+        made_version(source.record),  # S3 omits a null source version
         expiration_of(entry, copy.key, record) if entry.lifecycle else "",
     )
 
 
 def _demand_tags(copy: Copy, there: BucketEntry, source: ObjectEntry, entry: BucketEntry) -> None:
-    """AccessDenied for who may not take the source's tags along."""
+    """Raise AccessDenied unless the caller may copy the source object's tags."""
     admission, by_version = get_authorizer(copy.principal), copy.source.version is not None
     if admission is not None and not admission.may_copy_tags(
         there, source, entry, by_version=by_version
@@ -298,8 +304,10 @@ def _demand_tags(copy: Copy, there: BucketEntry, source: ObjectEntry, entry: Buc
 
 
 def _demand_change(context: Context, copy: Copy, entry: BucketEntry) -> None:
-    """InvalidRequest for a copy that would change nothing. A bucket that says how to encrypt may
-    change the encryption: so what it held before is encrypted."""
+    """Raise InvalidRequest for a copy onto itself that changes nothing.
+
+    Such a copy is allowed if the bucket has default encryption, as a way to encrypt older objects.
+    """
     rule = rule_of(context, entry.record.encryption)
     if copy.unchanged and (rule is None or not rule.algorithm):
         raise S3Error(

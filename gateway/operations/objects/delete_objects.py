@@ -49,8 +49,11 @@ _IF_MODIFIED = "x-amz-if-match-last-modified-time"
 
 
 class Wanted(NamedTuple):
-    """One thing to delete; `version` is None when none is named, b"" for the null one. `bypass`:
-    governance mode is to be passed over."""
+    """One key or version to delete.
+
+    `version` is None if unspecified and b"" for the null version. `bypass` is true if the request
+    bypasses governance retention.
+    """
 
     key: str
     version: bytes | None
@@ -81,9 +84,12 @@ class DeleteMany:
 
 
 class Removed(NamedTuple):
-    """What a delete tells. `version` is the version that ended or was asked for, or that of the new
-    marker; "" where there are none to tell of. `marker`: it is, or was, a delete marker. `was_there`:
-    a version ended."""
+    """The result of deleting one key or version.
+
+    `version` is the requested version ID or that of the new delete marker, or "" if there is none.
+    `marker` is true if a delete marker was created or removed. `was_there` is true if an existing
+    version was removed.
+    """
 
     version: str = ""
     marker: bool = False
@@ -92,7 +98,7 @@ class Removed(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class DeletedMany:
-    """For each key asked for: what was done, or why it was not deleted."""
+    """Result of DeleteObjects: a result or an error for each key in the request."""
 
     asked: DeleteMany
     outcomes: tuple[Removed | S3Error, ...]
@@ -138,7 +144,7 @@ async def _delete_one(context: Context, delete: Delete) -> Removed:
         )
         if cause.replica is None or removed.was_there or not entry.record.versioning:
             return removed
-        # MinIO names the delete marker that it brings as it does one that it removes.
+        # MinIO sends the same request to create a delete marker as to remove one.
         if not all(
             is_action_allowed(delete.principal, entry, each, wanted.key) for each in _OF_REPLICAS
         ):
@@ -166,8 +172,10 @@ async def _delete_version(
     current: ObjectEntry | None,
     cause: Cause,
 ) -> Removed:
-    """End one version. That it was not there is success. `current` matters in buckets that never
-    had versioning."""
+    """Delete one version, succeeding if it does not exist.
+
+    `current` is used only in buckets that have never had versioning.
+    """
     assert wanted.version is not None
     text = version_text(wanted.version)
     if entry.record.versioning:
@@ -181,7 +189,7 @@ async def _delete_version(
         )
         if ended is not None:
             return Removed(text, marker=ended.record.delete_marker, was_there=True)
-    elif not wanted.version and current is not None:  # all there is, is the null version
+    elif not wanted.version and current is not None:  # only the null version can exist
         await context.metadata.commits.delete(
             entry,
             current.record_key,
@@ -239,12 +247,12 @@ async def _delete_many(context: Context, delete: DeleteMany) -> DeletedMany:
 async def _demand(
     context: Context, entry: BucketEntry, principal: Principal, wanted: Wanted
 ) -> None:
-    """The permission to delete one of many keys. Raises AccessDenied."""
+    """Raise AccessDenied unless the caller may delete this key of a DeleteObjects request."""
     admission = get_authorizer(principal)
     if admission is None:
         return
     version_id = None if wanted.version is None else version_text(wanted.version)
-    # Whether a list permits it depends on whose the object is.
+    # Look up the object, because the ACL check depends on its owner.
     await context.metadata.lookup(
         entry.name, wanted.key, admission.for_key(wanted.key, _PERMISSION, version_id)
     )
@@ -252,7 +260,7 @@ async def _demand(
 
 
 def _demand_bypass(entry: BucketEntry, principal: Principal, wanted: Wanted) -> None:
-    """Passing over governance mode is a permission of its own."""
+    """Raise AccessDenied if the delete bypasses governance retention without permission."""
     if wanted.bypass and not is_action_allowed(principal, entry, _BYPASS_PERMISSION, wanted.key):
         raise S3Error(ErrorCode.ACCESS_DENIED)
 
@@ -264,8 +272,8 @@ async def _delete_plain(
     outcomes: list[Removed | S3Error],
     cause: Cause,
 ) -> None:
-    """Without versioning, a hundred keys go in one transaction."""
-    # A named version other than the null one is not there, which is success.
+    """Delete keys from an unversioned bucket, a hundred per transaction."""
+    # No version but the null version exists, so deleting any other succeeds trivially.
     present = [(position, each) for position, each in wanted if not each.version]
     deletions = [Deletion(entry.object_key(each.key), each.conditions) for _, each in present]
     results: Sequence[MetadataError | None] = ()
@@ -283,7 +291,7 @@ async def _delete_versions(
     outcomes: list[Removed | S3Error],
     cause: Cause,
 ) -> None:
-    """With versioning each is a commit of its own; those of one key go one after another."""
+    """Delete from a versioned bucket with one commit each, in request order for each key."""
     by_key: dict[str, list[tuple[int, Wanted]]] = {}
     for position, each in wanted:
         by_key.setdefault(each.key, []).append((position, each))

@@ -1,5 +1,7 @@
-"""Object encryption in requests: settings, data keys and response headers. Rules are in
-`gateway.domain.encryption`, ciphers in `gateway.objects.encrypted`."""
+"""Handles the encryption of objects in requests: settings, data keys and response headers.
+
+The rules are in `gateway.domain.encryption` and the ciphers in `gateway.objects.encrypted`.
+"""
 
 import base64
 import hmac
@@ -55,8 +57,7 @@ _KEEPING_MD5 = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
 
 
 class EncryptionAsked(NamedTuple):
-    """The encryption headers of a request, and how they came. They are judged only once the caller
-    is known to be admitted."""
+    """A request's encryption headers and connection details, validated only after authorization."""
 
     headers: Mapping[str, str]
     secure: bool
@@ -64,7 +65,7 @@ class EncryptionAsked(NamedTuple):
 
 
 class Sealed(NamedTuple):
-    """How a new object is encrypted: its envelope, the same encoded, and the data key."""
+    """The data key of a new object, with its envelope in decoded and encoded form."""
 
     envelope: EncryptionEnvelope
     encoded: bytes
@@ -75,25 +76,27 @@ class Sealed(NamedTuple):
 
     @property
     def keeps_md5(self) -> bool:
-        """See `keeps_md5`."""
+        """Whether the object's ETag is the MD5 of its plaintext (SSE-S3 and encryption at rest)."""
         return self.envelope.kind in _KEEPING_MD5
 
     @property
     def cipher(self) -> BlobCipher:
-        """Of the object's only blob."""
+        """The cipher for an object that is stored as a single blob."""
         return BlobCipher(self.data_key, b"")
 
 
 def plain_size_of(ref: BlobRef, sealed: Sealed | None) -> int:
-    """Bytes of an object that is stored as this one blob."""
+    """Return the plaintext size of an object that is stored as this single blob."""
     return ref.size_bytes if sealed is None else plain_size(ref.size_bytes)
 
 
 def encryption_asked(
     request: S3Request, headers: Mapping[str, str] | None = None
 ) -> EncryptionAsked | None:
-    """The encryption headers of a request (of a form: `headers`), presigned ones too; None without
-    any."""
+    """Collect the encryption headers from the request and its query, or return None if none.
+
+    PostObject passes the form's fields as `headers`.
+    """
     found = request.headers if headers is None else headers
     if request.query and any(name.lower() in HEADERS for name in request.query):
         presigned = {name.lower(): value for name, value in request.query.items()}
@@ -110,16 +113,16 @@ def encryption_asked(
 async def new_encryption(
     context: Context, asked: EncryptionAsked | None, entry: BucketEntry
 ) -> Sealed | None:
-    """A fresh data key in the form that the request, its bucket or the store wants; None for none.
+    """Create a data key if the request, the bucket or the store calls for encryption.
 
-    Raises EncryptionRefused and what key services raise.
+    Return None otherwise. Raises an encryption or key service error.
     """
     wanted = wanted_by(context, asked, entry)
     return None if wanted is None else await seal(context, wanted)
 
 
 def wanted_by(context: Context, asked: EncryptionAsked | None, entry: BucketEntry) -> Wanted | None:
-    """The form alone. Raises EncryptionRefused."""
+    """Return the encryption that applies to a new object, or None. Invalid headers are rejected."""
     rule, ports = rule_of(context, entry.record.encryption), context.encryption
     wanted = None
     if asked is not None:
@@ -135,7 +138,7 @@ def wanted_by(context: Context, asked: EncryptionAsked | None, entry: BucketEntr
 
 
 def rule_of(context: Context, rule: BucketEncryption | None) -> BucketEncryption | None:
-    """The rule of a bucket, or the store's where the bucket does not say how to encrypt."""
+    """Return the bucket's encryption rule, using the store's default if it has no algorithm."""
     default = context.default_encryption
     if not default or (rule is not None and rule.algorithm):
         return rule
@@ -156,7 +159,7 @@ def _demand_confidential(ports: Encryption, asked: EncryptionAsked) -> None:
 
 
 async def seal(context: Context, wanted: Wanted) -> Sealed:
-    """A fresh data key in that form."""
+    """Generate a data key and wrap it in an envelope of the given kind of encryption."""
     ports = context.encryption
     if ports is None:
         raise _not_offered()
@@ -181,27 +184,32 @@ async def seal(context: Context, wanted: Wanted) -> Sealed:
 
 
 def _not_offered() -> EncryptionRefused:
-    return EncryptionRefused(Refusal.NOT_OFFERED, "This server has no keys to encrypt with.")
+    return EncryptionRefused(Refusal.NOT_OFFERED, "This server has no encryption keys configured.")
 
 
 # Reading
 
 
 def envelope_of(encoded: bytes) -> EncryptionEnvelope | None:
-    """The envelope in a record; None for bytes that are stored plain."""
+    """Decode a record's encryption envelope, or return None if the data is not encrypted."""
     return decode(EncryptionEnvelope, encoded) if encoded else None
 
 
 def keeps_md5(encoded: bytes) -> bool:
-    """Whether ETags are made of MD5s of plain bytes, as S3 promises for SSE-S3 and no encryption
-    (User Guide, "Checking object integrity"). Others are random."""
+    """Return whether an object with this encoded envelope has its plaintext's MD5 as its ETag.
+
+    S3 guarantees this for SSE-S3 and unencrypted objects (User Guide, "Checking object integrity").
+    Other ETags are opaque.
+    """
     envelope = envelope_of(encoded)
     return envelope is None or envelope.kind in _KEEPING_MD5
 
 
 def hidden_etag(data_key: bytes, checksum: bytes, size_bytes: int) -> bytes:
-    """An ETag that tells nothing of the bytes, for parts: the same part sent again to the same upload
-    has the same one, so that a client may name the answer that it got first."""
+    """Return an ETag for an encrypted part that reveals nothing about its content.
+
+    It is deterministic within an upload, so a client that sent a part twice can use the first ETag.
+    """
     told = b"ostraka etag v1\x00" + size_bytes.to_bytes(8, "big") + checksum
     return hmac.digest(data_key, told, "sha256")[:16]
 
@@ -209,15 +217,15 @@ def hidden_etag(data_key: bytes, checksum: bytes, size_bytes: int) -> bytes:
 async def key_to_read(
     context: Context, encoded: bytes, asked: EncryptionAsked | None
 ) -> bytes | None:
-    """The data key of a record's envelope, for a GET; None for plain bytes.
+    """Return the data key for reading an object, or None if it is not encrypted.
 
-    Raises EncryptionRefused: a customer's key is missing, is another one, or has no use.
+    The request is rejected if an SSE-C key is missing, wrong or not applicable.
     """
     return await open_key(context, envelope_of(encoded), _reading(context, asked))
 
 
 def demand_key_to_read(context: Context, encoded: bytes, asked: EncryptionAsked | None) -> None:
-    """The same demands for a HEAD or the like, which opens nothing and needs no key service."""
+    """Validate a read's SSE-C key without unwrapping the data key, as HeadObject needs."""
     envelope = envelope_of(encoded)
     kind, key_md5 = (None, "") if envelope is None else (envelope.kind, envelope.key_md5)
     demand_fitting_key(kind, key_md5, _reading(context, asked))
@@ -233,7 +241,7 @@ def _reading(context: Context, asked: EncryptionAsked | None) -> CustomerKey | N
 async def source_key(
     context: Context, encoded: bytes, asked: EncryptionAsked | None
 ) -> bytes | None:
-    """The same of a copy's source."""
+    """Return the data key for reading the source of a copy, or None if it is not encrypted."""
     customer = None if asked is None else _customer(context, asked, SOURCE)
     return await open_key(context, envelope_of(encoded), customer)
 
@@ -248,9 +256,11 @@ def _customer(context: Context, asked: EncryptionAsked, prefix: str) -> Customer
 def demand_completion_key(
     context: Context, encoded: bytes, asked: EncryptionAsked | None, *, checksummed: bool
 ) -> None:
-    """The completion of an upload that was begun with a checksum brings its customer's key, as
-    parts do; of others it may (S3 API Reference, CompleteMultipartUpload). Raises
-    EncryptionRefused."""
+    """Validate the SSE-C key of a CompleteMultipartUpload request.
+
+    The key is required if the upload was created with a checksum, and optional otherwise (S3 API
+    Reference, CompleteMultipartUpload).
+    """
     if asked is None and not checksummed:
         return
     envelope = envelope_of(encoded)
@@ -259,14 +269,14 @@ def demand_completion_key(
 
 
 def part_customer(context: Context, asked: EncryptionAsked | None) -> CustomerKey | None:
-    """The customer's key of a part's request."""
+    """Return the SSE-C key sent with a multipart request, if any."""
     return None if asked is None else _customer(context, asked, "x-amz-")
 
 
 async def open_key(
     context: Context, envelope: EncryptionEnvelope | None, customer: CustomerKey | None
 ) -> bytes | None:
-    """The data key in an envelope."""
+    """Validate the SSE-C key and unwrap the envelope's data key. Return None if unencrypted."""
     if envelope is None:
         demand_fitting_key(None, "", customer)
         return None
@@ -288,8 +298,10 @@ async def open_key(
 async def read_opened(
     context: Context, record: ObjectRecord, data_key: bytes, offset: int, length: int
 ) -> bytes | ResponseStream:
-    """A range of an encrypted object's plain bytes: at once when they are at hand, else a stream
-    whose start is verified."""
+    """Read and decrypt a range of an encrypted object.
+
+    Return bytes if the data is available immediately, or else a stream whose start is verified.
+    """
     if record.data is not None:
         cipher = BlobCipher(data_key, b"")
         stored = context.objects.read_now(record.data)
@@ -306,12 +318,14 @@ async def read_opened(
     return await read_encrypted(context.objects, pieces)
 
 
-# Answers
+# Responses
 
 
 def encryption_headers(encoded: bytes, *, created: bool = False) -> Headers:
-    """What answers tell of an object's encryption; `created`: the answer to its making, which
-    repeats the KMS context."""
+    """Return the response headers that describe an object's encryption.
+
+    With `created`, which is for the response to a write, the KMS context is included.
+    """
     envelope = envelope_of(encoded)
     if envelope is None or envelope.kind == Kind.AT_REST.value:
         return []

@@ -24,7 +24,7 @@ from gateway.s3.message import S3Request, S3Response
 
 @dataclass(frozen=True, slots=True)
 class UpdateEncryption:
-    """Input."""
+    """Input of UpdateObjectEncryption."""
 
     named: ObjectNamed
     wanted: Wanted
@@ -49,7 +49,7 @@ async def _update(context: Context, asked: UpdateEncryption) -> None:
 
     def change(record: ObjectRecord) -> ObjectRecord:
         _demand_unlocked(context, record)
-        if record.encryption != before:  # replaced meanwhile: this is the key of other bytes
+        if record.encryption != before:  # overwritten concurrently, with another data key
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return msgspec.structs.replace(record, encryption=after)
 
@@ -59,7 +59,7 @@ async def _update(context: Context, asked: UpdateEncryption) -> None:
 async def _rewrapped(
     context: Context, envelope: EncryptionEnvelope, wanted: Wanted
 ) -> EncryptionEnvelope:
-    """The same data key, with the encryption context that the object has."""
+    """Wrap the envelope's data key with another KMS key, keeping the encryption context."""
     data_key = await open_key(context, envelope, None)
     assert data_key is not None
     assert context.encryption is not None

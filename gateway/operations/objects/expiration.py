@@ -1,7 +1,8 @@
-"""Headers that tell when lifecycle rules will delete an object, or give up an upload.
+"""Headers that report when lifecycle rules will expire an object or abort an upload.
 
-Sources: Amazon S3 API Reference, GetObject, "x-amz-expiration": expiry-date and rule-id, the latter
-URL-encoded; CreateMultipartUpload, "x-amz-abort-date". Dates are those of whole days, also where the keeper's days are shorter for tests.
+Dates always use real days, even if the keeper's days are shortened for tests. Sources: S3 API
+Reference, GetObject, "x-amz-expiration" (the rule ID is URL-encoded); CreateMultipartUpload,
+"x-amz-abort-date".
 """
 
 import string
@@ -17,8 +18,10 @@ _PRINTED: Final = string.digits + string.ascii_letters + string.punctuation + " 
 
 
 def expiration_of(entry: BucketEntry, key: str, record: ObjectRecord) -> str:
-    """The header's value for a current object; "" where no rule ends it. Callers ask only where
-    `entry.lifecycle` holds rules."""
+    """Return the x-amz-expiration value for a current object, or "" if no rule expires it.
+
+    Call this only if the bucket has lifecycle rules.
+    """
     due = current_due(
         entry.lifecycle,
         key,
@@ -33,12 +36,12 @@ def expiration_of(entry: BucketEntry, key: str, record: ObjectRecord) -> str:
 
 
 def expiration_headers(expiration: str) -> Headers:
-    """The header, where there is something to tell."""
+    """Return the x-amz-expiration header, or no headers if `expiration` is empty."""
     return [("x-amz-expiration", expiration)] if expiration else []
 
 
 def abort_headers(entry: BucketEntry, key: str, begun_ms: int) -> Headers:
-    """When an unfinished upload will be given up, and by which rule; nothing where none does it."""
+    """Return the x-amz-abort-* headers of an upload, or none if no lifecycle rule aborts it."""
     due = upload_due(entry.lifecycle, key, begun_ms=begun_ms)
     if due is None:
         return []

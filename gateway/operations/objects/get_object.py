@@ -41,7 +41,7 @@ from gateway.s3.headers import ByteRange, parse_range, range_applies, response_o
 from gateway.s3.message import Principal, ResponseStream, S3Request, S3Response
 
 _READS_MAX = 3
-"""Times a record is read again when its blob turned out to be replaced or unreadable."""
+"""Maximum attempts to read an object whose blob turns out to be replaced or unreadable."""
 
 
 class Read(msgspec.Struct, frozen=True, gc=False):
@@ -60,7 +60,7 @@ class Read(msgspec.Struct, frozen=True, gc=False):
 
 
 class Window(msgspec.Struct, frozen=True, gc=False):
-    """The bytes of an object that an answer carries. `partial` ones answer 206."""
+    """The byte range of an object that a response covers. A `partial` range gets status 206."""
 
     offset: int
     length: int
@@ -70,8 +70,11 @@ class Window(msgspec.Struct, frozen=True, gc=False):
 
 
 class Found(msgspec.Struct, frozen=True, gc=False):
-    """What GET and HEAD answer. `window` None: not modified. `version` is the version id to show,
-    "" where there are no versions; `expiration` what lifecycle rules have in store for it."""
+    """Result of GetObject and HeadObject.
+
+    `window` is None for 304 Not Modified. `version` is the version ID, or "" in an unversioned
+    bucket. `expiration` is the x-amz-expiration value.
+    """
 
     record: ObjectRecord
     asked: Read
@@ -142,7 +145,10 @@ async def _head(context: Context, asked: Read) -> Found:
 
 
 def _get_now(context: Context, asked: Read) -> Found | None:
-    """For what is stored plain in one blob; None too where its shards have to be waited for."""
+    """Serve GetObject synchronously for an unencrypted single-blob object.
+
+    Return None for other objects, or if reading the metadata or shards would have to wait.
+    """
     found = None if asked.encryption is not None else _current_now(context, asked)
     if found is None:
         return None
@@ -177,16 +183,18 @@ async def _get(context: Context, asked: Read) -> Found:
             expiration = _expiration(entry, current, asked) if entry.lifecycle else ""
             return Found(record, asked, window, version, body, expiration)
         except BlobDamaged:
-            # The object may have been replaced or deleted while its shards were asked for.
+            # The object may have been replaced or deleted while its shards were being read.
             if unreadable is not None and unreadable.record.group == current.record.group:
                 raise
             unreadable = current
-    raise BlobOutOfReach("the object is replaced faster than it can be read")
+    raise BlobOutOfReach("the object is being replaced faster than it can be read")
 
 
 def _current_now(context: Context, asked: Read) -> tuple[BucketEntry, ObjectEntry] | None:
-    """The current version, without waiting, for who asks for no other and for no part of it. Raises
-    NoSuchKey."""
+    """Look up the current version synchronously. Raises NoSuchKey.
+
+    Return None if the lookup would have to wait, or if the request specifies a version or part.
+    """
     if asked.version is not None or asked.part_number is not None:
         return None
     found = context.metadata.lookup_now(asked.bucket, asked.key, asked.principal)
@@ -206,8 +214,7 @@ async def _current(context: Context, asked: Read) -> tuple[BucketEntry, ObjectEn
 
 
 def _expiration(entry: BucketEntry, found: ObjectEntry, asked: Read) -> str:
-    """Of the current version only, and where no version is named: nothing foretells when another
-    one goes."""
+    """Return the x-amz-expiration value, which applies only to reads without a version ID."""
     key = found.key
     if asked.version is not None or found.record_key != entry.object_key(key):
         return ""
@@ -215,7 +222,7 @@ def _expiration(entry: BucketEntry, found: ObjectEntry, asked: Read) -> str:
 
 
 def _not_modified(context: Context, asked: Read, record: ObjectRecord) -> bool:
-    """Judge the conditions; raises PreconditionFailed."""
+    """Evaluate the read's conditions and return whether to send 304. Raises PreconditionFailed."""
     if asked.conditions is None:
         return False
     conditions = asked.conditions.at(context.clock.now_ms())
@@ -226,7 +233,7 @@ def _not_modified(context: Context, asked: Read, record: ObjectRecord) -> bool:
 
 
 def _window_of_bytes(asked: Read, record: ObjectRecord) -> Window:
-    """Of a request that asks for no part. Raises InvalidRange."""
+    """Return the byte range for a request without a part number. Raises InvalidRange."""
     wanted = asked.range
     if wanted is None or (
         wanted.if_range
@@ -240,10 +247,10 @@ def _window_of_bytes(asked: Read, record: ObjectRecord) -> Window:
 
 
 async def _window(context: Context, asked: Read, record: ObjectRecord) -> Window:
-    """Raises InvalidRange, InvalidPartNumber.
+    """Return the byte range for a read. Raises InvalidRange or InvalidPartNumber.
 
-    A part is asked for by its place in the object: clients read parts 1 to x-amz-mp-parts-count, also
-    where the numbers that were uploaded have gaps.
+    A part number is a position in the object, because clients read parts 1 to x-amz-mp-parts-count
+    even if the uploaded part numbers have gaps.
     """
     if asked.part_number is None:
         return _window_of_bytes(asked, record)
@@ -270,7 +277,7 @@ def _no_such_part(number: int, count: int) -> S3Error:
 async def _body(
     context: Context, record: ObjectRecord, window: Window, data_key: bytes | None
 ) -> bytes | ResponseStream:
-    """The window's bytes: at once when they are at hand, else a stream whose start is verified."""
+    """Read a range as bytes if available immediately, or as a stream whose start is verified."""
     if data_key is not None:
         return await read_range(context, record, data_key, window.offset, window.length)
     if record.data is not None:
@@ -283,7 +290,7 @@ async def _body(
 
 
 def _body_now(context: Context, data: BlobRef, window: Window) -> bytes | None:
-    """The window's bytes if they are to be had without waiting."""
+    """Return the range's bytes if they can be read without waiting, otherwise None."""
     whole = context.objects.read_now(data)
     return None if whole is None else _within(whole, window)
 
@@ -317,7 +324,7 @@ def _headers(found: Found, window: Window) -> Headers:
 
 
 def _checksum_of(checksum: Checksum, window: Window, size_bytes: int) -> Checksum | None:
-    """The checksum to tell: the part's own for a part, none for a mere range."""
+    """Return the checksum for a response: the object's, the part's, or None for other ranges."""
     if window.part is not None:
         if not window.part.checksum:
             return None

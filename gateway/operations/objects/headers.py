@@ -45,12 +45,12 @@ WEBSITE_REDIRECT: Final = "x-amz-website-redirect-location"
 _REDIRECT_LENGTH_MAX: Final = 2048
 
 http_date = lru_cache(maxsize=4096)(format_http_date)
-"""An HTTP date of whole seconds since the epoch."""
+"""A cached `format_http_date`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ObjectHeaders:
-    """What a request stores beside the bytes. `content_type` "" is the default one."""
+    """The headers and user metadata stored with an object. `content_type` is "" for the default."""
 
     content_type: str
     headers: tuple[tuple[str, str], ...]
@@ -58,15 +58,17 @@ class ObjectHeaders:
 
 
 def object_headers(headers: Mapping[str, str]) -> ObjectHeaders:
-    """Content headers and user metadata of a request. Raises MetadataTooLarge."""
+    """Extract the content headers and user metadata of a request. Raises MetadataTooLarge."""
     content_type, others = content_headers(headers)
     others += redirect_header(headers)
     return ObjectHeaders(content_type, others, user_metadata(headers))
 
 
 def redirect_header(headers: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Where the website port sends whoever asks for the object, kept like a content header. Raises
-    InvalidRedirectLocation. Source: S3 User Guide, "Configuring a webpage redirect"."""
+    """Validate the website redirect header and return it for storage with the content headers.
+
+    Raises InvalidRedirectLocation. Source: S3 User Guide, "Configuring a webpage redirect".
+    """
     target = headers.get(WEBSITE_REDIRECT)
     if target is None:
         return ()
@@ -86,8 +88,11 @@ _READ_CONDITIONS: Final = frozenset({"if-match", "if-none-match", *DATE_CONDITIO
 
 
 def write_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
-    """If-Match and If-None-Match of a write; None when there are none. Dates are refused, as S3
-    does: who sends one would take a write that went ahead for one that was compared."""
+    """Parse a write's If-Match and If-None-Match headers, or return None if it has neither.
+
+    As in S3, date conditions are rejected, because ignoring them would let the client believe that
+    they had been checked.
+    """
     for name in DATE_CONDITIONS:
         if name in headers:
             raise not_implemented_header(name)
@@ -95,7 +100,7 @@ def write_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
 
 
 def tag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
-    """If-Match and If-None-Match; None when there are none."""
+    """Parse the If-Match and If-None-Match headers, or return None if both are absent."""
     match, none_match = headers.get("if-match"), headers.get("if-none-match")
     if match is None and none_match is None:
         return None
@@ -103,8 +108,11 @@ def tag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
 
 
 def read_conditions(headers: Mapping[str, str], prefix: str = "") -> ReadConditions | None:
-    """The four conditions of a read, or of a copy's source (`prefix` "x-amz-copy-source-"). Dates
-    that are none are ignored, as HTTP demands. None when there are no conditions."""
+    """Parse the four conditional headers of a read, or return None if all are absent.
+
+    For a copy's source, `prefix` is "x-amz-copy-source-". Invalid dates are ignored, as HTTP
+    requires.
+    """
     if not prefix and _READ_CONDITIONS.isdisjoint(headers):
         return None
     match = headers.get(f"{prefix}if-match")
@@ -126,13 +134,15 @@ def _etags(text: str | None, *, weak: bool = False) -> ETags | None:
 
 
 def version_argument(request: S3Request) -> bytes | None:
-    """The version that `versionId` names, b"" for the null one; None when there is no argument.
-    Raises InvalidArgument for what is no version id."""
+    """Parse the `versionId` parameter: None if absent, b"" for the null version.
+
+    Raises InvalidArgument if it is malformed.
+    """
     return named_version(request.query.get("versionId"))
 
 
 def named_version(text: str | None) -> bytes | None:
-    """The same of an id found elsewhere (copy sources)."""
+    """Parse a version ID: None if absent, b"" for the null version. Raises InvalidArgument."""
     match version_asked(text):
         case VersionAsked.CURRENT:
             return None
@@ -144,7 +154,7 @@ def named_version(text: str | None) -> bytes | None:
 
 
 def read_part_number(text: str) -> int:
-    """The partNumber argument. InvalidArgument unless it is 1 to 10,000."""
+    """Parse the partNumber parameter. Raises InvalidArgument unless it is from 1 to 10,000."""
     number = parse_digits(text, 9)
     if number is None or not 1 <= number <= PART_NUMBER_MAX:
         raise invalid_argument(
@@ -156,7 +166,6 @@ def read_part_number(text: str) -> int:
 
 
 def quoted_etag(record: ObjectRecord) -> str:
-    """The ETag header's value."""
     return f'"{etag_text(record)}"'
 
 
@@ -166,8 +175,10 @@ _IN_304: Final = ("cache-control", "expires")
 def not_modified_headers(
     record: ObjectRecord, overrides: Mapping[str, str] | None = None
 ) -> Headers:
-    """What a 304 says of the object: validators, and how long caches may keep it (RFC 9110, 15.4.5).
-    `overrides` as in `describing_headers`."""
+    """Return the validators and caching headers of a 304 response (RFC 9110, section 15.4.5).
+
+    `overrides` holds the `response-*` parameters by lowercase header name.
+    """
     caching = {name: value for name, value in record.headers if name in _IN_304}
     if overrides:
         caching |= {name: value for name, value in overrides.items() if name in _IN_304}
@@ -179,9 +190,9 @@ def not_modified_headers(
 
 
 def describing_headers(record: ObjectRecord, overrides: Mapping[str, str] | None = None) -> Headers:
-    """What GET and HEAD say of an object: validators, content headers, user metadata.
+    """Return an object's validators, content headers and user metadata for GET and HEAD.
 
-    `overrides` (lower case names) replace content headers: the `response-*` arguments.
+    `overrides` holds the `response-*` parameters by lowercase header name.
     """
     answer = [
         ("Last-Modified", http_date(record.modified_ms // 1000)),
@@ -197,7 +208,7 @@ def describing_headers(record: ObjectRecord, overrides: Mapping[str, str] | None
         answer.append(("Content-Type", record.content_type or DEFAULT_CONTENT_TYPE))
         if record.headers:
             answer += ((_NAMES.get(name, name), value) for name, value in record.headers)
-    if record.storage_class:  # of STANDARD objects S3 says nothing
+    if record.storage_class:  # S3 omits the header for STANDARD
         answer.append(("x-amz-storage-class", record.storage_class))
     if record.metadata:
         answer += (
@@ -208,7 +219,7 @@ def describing_headers(record: ObjectRecord, overrides: Mapping[str, str] | None
 
 
 def checksum_headers(checksum: Checksum | None) -> Headers:
-    """The additional checksum and its type, as PUT always and reads in checksum mode tell it."""
+    """Return the response headers for an object's additional checksum and its type."""
     if checksum is None:
         return []
     algorithm = ALGORITHM_BY_NAME[checksum.algorithm]
@@ -219,7 +230,7 @@ def checksum_headers(checksum: Checksum | None) -> Headers:
 
 
 def checksum_elements(checksum: Checksum | None) -> str:
-    """The same as XML elements (CopyObjectResult, GetObjectAttributes, …)."""
+    """Render an object's additional checksum and its type as XML elements."""
     if checksum is None:
         return ""
     algorithm = ALGORITHM_BY_NAME[checksum.algorithm]

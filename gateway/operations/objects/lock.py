@@ -1,4 +1,4 @@
-"""Object lock: the bucket's configuration, and retention and legal hold of versions."""
+"""Object Lock operations: bucket configuration, and retention and legal holds of versions."""
 
 from dataclasses import dataclass
 
@@ -33,12 +33,12 @@ from gateway.s3.headers import format_iso8601
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
-# The bucket's configuration
+# Bucket configuration
 
 
 @dataclass(frozen=True, slots=True)
 class Configure:
-    """Input of PutObjectLockConfiguration: the default retention of new versions, if any."""
+    """Input of PutObjectLockConfiguration. `default` is the default retention, if any."""
 
     named: BucketNamed
     default: DefaultRetention | None
@@ -88,7 +88,7 @@ def _encode_configuration(entry: BucketEntry) -> S3Response:
 
 @dataclass(frozen=True, slots=True)
 class SetRetention:
-    """Input of PutObjectRetention; None ends it."""
+    """Input of PutObjectRetention. A `retention` of None removes the retention."""
 
     named: ObjectNamed
     retention: Retention | None
@@ -149,7 +149,7 @@ async def _find(context: Context, named: ObjectNamed) -> ObjectRecord:
 
 
 async def _demand_lock(context: Context, named: ObjectNamed) -> BucketEntry:
-    """Of what is to be changed."""
+    """Check that the version can be modified and that its bucket has Object Lock enabled."""
     return (await _locking_version(context, named, changing="PUT"))[0]
 
 

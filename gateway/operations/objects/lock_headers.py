@@ -16,7 +16,7 @@ BYPASS = "x-amz-bypass-governance-retention"
 
 
 def asked_lock(headers: Mapping[str, str]) -> Lock:
-    """What a write asks for its version. Raises InvalidArgument."""
+    """Parse the Object Lock headers of a write. Raises InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD)
     if mode is None and until is None and hold is None:
         return UNLOCKED
@@ -42,10 +42,10 @@ def asked_lock(headers: Mapping[str, str]) -> Lock:
 
 
 def lock_of_version(bucket: BucketRecord, asked: Lock, clock: Clock) -> Lock:
-    """The lock of a version written now: what the write asks, else the bucket's default.
+    """Return the lock for a new version: the requested lock, or else the bucket's default.
 
-    Raises InvalidRequest where the bucket has no object lock, InvalidArgument for a date that is
-    not ahead.
+    Raises InvalidRequest if the bucket does not have Object Lock, and InvalidArgument if the
+    retain-until date is not in the future.
     """
     if not bucket.object_lock:
         if asked.retention is not None or asked.is_held:
@@ -59,8 +59,11 @@ def lock_of_version(bucket: BucketRecord, asked: Lock, clock: Clock) -> Lock:
 
 
 def demand_checksum(lock: Lock, what: str, *, is_there: bool) -> None:
-    """Of what will be locked, the client must have sent a checksum: what arrived damaged could not be
-    replaced. `what` is the API's name of the request. Raises InvalidRequest."""
+    """Raise InvalidRequest if data that will be locked was sent without a checksum.
+
+    A version corrupted in transit could not be replaced. `what` is the operation's name for the
+    error message.
+    """
     if not is_there and lock != UNLOCKED:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -70,13 +73,13 @@ def demand_checksum(lock: Lock, what: str, *, is_there: bool) -> None:
 
 
 def lock_of_upload(bucket: BucketRecord, upload: UploadRecord, now_ms: int) -> Lock:
-    """The lock of the version that an upload becomes: what it was begun with, else the default."""
+    """Return the lock for a completed upload: the one it was created with, or else the default."""
     retention = upload.retention or default_retention(bucket.lock_default, now_ms)
     return Lock(retention, upload.hold)
 
 
 def demand_future(until_ms: int, now_ms: int) -> None:
-    """Raises InvalidArgument for a date that is not ahead."""
+    """Raise InvalidArgument unless the retain-until date is in the future."""
     if until_ms <= now_ms:
         raise invalid_argument(
             UNTIL, format_iso8601(until_ms), "The retain until date must be in the future!"
@@ -84,7 +87,7 @@ def demand_future(until_ms: int, now_ms: int) -> None:
 
 
 def lock_headers(record: ObjectRecord) -> Headers:
-    """What GET and HEAD tell of a version's lock."""
+    """Return the Object Lock headers of a version for GET and HEAD responses."""
     headers: Headers = []
     if record.retention is not None:
         mode, until_ms = record.retention
@@ -95,10 +98,9 @@ def lock_headers(record: ObjectRecord) -> Headers:
 
 
 def hold_text(hold: bool) -> str:
-    """A legal hold as S3 writes it."""
     return "ON" if hold else "OFF"
 
 
 def bypasses_governance(headers: Mapping[str, str]) -> bool:
-    """Whether the request asks to pass over governance mode."""
+    """Return whether the request has x-amz-bypass-governance-retention set to true."""
     return headers.get(BYPASS, "").lower() == "true"

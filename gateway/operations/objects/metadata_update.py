@@ -22,13 +22,13 @@ async def change_object(
     method: str = "PUT",
     cause: Cause | None = None,
 ) -> tuple[BucketEntry, ObjectRecord]:
-    """Replace the record of the version that is named by what `change` makes of it; the bucket, and
-    the record as it is now.
+    """Apply `change` to a version's record, and return the bucket and the updated record.
 
-    The commit relies on the very record that was read, so that an overwrite which comes between is
-    not undone: then the new object is changed instead. The group stays, hence no byte is freed.
-    Raises NoSuchBucket, NotBucketOwner, OperationAborted, OutcomeUnknown, and what
-    `object_versions.find_version` raises.
+    The commit is conditional on the record that was read, so it never undoes a concurrent
+    overwrite; the new object is changed instead. The blob group is unchanged, so no data is freed.
+
+    Raises NoSuchBucket, NotBucketOwner, OperationAborted, OutcomeUnknown, or an error from
+    `find_version`.
     """
     for _ in range(_RACES_MAX):
         entry, current = await find_version(

@@ -70,14 +70,14 @@ _HEADER_FIELDS: Final = frozenset(
     }
 )
 _HEADER_NAMES: Final = {"acl": "x-amz-acl"}
-"""Fields that have another name than the header they stand for."""
+"""Maps a form field to its header where the names differ."""
 _STATUSES: Final = {"200": 200, "201": 201}
 _NANOSECONDS_A_SECOND: Final = 1_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
 class Post:
-    """Input of PostObject: the form is still to be read."""
+    """Input of PostObject. The form has not been read yet."""
 
     request: S3Request
     bucket: str
@@ -87,7 +87,7 @@ class Post:
 
 @dataclass(frozen=True, slots=True)
 class Posted:
-    """The new object, and how the form wants to be answered."""
+    """Result of PostObject: the new object, and the status or redirect that the form requested."""
 
     published: Published
     bucket: str
@@ -123,7 +123,7 @@ async def _handle(context: Context, post: Post) -> Posted:
     key = _key(fields)
     request.key = key
     headers, tags = header_fields(fields), _tags(fields)
-    # Policies are asked about what the form says; nothing that came beside it tells of the object.
+    # Policies must see the form's fields. Discard real headers and parameters about the object.
     request.headers = {**_of_request(request.headers), **headers}
     request.query = _of_request(request.query)
     if tags:
@@ -164,11 +164,11 @@ async def _handle(context: Context, post: Post) -> Posted:
 
 
 def form_fields(fields: Sequence[tuple[str, bytes]], file_name: str | None) -> dict[str, str]:
-    """The fields by lower-case name, `${filename}` replaced. The values of one that comes several
-    times are joined by commas. Raises InvalidArgument for a field that is not UTF-8.
+    """Decode the form's fields by lowercase name, substituting `${filename}`.
 
-    Of a path only what follows the last slash or backslash is the file's name. For a file that has
-    none, not even an empty one, S3 replaces nothing.
+    Repeated fields are joined with commas. Only the part of the file name after the last slash or
+    backslash is used. As in S3, nothing is substituted if the file has no name at all. Raises
+    InvalidArgument if a field is not UTF-8.
     """
     name = _FILE_NAME if file_name is None else re.split(r"[/\\]", file_name)[-1]
     found: dict[str, str] = {}
@@ -184,12 +184,12 @@ def form_fields(fields: Sequence[tuple[str, bytes]], file_name: str | None) -> d
 
 
 def _tells_of_object(name: str) -> bool:
-    """Whether a header, or the field that stands for it, is about the object that is made."""
+    """Return whether a header or form field describes the object being created."""
     return name.startswith("x-amz-") or name in _HEADER_FIELDS
 
 
 def _of_request(told: Mapping[str, str]) -> dict[str, str]:
-    """Headers or arguments that say nothing of the object."""
+    """Return the headers or query parameters that do not describe the object."""
     return {
         name: text
         for name, text in told.items()
@@ -198,9 +198,9 @@ def _of_request(told: Mapping[str, str]) -> dict[str, str]:
 
 
 def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
-    """The fields that stand for request headers, as such: lower-case names, latin-1 text.
+    """Convert the form fields that act as headers to lowercase names and latin-1 values.
 
-    Raises InvalidArgument for what could be no header: answers to GET will carry it.
+    Raises InvalidArgument for an invalid name or value, since GET responses may include it.
     """
     headers: dict[str, str] = {}
     for field, text in fields.items():
@@ -208,10 +208,10 @@ def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
         if field in AUTHENTICATION_FIELDS or not _tells_of_object(name):
             continue
         if not is_header_name(name):
-            raise invalid_argument(field, text, "The field's name cannot be a header's.")
+            raise invalid_argument(field, text, "The field name is not a valid header name.")
         value = text.strip()
         if not is_header_value(value):
-            raise invalid_argument(field, text, "The field's value cannot be a header's.")
+            raise invalid_argument(field, text, "The field value is not a valid header value.")
         headers[name] = value.encode().decode("latin-1")
     return headers
 
@@ -219,7 +219,7 @@ def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
 async def _authenticate(
     context: Context, fields: Mapping[str, str]
 ) -> tuple[Principal, str | None]:
-    """Who signed the form's policy, and the policy; nobody, and none, for a form without."""
+    """Verify the form's signature and return (principal, policy), or (ANONYMOUS, None)."""
     claim = parse_post_claim(fields, context.region)
     if claim is None:
         return ANONYMOUS, None
@@ -240,7 +240,7 @@ def _key(fields: Mapping[str, str]) -> str:
 
 
 def _tags(fields: Mapping[str, str]) -> Tags:
-    """The field holds a Tagging document."""
+    """Parse the form's `tagging` field, which holds a Tagging document."""
     text = fields.get("tagging")
     if not text:
         return ()
@@ -250,7 +250,7 @@ def _tags(fields: Mapping[str, str]) -> Tags:
 async def _store(
     context: Context, upload: Upload, file: FormFile, headers: Mapping[str, str]
 ) -> Published:
-    """Receive the file and make it the object."""
+    """Receive the form's file, verify its checksums and commit it as the object."""
     md5 = declared_md5(headers)
     checksum = declared_checksum(headers)
     algorithm = ChecksumAlgorithm.CRC64NVME if checksum is None else checksum[0]
@@ -284,7 +284,7 @@ async def _store(
 
 
 def redirect_url(target: str, bucket: str, key: str, etag: str) -> str | None:
-    """Where the browser is sent; None for a target that is no URL: it is then ignored, as S3 does."""
+    """Return the redirect URL for a successful upload, or None if the URL is invalid, as in S3."""
     if not target.isascii() or re.search(r"[\x00-\x20\x7f]", target) is not None:
         return None
     try:

@@ -1,4 +1,4 @@
-"""PutObject, and what other writes of whole objects share with it."""
+"""PutObject, and helpers shared with the other operations that write a whole object."""
 
 from collections.abc import Awaitable
 from functools import lru_cache
@@ -75,9 +75,12 @@ from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
 
 PRESUMED_SIZE_BYTES_MAX = 64 << 10
-"""Larger bodies gain little by leaving out a read of metadata, and lose more when it was needed."""
+"""Maximum size of an optimistic write.
+
+Larger bodies gain little from skipping the metadata read, and lose more if the write is repeated.
+"""
 OBJECT_SIZE_BYTES_MAX = 5 << 30
-"""Largest body of one PUT. Source: S3 User Guide, "Uploading objects"."""
+"""Maximum body size of a single PUT. Source: S3 User Guide, "Uploading objects"."""
 CREATED: Final = "ObjectCreated:Put"
 _TELLS_NOTHING: Final = frozenset(
     {
@@ -88,8 +91,10 @@ _TELLS_NOTHING: Final = frozenset(
         *("x-amz-trailer", *ALGORITHM_BY_HEADER),
     }
 )
-"""Headers that tell how a request is sent, and nothing of its object but the content type. Nearly all
-requests have no others: then no other need be looked for."""
+"""Headers that set nothing on the object except its content type.
+
+Nearly all requests have only these headers, so the decoder can skip looking for the others.
+"""
 
 
 class Put(msgspec.Struct, frozen=True, gc=False):
@@ -110,8 +115,11 @@ class Put(msgspec.Struct, frozen=True, gc=False):
 
 
 class Upload(msgspec.Struct, frozen=True, gc=False):
-    """What becomes of a body: bucket, key, and what the request says of the object. `previous` is
-    what the key held when the request began, `lock` what the new version gets."""
+    """The destination and attributes of an object that is being written.
+
+    `previous` is the object that the key held when the request began. `lock` is the Object Lock
+    state of the new version.
+    """
 
     entry: BucketEntry
     previous: ObjectEntry | None
@@ -125,12 +133,11 @@ class Upload(msgspec.Struct, frozen=True, gc=False):
     sealed: Sealed | None = None
     kept: Kept = Kept()
     presumed: bool = False
-    """The bucket is `Metadata.bucket_for_new`'s."""
+    """True for an optimistic write, which uses the cached bucket and assumes a new key."""
 
 
 class Published(msgspec.Struct, frozen=True, gc=False):
-    """The new object, the version id to answer with ("" where there are no versions), and what
-    lifecycle rules have in store for it."""
+    """A committed object, with its version ID ("" if unversioned) and its expiration header."""
 
     record: ObjectRecord
     version: str
@@ -138,7 +145,7 @@ class Published(msgspec.Struct, frozen=True, gc=False):
 
 
 def demand_size(payload: Payload) -> None:
-    """EntityTooLarge beyond 5 GiB."""
+    """Raise EntityTooLarge if the body exceeds 5 GiB."""
     if payload.size_bytes > OBJECT_SIZE_BYTES_MAX:
         raise S3Error(
             ErrorCode.ENTITY_TOO_LARGE,
@@ -150,7 +157,7 @@ def demand_size(payload: Payload) -> None:
 
 
 def payload_of(request: S3Request) -> Payload:
-    """The request's body with its expectations; the pipeline made it."""
+    """Return the `Payload` that the pipeline attached to the request."""
     assert isinstance(request.body, Payload)
     return request.body
 
@@ -185,12 +192,12 @@ def _decode(request: S3Request) -> Put:
 
 @lru_cache(maxsize=256)
 def _plain_headers(content_type: str) -> ObjectHeaders:
-    """Of an object of which nothing else is told."""
+    """Return the headers to store for an object whose request sets only a content type."""
     return object_headers({"content-type": content_type} if content_type else {})
 
 
 def full_object(digests: Digests) -> Checksum | None:
-    """The record of a checksum over all bytes."""
+    """Return the full-object checksum record for the digests, or None without an algorithm."""
     value = digests.checksum
     if digests.algorithm is None or value is None:
         return None
@@ -200,7 +207,7 @@ def full_object(digests: Digests) -> Checksum | None:
 def demand_write(
     conditions: WriteConditions | None, key: str, previous: ObjectEntry | None
 ) -> None:
-    """Refuse early what the commit would refuse: before the body is received."""
+    """Evaluate a write's conditions early, to fail before the body is received."""
     if conditions is None:
         return
     judgement = judge_write(conditions, None if previous is None else etag_text(previous.record))
@@ -211,8 +218,10 @@ def demand_write(
 
 
 def growth_of_put(entry: BucketEntry, previous: ObjectEntry | None, payload: Payload) -> Amount:
-    """What the body will add to its bucket, as far as that is known before it is received: nothing
-    where a null version that was not read may end with it."""
+    """Estimate the quota usage that a PUT adds to its bucket, before its body is received.
+
+    The estimate is zero if the write may replace a null version that has not been read.
+    """
     growth, versioning = Amount(payload.size_bytes, 1), entry.record.versioning
     if versioning == ENABLED or (previous is None and not versioning):
         return growth
@@ -231,7 +240,7 @@ async def _handle(context: Context, put: Put) -> Published:
         except PresumptionBroken:
             context.metadata.newness.saw(entry.bucket_id, new=False)
         except (S3Error, MetadataError, EncryptionRefused, KeyServiceError):
-            pass  # perhaps only by what the bucket was
+            pass  # the cached bucket may be stale, so retry with a fresh read
         else:
             context.metadata.newness.saw(entry.bucket_id, new=True)
             return published
@@ -242,8 +251,11 @@ async def _handle(context: Context, put: Put) -> Published:
 
 
 def _presumed_bucket(context: Context, put: Put) -> BucketEntry | None:
-    """The bucket as last known, for a small write that need not know more before its commit: when
-    that holds, what was decided here was true at that moment. A refusal is left to those who look."""
+    """Return the cached bucket if this small PUT can skip its metadata read, otherwise None.
+
+    The commit verifies that the bucket is unchanged and the key is new, so decisions based on the
+    cache still hold. A request that would be denied takes the normal path, which reports the error.
+    """
     if put.payload.size_bytes > PRESUMED_SIZE_BYTES_MAX:
         return None
     if put.conditions is not None or put.acl is not None or put.lock != UNLOCKED:
@@ -318,7 +330,7 @@ async def _write(
 async def publish_upload(
     context: Context, upload: Upload, staged: Staged, digests: Digests
 ) -> Published:
-    """Make a verified body the object: durable first, then its record. The staged blob is used up."""
+    """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry
     record_key = entry.object_key(upload.key)
     checksum = full_object(digests)

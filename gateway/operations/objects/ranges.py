@@ -1,4 +1,4 @@
-"""Reads ranges of stored objects as plain bytes, for answers and for copies."""
+"""Reads ranges of stored objects as plaintext, for responses and copies."""
 
 from gateway.context import Context
 from gateway.domain.storage.ranges import pieces_of
@@ -12,15 +12,17 @@ from gateway.s3.message import ResponseStream
 async def read_range(
     context: Context, record: ObjectRecord, data_key: bytes | None, offset: int, length: int
 ) -> bytes | ResponseStream:
-    """A range of an object as plain bytes, which are there to its end whatever becomes of the object.
-    `data_key` when it is encrypted."""
+    """Read a range of an object, which stays readable even if the object is deleted meanwhile.
+
+    `data_key` is required if the object is encrypted.
+    """
     if not length:
         return b""
     data = record.data
     if data_key is None and data is not None:
         stripe = data.stripe_size_bytes
         if offset // stripe == (offset + length - 1) // stripe:
-            # Read at once, before its stream begins.
+            # A single stripe is read in full before the stream starts.
             return await context.objects.read([(data, offset, length)])
 
     async def opening() -> bytes | ResponseStream:
@@ -34,7 +36,7 @@ async def read_range(
 async def _pieces_within(
     context: Context, record: ObjectRecord, offset: int, length: int
 ) -> list[tuple[BlobRef, int, int]]:
-    """Which bytes of which blobs an object's range is; of one that is stored plain."""
+    """Map a range of an unencrypted object to (blob, offset, length) pieces."""
     assert not record.encryption
     if record.data is not None:
         return [(record.data, offset, length)]
@@ -49,6 +51,6 @@ async def _pieces_within(
 async def stream_range(
     context: Context, record: ObjectRecord, offset: int, length: int, data_key: bytes | None
 ) -> ResponseStream:
-    """The same as a stream in any case."""
+    """Read a range of an object like `read_range`, but always return a stream."""
     found = await read_range(context, record, data_key, offset, length)
     return BlobStream.of(found) if isinstance(found, bytes) else found

@@ -1,9 +1,10 @@
-"""RenameObject: gives an object another key in its bucket without moving bytes.
+"""RenameObject, which changes an object's key within its bucket without moving any data.
 
-Source: S3 API Reference, RenameObject, which S3 offers in directory buckets; here in all buckets.
-A client token marks the renamed object, so a rename that is asked for again does nothing as long as
-that object is there. A token that comes again with other arguments is taken for a new one: S3
-would answer IdempotencyParameterMismatch.
+S3 supports it only in directory buckets, and Ostraka in all buckets. A client token is recorded in
+the renamed object, so a retry does nothing while that object exists. A token reused with different
+parameters is treated as new, whereas S3 returns IdempotencyParameterMismatch.
+
+Source: S3 API Reference, RenameObject.
 """
 
 import re
@@ -40,12 +41,12 @@ CLIENT_TOKEN: Final = "x-amz-client-token"  # noqa: S105 - the header's name
 _TOKEN: Final = re.compile(r"[!-~]{1,64}")
 _COMMIT_ID_SIZE_BYTES: Final = 8
 _OF_SOURCE: Final = ("s3:GetObject", "s3:DeleteObject")
-"""What the caller needs on the old key; s3:PutObject on the new one."""
+"""Permissions required on the old key. The new key requires s3:PutObject."""
 
 
 @dataclass(frozen=True, slots=True)
 class RenameAsked:
-    """Input of RenameObject. `existing` and `since` are conditions on what has the new key."""
+    """Input of RenameObject. `existing` and `since` are conditions on the destination object."""
 
     bucket: str
     source: str
@@ -69,11 +70,13 @@ def _decode(request: S3Request) -> RenameAsked:
         raise S3Error(ErrorCode.INVALID_REQUEST, "An object cannot be renamed to its own key.")
     if source.endswith("/") or request.key.endswith("/"):
         raise S3Error(
-            ErrorCode.INVALID_REQUEST, "Keys that end in a slash cannot be renamed, or renamed to."
+            ErrorCode.INVALID_REQUEST, "The source and destination keys must not end in a slash."
         )
     token = headers.get(CLIENT_TOKEN)
     if token is not None and _TOKEN.fullmatch(token) is None:
-        raise invalid_argument(CLIENT_TOKEN, token, "A client token is 1 to 64 ASCII characters.")
+        raise invalid_argument(
+            CLIENT_TOKEN, token, "The client token must be 1 to 64 ASCII characters."
+        )
     dated: dict[str, str] = {name: headers[name] for name in DATE_CONDITIONS if name in headers}
     return RenameAsked(
         request.bucket,
@@ -89,16 +92,16 @@ def _decode(request: S3Request) -> RenameAsked:
 
 
 def _source(text: str | None) -> str:
-    """The old key: URL-encoded, perhaps after a slash."""
+    """Decode the old key from x-amz-rename-source, ignoring a leading slash."""
     if not text:
-        raise invalid_argument(RENAME_SOURCE, text or "", "A rename request names its source.")
+        raise invalid_argument(RENAME_SOURCE, text or "", "The rename source must be specified.")
     try:
-        # Header text is latin-1: what was sent as plain UTF-8 is brought back first.
+        # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         key = unquote(text.encode("latin-1").decode("utf-8"), errors="strict").removeprefix("/")
     except UnicodeError:
         raise invalid_argument(RENAME_SOURCE, text, "Invalid rename source encoding.") from None
     if not key:
-        raise invalid_argument(RENAME_SOURCE, text, "A rename request names its source.")
+        raise invalid_argument(RENAME_SOURCE, text, "The rename source must be specified.")
     return key
 
 
@@ -128,7 +131,7 @@ def _admit(
     source: ObjectEntry | None,
     existing: ObjectEntry | None,
 ) -> None:
-    """Raises AccessDenied."""
+    """Raise AccessDenied unless the caller may read and delete the source and write the new key."""
     admit_to_object(entry, existing, asked.principal)
     admission = get_authorizer(asked.principal)
     for action in _OF_SOURCE:
@@ -139,7 +142,7 @@ def _admit(
 
 
 def _judge(asked: RenameAsked, source: ObjectEntry | None, existing: ObjectEntry | None) -> None:
-    """Raises NoSuchKey, PreconditionFailed."""
+    """Evaluate the conditions on both keys of a rename. Raises NoSuchKey or PreconditionFailed."""
     if source is None:
         raise NoSuchKey(asked.source.encode())
     _demand_as_read(asked.source_conditions, source, f"{RENAME_SOURCE}-")
@@ -149,7 +152,7 @@ def _judge(asked: RenameAsked, source: ObjectEntry | None, existing: ObjectEntry
     if existing is not None:
         _demand_as_read(asked.since, existing, "")
     elif asked.since.if_modified_since is not None:
-        raise PreconditionFailed("If-Modified-Since")  # it holds only where there is something
+        raise PreconditionFailed("If-Modified-Since")  # the condition requires an existing object
 
 
 def _demand_as_read(conditions: ReadConditions | None, found: ObjectEntry, prefix: str) -> None:

@@ -26,7 +26,10 @@ async def put_service_object(
     content_type: str = "text/plain",
     encryption: Wanted | None = None,
 ) -> None:
-    """Store an object, encrypted as wanted or else as its bucket is. Raises what a PUT is refused with."""
+    """Store an object on behalf of the store itself, with the same errors as PutObject.
+
+    If `encryption` is None, the bucket's default encryption applies.
+    """
     kept = kept_in(context, entry, "")
     if encryption is not None:
         sealed: Sealed | None = await seal(context, encryption)

@@ -14,14 +14,16 @@ _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")
 
 
 def request_tags(request: S3Request) -> Tags:
-    """The tags a request gives its object. Raises InvalidArgument, TagRefused."""
+    """Parse and validate the tags in the x-amz-tagging header."""
     text = request.get_header(TAGGING)
     return check_tags(_parsed(text), count_max=OBJECT_TAGS_MAX) if text else ()
 
 
 def _parsed(text: str) -> Tags:
-    """Read `key=value&key=value`, percent-encoded as a query is. Nothing between two `&` is no tag:
-    clients that build such text in a loop leave one at its end."""
+    """Parse percent-encoded `key=value&key=value` tags.
+
+    Empty entries are skipped, because some clients leave a trailing `&`.
+    """
     found: list[tuple[str, str]] = []
     for pair in text.split("&"):
         if not pair:
@@ -37,7 +39,7 @@ def _decoded(text: str, whole: str) -> str:
     if _BROKEN_ESCAPE.search(text) is not None:
         raise _misspelt(whole)
     try:
-        # Header text is latin-1: what was sent as plain UTF-8 is brought back first.
+        # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         return unquote_plus(text.encode("latin-1").decode("utf-8"), errors="strict")
     except UnicodeError:
         raise _misspelt(whole) from None
@@ -53,7 +55,7 @@ def _misspelt(text: str) -> S3Error:
 
 
 def copy_tags(request: S3Request) -> Tags | None:
-    """The tags of a copy; None when the source's are copied. Raises InvalidArgument, TagRefused."""
+    """Return the tags for a copy, or None if the source's tags are to be copied."""
     directive = request.get_header(_DIRECTIVE)
     if directive is None or directive == "COPY":
         return None

@@ -31,7 +31,7 @@ from gateway.s3.xml import element, xml_response
 
 @dataclass(frozen=True, slots=True)
 class ObjectTags:
-    """Input of the object operations; `tags` is the new set, where there is one."""
+    """Input of the object tagging operations. `tags` is the new tag set of a put."""
 
     named: ObjectNamed
     cause: Cause
@@ -40,7 +40,7 @@ class ObjectTags:
 
 @dataclass(frozen=True, slots=True)
 class BucketTags:
-    """Input of the bucket operations that set."""
+    """Input of PutBucketTagging and DeleteBucketTagging."""
 
     named: BucketNamed
     tags: Tags
@@ -48,7 +48,7 @@ class BucketTags:
 
 @dataclass(frozen=True, slots=True)
 class Tagged:
-    """What an object operation left or found. `shown_version` is the version id to answer with."""
+    """Result of an object tagging operation: the tags and the version ID for the response."""
 
     tags: Tags
     shown_version: str
@@ -67,7 +67,6 @@ async def _set_object(context: Context, asked: ObjectTags) -> Tagged:
 
 
 async def _delete_object(context: Context, asked: ObjectTags) -> Tagged:
-    """The set asked for is empty."""
     return await _change_object(context, asked, "DELETE")
 
 
@@ -86,7 +85,7 @@ async def _change_object(context: Context, asked: ObjectTags, method: str) -> Ta
 
 
 async def _get_object(context: Context, asked: ObjectTags) -> Tagged:
-    # Of all reads, S3 answers this one of a current delete marker as what would change it.
+    # Unlike other reads, S3 answers this one with 405 if the current version is a delete marker.
     named = asked.named
     entry, current = await find_version(
         context, named.bucket, named.key, named.principal, named.version, changing="GET"
@@ -111,7 +110,7 @@ def _put_bucket(request: S3Request) -> BucketTags:
 
 
 async def _set_bucket(context: Context, asked: BucketTags) -> None:
-    """Also deletes: then the asked-for set is empty."""
+    """Replace the bucket's tags. DeleteBucketTagging passes an empty set."""
     await set_in_bucket(context, asked.named, tags=asked.tags)
 
 

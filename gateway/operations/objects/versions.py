@@ -1,7 +1,8 @@
-"""Finds the requested version of an object, and its version headers.
+"""Finds the requested version of an object and builds the version headers.
 
-Source: S3 User Guide, "Working with delete markers" (404 for reads of a key whose current version is
-one, 405 for a marker asked for by its id or to be changed; all say x-amz-delete-marker).
+Reading a key whose current version is a delete marker returns 404. Requesting a marker by its ID,
+or modifying one, returns 405. Both responses include x-amz-delete-marker. Source: S3 User Guide,
+"Working with delete markers".
 """
 
 from dataclasses import dataclass
@@ -23,7 +24,9 @@ DELETE_MARKER = "x-amz-delete-marker"
 
 @dataclass(frozen=True, slots=True)
 class ObjectNamed:
-    """Input of what needs no more than an object; `version` None means the current one."""
+    """The object that a request addresses, and the caller. `version` is None for the current
+    one.
+    """
 
     bucket: str
     key: str
@@ -32,8 +35,9 @@ class ObjectNamed:
 
 
 def object_named(request: S3Request) -> ObjectNamed:
-    """Decode the object, its version and the caller. Raises InvalidArgument for what is no version
-    id."""
+    """Decode the request's object, version and caller. Raises InvalidArgument for a bad version
+    ID.
+    """
     assert request.bucket is not None
     assert request.key is not None
     return ObjectNamed(
@@ -50,11 +54,11 @@ async def find_version(
     *,
     changing: str = "",
 ) -> tuple[BucketEntry, ObjectEntry]:
-    """The object's current version, or the one named; `changing` is the method of a request that
-    changes it.
+    """Look up the given version of an object, or its current version if `version` is None.
 
-    Raises NoSuchKey and NoSuchVersion; MethodNotAllowed for a delete marker named by its id, and
-    for one that is to be changed.
+    `changing` is the HTTP method if the request modifies the version. Raises NoSuchKey,
+    NoSuchVersion, or MethodNotAllowed for a delete marker that is requested by ID or would be
+    modified.
     """
     if version is None:
         entry, current = await context.metadata.lookup(bucket, key, principal)
@@ -74,7 +78,7 @@ async def find_version(
 async def missing(
     context: Context, entry: BucketEntry, key: str, *, changing: str = ""
 ) -> Exception:
-    """The answer where no object is: it says so when a delete marker is the reason."""
+    """Return the error for a key with no current object, noting a delete marker if there is one."""
     if entry.record.versioning:
         marker = await context.metadata.versions.current_marker(entry, key)
         if marker is not None and changing:
@@ -89,7 +93,7 @@ async def missing(
 
 
 def _not_allowed(marker: ObjectRecord, method: str) -> S3Error:
-    """All that may be done to a delete marker is to delete it."""
+    """Return the MethodNotAllowed error for a delete marker, which can only be deleted."""
     return S3Error(
         ErrorCode.METHOD_NOT_ALLOWED,
         details={"Method": method, "ResourceType": "DeleteMarker"},
@@ -102,34 +106,34 @@ def _not_allowed(marker: ObjectRecord, method: str) -> S3Error:
 
 
 def no_such_version(key: str, version: bytes) -> S3Error:
-    """The key has no version of that id."""
     return S3Error(
         ErrorCode.NO_SUCH_VERSION, details={"Key": key, "VersionId": version_text(version)}
     )
 
 
 def marker_headers(marker: ObjectRecord) -> Headers:
-    """That it is a delete marker, and which."""
+    """Return the headers that identify a delete marker."""
     return [(DELETE_MARKER, "true"), (VERSION_ID, version_text(marker.version_id))]
 
 
 def shown_version(entry: BucketEntry, record: ObjectRecord) -> str:
-    """The version id to answer with; "" in buckets that never had versioning."""
+    """Return the version ID for a response, or "" if the bucket has never had versioning."""
     return version_text(record.version_id) if entry.record.versioning else ""
 
 
 def told_version(entry: BucketEntry, record: ObjectRecord, asked: bytes | None) -> str:
-    """The version id to answer with, "" for none. A client that names the null version is told so
-    even where there are no versions."""
+    """Return the version ID for a response, or "" for none.
+
+    If the client requested the null version, "null" is returned even in an unversioned bucket.
+    """
     return shown_version(entry, record) or ("" if asked is None else NULL_VERSION)
 
 
 def made_version(record: ObjectRecord) -> str:
-    """The version id that a write answers with. In a suspended bucket S3 tells none: every write
-    makes the null version."""
+    """Return the version ID for the response to a write. As in S3, the null version yields ""."""
     return version_text(record.version_id) if record.version_id else ""
 
 
 def version_headers(shown: str) -> Headers:
-    """x-amz-version-id, where there is something to show."""
+    """Return the x-amz-version-id header, or no headers if the version ID is empty."""
     return [(VERSION_ID, shown)] if shown else []
