@@ -30,8 +30,8 @@ from gateway.metrics import RequestCounts
 from gateway.minio_admin.service import MINIO, MinioAdmin, is_admin_request
 from gateway.minio_replication import MINIO_REPLICATION_HEADER, is_health_probe, translate_request
 from gateway.operation import AnyOperation, ResourceKind
-from gateway.operations.buckets.cors import PREFLIGHT, answer_preflight, headers_of_answer
-from gateway.operations.keepalive_responses import LateDocument
+from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
+from gateway.operations.keepalive_responses import KeepaliveStream
 from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_target
 from gateway.s3.authentication import SignatureClaim, parse_claim
@@ -80,7 +80,7 @@ class Gateway:
         result = self._respond(http)
         response = result if isinstance(result, S3Response) else await result
         if http.bucket and http.operation != PREFLIGHT:
-            cors_headers = await headers_of_answer(
+            cors_headers = await cors_response_headers(
                 self._context, http.bucket, http.method, http.headers
             )
             response.headers = [*response.headers, *cors_headers]
@@ -108,7 +108,7 @@ class Gateway:
         request = self._parse_request(http)
         if request.method == "OPTIONS" and request.bucket is not None:
             http.operation = PREFLIGHT
-            return answer_preflight(self._context, request)
+            return handle_preflight(self._context, request)
         if request.bucket is None and request.method == "POST" and is_query_request(request):
             return self._query_service(request, http)
         if request.bucket == MINIO and is_admin_request(request):
@@ -261,8 +261,8 @@ class Gateway:
             request.document = await payload.read_document(operation.document_limit_bytes)
         decoded = operation.decode(request)
         response = operation.encode(await operation.handle(self._context, decoded))
-        if isinstance(response.body, LateDocument):
-            response.body.refuse = partial(self._error_response, http)
+        if isinstance(response.body, KeepaliveStream):
+            response.body.error_response = partial(self._error_response, http)
         if response.deletes:
             http.deletes = response.deletes
         return response

@@ -20,8 +20,8 @@ from gateway.domain.access import (
     ObjectRules,
     PublicAccessBlock,
     is_denied,
+    is_permitted,
 )
-from gateway.domain.access import is_permitted as judge
 from gateway.domain.policy.access_request import ANYBODY, AccessRequest, Caller
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import Tags
@@ -297,7 +297,9 @@ class RequestAuthorizer:
             tags = current.record.tags
         access_request = self._build_access_request(rules, action, arn, tags, prefix)
         principal = self.principal
-        return judge(access_request, rules, existing, principal.policies, principal.session_policy)
+        return is_permitted(
+            access_request, rules, existing, principal.policies, principal.session_policy
+        )
 
     def _build_access_request(
         self, rules: BucketRules, action: str, arn: str, tags: Tags, prefix: str | None = None

@@ -25,7 +25,7 @@ from gateway.domain.website import (
 from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
 from gateway.metadata.buckets.website import stored_website
-from gateway.operations.buckets.cors import headers_of_answer
+from gateway.operations.buckets.cors import cors_response_headers
 from gateway.operations.objects.get_object import OPERATIONS
 from gateway.operations.objects.headers import WEBSITE_REDIRECT
 from gateway.s3.addressing import bucket_of_host, parse_address, split_target
@@ -57,7 +57,9 @@ class WebsiteEndpoint:
         except Exception as error:
             response = _error_page(http, classify_failure(http, error))
         if http.bucket and "origin" in http.headers:
-            added = await headers_of_answer(self._context, http.bucket, http.method, http.headers)
+            added = await cors_response_headers(
+                self._context, http.bucket, http.method, http.headers
+            )
             response.headers = [*response.headers, *added]
         return response
 

@@ -23,7 +23,7 @@ from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.objects.errors import ObjectsError
 from gateway.operation import AnyOperation
 from gateway.operations.buckets.cors import PREFLIGHT
-from gateway.operations.objects.copy_object import COPY_SOURCE, copy_source
+from gateway.operations.objects.copy_object import COPY_SOURCE, parse_copy_source
 from gateway.operations.objects.service_objects import put_service_object
 from gateway.s3.errors import S3Error
 from gateway.s3.message import ObjectAccess
@@ -88,7 +88,7 @@ class BucketLogs:
         if verb is None or not (200 <= http.status < 300 or http.error_code in _OF_SOURCES):
             return
         try:
-            source = copy_source(http.headers)
+            source = parse_copy_source(http.headers)
         except S3Error:
             return
         entry = self._context.metadata.buckets.cached.get(source.bucket)

@@ -31,39 +31,41 @@ _GRANTEE: Final = re.compile(
 _KINDS: Final = {"id": CANONICAL_USER, "emailaddress": BY_EMAIL, "uri": GROUP}
 
 
-class AclAsked(NamedTuple):
+class RequestedAcl(NamedTuple):
     """The ACL that a request specifies: either a canned ACL or explicit grants."""
 
     canned: str | None
     grants: tuple[RequestedGrant, ...] = ()
 
 
-class ObjectAccess(NamedTuple):
+class ObjectOwnership(NamedTuple):
     """The owner (an account ID) and the ACL of an object."""
 
     owner: str
     grants: acl.Grants | None
 
 
-def acl_asked(headers: Mapping[str, str], query: Mapping[str, str] = {}) -> AclAsked | None:
+def parse_acl_headers(
+    headers: Mapping[str, str], query: Mapping[str, str] = {}
+) -> RequestedAcl | None:
     """Parse the ACL headers, which a presigned request may carry in its query.
 
     Return None if there are none. Raises InvalidArgument or InvalidRequest.
     """
-    given: Mapping[str, str] = headers
+    values: Mapping[str, str] = headers
     if _ALL_HEADERS.isdisjoint(headers):
         if not query or _ALL_HEADERS.isdisjoint(query):
             return None
-        given = query
-    canned = given.get(CANNED_HEADER)
+        values = query
+    canned = values.get(CANNED_HEADER)
     grants = tuple(
         grant
         for name, permission in GRANT_HEADERS.items()
-        if name in given
-        for grant in _header_grants(name, given[name], permission)
+        if name in values
+        for grant in _parse_grant_header(name, values[name], permission)
     )
     if canned is None:
-        return AclAsked(None, grants)
+        return RequestedAcl(None, grants)
     if grants:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -71,52 +73,52 @@ def acl_asked(headers: Mapping[str, str], query: Mapping[str, str] = {}) -> AclA
         )
     if canned not in acl.CANNED:
         raise invalid_argument(CANNED_HEADER, canned, "The canned ACL is not valid.")
-    return AclAsked(canned)
+    return RequestedAcl(canned)
 
 
-def _header_grants(name: str, text: str, permission: str) -> list[RequestedGrant]:
+def _parse_grant_header(name: str, text: str, permission: str) -> list[RequestedGrant]:
     grants: list[RequestedGrant] = []
     position = 0
     while position < len(text):
-        found = _GRANTEE.match(text, position)
-        if found is None or (found.end() < len(text) and text[found.end()] != ","):
+        match = _GRANTEE.match(text, position)
+        if match is None or (match.end() < len(text) and text[match.end()] != ","):
             raise invalid_argument(name, text, "Argument format not recognized")
-        value = found[2] if found[2] is not None else found[3]
-        grants.append(RequestedGrant(_KINDS[found[1].lower()], value, permission))
-        position = found.end() + 1
+        value = match[2] if match[2] is not None else match[3]
+        grants.append(RequestedGrant(_KINDS[match[1].lower()], value, permission))
+        position = match.end() + 1
     return grants
 
 
-async def resolve(
-    context: Context, asked: AclAsked, *, owner: str, bucket_owner: str, of_bucket: bool
+async def resolve_acl(
+    context: Context, requested: RequestedAcl, *, owner: str, bucket_owner: str, of_bucket: bool
 ) -> acl.Grants | None:
     """Convert a requested ACL to the grants to store.
 
     Raises InvalidArgument, UnresolvableGrantByEmailAddress or MalformedACLError.
     """
-    if asked.canned is not None:
-        return acl.canned_grants(asked.canned, owner, bucket_owner, of_bucket=of_bucket)
-    return await resolve_grants(context, asked.grants)
+    if requested.canned is not None:
+        return acl.canned_grants(requested.canned, owner, bucket_owner, of_bucket=of_bucket)
+    return await resolve_grants(context, requested.grants)
 
 
-async def resolve_grants(context: Context, wanted: Sequence[RequestedGrant]) -> acl.Grants:
+async def resolve_grants(context: Context, requested: Sequence[RequestedGrant]) -> acl.Grants:
     """Resolve each grantee to an account ID or a group, dropping duplicate grants.
 
     Raises InvalidArgument, UnresolvableGrantByEmailAddress or MalformedACLError.
     """
-    if len(wanted) > acl.GRANTS_MAX:
+    if len(requested) > acl.GRANTS_MAX:
         raise S3Error(ErrorCode.MALFORMED_ACL)
     grants: list[tuple[str, str]] = []
-    for grant in wanted:
+    for grant in requested:
         if grant.permission not in acl.PERMISSIONS:
             raise S3Error(ErrorCode.MALFORMED_ACL)
-        each = (await _grantee(context, grant), grant.permission)
-        if each not in grants:
-            grants.append(each)
+        resolved = (await _resolve_grantee(context, grant), grant.permission)
+        if resolved not in grants:
+            grants.append(resolved)
     return tuple(grants)
 
 
-async def _grantee(context: Context, grant: RequestedGrant) -> str:
+async def _resolve_grantee(context: Context, grant: RequestedGrant) -> str:
     accounts = context.metadata.accounts
     if grant.kind == GROUP:
         group = acl.GROUP_OF_URI.get(grant.value)
@@ -124,23 +126,23 @@ async def _grantee(context: Context, grant: RequestedGrant) -> str:
             raise invalid_argument("uri", grant.value, "Invalid group uri")
         return group
     if grant.kind == BY_EMAIL:
-        found = await accounts.by_email(grant.value)
-        if found is None:
+        account_id = await accounts.by_email(grant.value)
+        if account_id is None:
             raise S3Error(ErrorCode.UNRESOLVABLE_GRANT_BY_EMAIL)
-        return found
-    found = await accounts.by_canonical_id(grant.value)
-    if found is None:
+        return account_id
+    account_id = await accounts.by_canonical_id(grant.value)
+    if account_id is None:
         raise invalid_argument("CanonicalUser/ID", grant.value, "Invalid id")
-    return found
+    return account_id
 
 
-def own_access(entry: BucketEntry, principal: Principal) -> ObjectAccess:
+def default_ownership(entry: BucketEntry, principal: Principal) -> ObjectOwnership:
     """Return the owner and default ACL of a new object whose request specifies no ACL.
 
     Source: S3 User Guide, "Controlling ownership of objects".
     """
     record = entry.record
-    return _without_list(
+    return _ownership_without_acl(
         record.owner
         if record.ownership == ENFORCED
         else object_owner(principal.account_id, record.owner)
@@ -148,40 +150,44 @@ def own_access(entry: BucketEntry, principal: Principal) -> ObjectAccess:
 
 
 @lru_cache(maxsize=4096)
-def _without_list(owner: str) -> ObjectAccess:
-    return ObjectAccess(owner, None)
+def _ownership_without_acl(owner: str) -> ObjectOwnership:
+    return ObjectOwnership(owner, None)
 
 
-async def access_of_new(
-    context: Context, entry: BucketEntry, principal: Principal, asked: AclAsked | None
-) -> ObjectAccess:
+async def new_object_ownership(
+    context: Context, entry: BucketEntry, principal: Principal, requested: RequestedAcl | None
+) -> ObjectOwnership:
     """Return the owner and ACL of a new object, following the bucket's ownership controls.
 
     Raises AccessControlListNotSupported, AccessDenied for a blocked public ACL, or an error from
-    `resolve`.
+    `resolve_acl`.
     """
-    if asked is None:
-        return own_access(entry, principal)
+    if requested is None:
+        return default_ownership(entry, principal)
     record = entry.record
     if record.ownership == ENFORCED:
-        if not await _gives_bucket_owner_all(context, asked, record.owner):
+        if not await _is_bucket_owner_full_control(context, requested, record.owner):
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
-        return ObjectAccess(record.owner, None)
+        return ObjectOwnership(record.owner, None)
     owner = object_owner(principal.account_id, record.owner)
-    if record.ownership == PREFERRED and asked.canned == acl.BUCKET_OWNER_FULL_CONTROL:
-        return ObjectAccess(record.owner, None)
-    grants = await resolve(context, asked, owner=owner, bucket_owner=record.owner, of_bucket=False)
-    demand_not_public(entry, grants)
-    return ObjectAccess(owner, grants)
+    if record.ownership == PREFERRED and requested.canned == acl.BUCKET_OWNER_FULL_CONTROL:
+        return ObjectOwnership(record.owner, None)
+    grants = await resolve_acl(
+        context, requested, owner=owner, bucket_owner=record.owner, of_bucket=False
+    )
+    reject_blocked_public_acl(entry, grants)
+    return ObjectOwnership(owner, grants)
 
 
-async def _gives_bucket_owner_all(context: Context, asked: AclAsked, owner: str) -> bool:
-    if asked.canned is not None:
-        return asked.canned == acl.BUCKET_OWNER_FULL_CONTROL
-    return await resolve_grants(context, asked.grants) == ((owner, acl.FULL_CONTROL),)
+async def _is_bucket_owner_full_control(
+    context: Context, requested: RequestedAcl, owner: str
+) -> bool:
+    if requested.canned is not None:
+        return requested.canned == acl.BUCKET_OWNER_FULL_CONTROL
+    return await resolve_grants(context, requested.grants) == ((owner, acl.FULL_CONTROL),)
 
 
-def demand_not_public(entry: BucketEntry, grants: acl.Grants | None) -> None:
+def reject_blocked_public_acl(entry: BucketEntry, grants: acl.Grants | None) -> None:
     """Raise AccessDenied if the ACL is public and the bucket has BlockPublicAcls enabled."""
     block = entry.record.public_access_block
     if block is not None and block[0] and acl.is_public(grants):
@@ -191,57 +197,61 @@ def demand_not_public(entry: BucketEntry, grants: acl.Grants | None) -> None:
 # Rendering
 
 
-class Person(NamedTuple):
+class AccountDisplay(NamedTuple):
     """An account's canonical ID and display name, as shown in ACLs and listings."""
 
     canonical_id: str
     name: str
 
 
-async def people(
+async def look_up_accounts(
     context: Context, account_ids: Iterable[str], caller: Principal
-) -> dict[str, Person]:
+) -> dict[str, AccountDisplay]:
     """Look up the canonical ID and display name of each account ID.
 
     A deleted account is shown by its account ID. The caller's own account needs no read.
     """
-    wanted = sorted(set(account_ids) - {caller.account_id})
-    found = await context.metadata.accounts.many(wanted)
-    persons = {
-        account_id: Person(record.canonical_id, record.name) if record else Person(account_id, "")
-        for account_id, record in zip(wanted, found, strict=True)
+    other_ids = sorted(set(account_ids) - {caller.account_id})
+    records = await context.metadata.accounts.many(other_ids)
+    accounts = {
+        account_id: AccountDisplay(record.canonical_id, record.name)
+        if record
+        else AccountDisplay(account_id, "")
+        for account_id, record in zip(other_ids, records, strict=True)
     }
-    persons[caller.account_id] = Person(caller.canonical_id, caller.name)
-    if ANONYMOUS.account_id in persons:
-        persons[ANONYMOUS.account_id] = Person(ANONYMOUS.canonical_id, ANONYMOUS.name)
-    return persons
+    accounts[caller.account_id] = AccountDisplay(caller.canonical_id, caller.name)
+    if ANONYMOUS.account_id in accounts:
+        accounts[ANONYMOUS.account_id] = AccountDisplay(ANONYMOUS.canonical_id, ANONYMOUS.name)
+    return accounts
 
 
-def person_element(name: str, person: Person) -> str:
+def account_element(name: str, account: AccountDisplay) -> str:
     """Render an account as an `<Owner>` or `<Initiator>` element."""
     return (
-        f"<{name}>{element('ID', person.canonical_id)}"
-        f"{element('DisplayName', person.name)}</{name}>"
+        f"<{name}>{element('ID', account.canonical_id)}"
+        f"{element('DisplayName', account.name)}</{name}>"
     )
 
 
-def acl_elements(owner: str, grants: acl.Grants | None, persons: Mapping[str, Person]) -> list[str]:
+def acl_elements(
+    owner: str, grants: acl.Grants | None, accounts: Mapping[str, AccountDisplay]
+) -> list[str]:
     """Render the child elements of an AccessControlPolicy, with group grants first."""
     effective = acl.effective(grants, owner)
     ordered = sorted(effective, key=lambda grant: grant[0] not in acl.GROUPS)
-    lines = [_grant_element(grantee, permission, persons) for grantee, permission in ordered]
+    lines = [_grant_element(grantee, permission, accounts) for grantee, permission in ordered]
     return [
-        person_element("Owner", persons[owner]),
+        account_element("Owner", accounts[owner]),
         f"<AccessControlList>{''.join(lines)}</AccessControlList>",
     ]
 
 
-def _grant_element(grantee: str, permission: str, persons: Mapping[str, Person]) -> str:
+def _grant_element(grantee: str, permission: str, accounts: Mapping[str, AccountDisplay]) -> str:
     uri = acl.GROUPS.get(grantee)
     if uri is None:
-        person = persons[grantee]
+        account = accounts[grantee]
         kind = CANONICAL_USER
-        inside = element("ID", person.canonical_id) + element("DisplayName", person.name)
+        inside = element("ID", account.canonical_id) + element("DisplayName", account.name)
     else:
         kind, inside = GROUP, element("URI", uri)
     return (
@@ -250,7 +260,7 @@ def _grant_element(grantee: str, permission: str, persons: Mapping[str, Person])
     )
 
 
-class Owned(Protocol):
+class OwnedRecord(Protocol):
     """A record in a listing that has an owner."""
 
     @property
@@ -260,12 +270,14 @@ class Owned(Protocol):
 
 
 async def owner_elements(
-    context: Context, entry: BucketEntry, records: Sequence[Owned], principal: Principal
+    context: Context, entry: BucketEntry, records: Sequence[OwnedRecord], principal: Principal
 ) -> dict[str, str]:
     """Return the rendered `<Owner>` element for each owner account ID in the records."""
-    named = {record.owner for record in records}
+    owner_ids = {record.owner for record in records}
     bucket_owner = entry.record.owner
     # With ACLs disabled, the bucket owner owns every object.
-    shown = {each: bucket_owner if entry.record.ownership == ENFORCED else each for each in named}
-    persons = await people(context, shown.values(), principal)
-    return {each: person_element("Owner", persons[shown[each]]) for each in named}
+    shown_owners = {
+        each: bucket_owner if entry.record.ownership == ENFORCED else each for each in owner_ids
+    }
+    accounts = await look_up_accounts(context, shown_owners.values(), principal)
+    return {each: account_element("Owner", accounts[shown_owners[each]]) for each in owner_ids}

@@ -17,16 +17,16 @@ from gateway.s3.message import Principal, S3Request
 
 
 @dataclass(frozen=True, slots=True)
-class BucketNamed:
+class BucketTarget:
     """The bucket that a request addresses, and the caller."""
 
     bucket: str
     principal: Principal
 
 
-def bucket_named(request: S3Request) -> BucketNamed:
+def decode_bucket_target(request: S3Request) -> BucketTarget:
     assert request.bucket is not None
-    return BucketNamed(request.bucket, get_principal(request))
+    return BucketTarget(request.bucket, get_principal(request))
 
 
 def required_document(request: S3Request) -> bytes:
@@ -36,21 +36,21 @@ def required_document(request: S3Request) -> bytes:
     return request.document
 
 
-async def find_bucket(context: Context, named: BucketNamed) -> BucketEntry:
+async def find_bucket(context: Context, target: BucketTarget) -> BucketEntry:
     """Read the bucket's current entry. Raises NoSuchBucket, NotBucketOwner or AccessDenied."""
-    return await context.metadata.bucket(named.bucket, named.principal)
+    return await context.metadata.bucket(target.bucket, target.principal)
 
 
 async def change_bucket(
-    context: Context, named: BucketNamed, change: Callable[[BucketRecord], BucketRecord]
+    context: Context, target: BucketTarget, change: Callable[[BucketRecord], BucketRecord]
 ) -> BucketEntry:
     """Apply `change` to the bucket's record and return the updated entry.
 
     Raises BucketBusy, or an error from `change` or `find_bucket`.
     """
-    return await context.metadata.change_bucket(named.bucket, named.principal, change)
+    return await context.metadata.change_bucket(target.bucket, target.principal, change)
 
 
-async def set_in_bucket(context: Context, named: BucketNamed, **fields: Any) -> None:
+async def set_bucket_fields(context: Context, target: BucketTarget, **fields: Any) -> None:
     """Set fields of the bucket's record. Raises the same errors as `change_bucket`."""
-    await change_bucket(context, named, lambda record: msgspec.structs.replace(record, **fields))
+    await change_bucket(context, target, lambda record: msgspec.structs.replace(record, **fields))

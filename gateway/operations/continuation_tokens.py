@@ -8,12 +8,12 @@ from gateway.s3.errors import S3Error, invalid_argument
 _TOKEN_LENGTH_MAX: Final = 1024
 
 
-def token_after(name: str) -> str:
+def encode_token(name: str) -> str:
     """Return the continuation token for the page that follows `name`."""
     return urlsafe_b64encode(name.encode()).decode()
 
 
-def name_before(token: str) -> str:
+def decode_token(token: str) -> str:
     """Return the name in a continuation token, or "" for an empty one. Raises InvalidArgument."""
     if len(token) > _TOKEN_LENGTH_MAX:
         raise invalid_token(token)

@@ -14,14 +14,14 @@ from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.errors import ErrorCode, S3Error
 from placement import errors as placement
 
-Row = ErrorCode | Callable[..., S3Error]
+ErrorMapping = ErrorCode | Callable[..., S3Error]
 
 
-def _bucket(code: ErrorCode) -> Callable[..., S3Error]:
-    def answer(error: Exception) -> S3Error:
+def _bucket_error(code: ErrorCode) -> Callable[..., S3Error]:
+    def build(error: Exception) -> S3Error:
         return S3Error(code, details={"BucketName": str(getattr(error, "bucket", ""))})
 
-    return answer
+    return build
 
 
 def _not_empty(error: metadata.BucketNotEmpty) -> S3Error:
@@ -31,9 +31,9 @@ def _not_empty(error: metadata.BucketNotEmpty) -> S3Error:
 
 
 def _no_such_bucket(error: metadata.NoSuchBucket) -> S3Error:
-    known = is_legacy_bucket_name(error.bucket)
-    code = ErrorCode.NO_SUCH_BUCKET if known else ErrorCode.INVALID_BUCKET_NAME
-    return _bucket(code)(error)
+    is_valid_name = is_legacy_bucket_name(error.bucket)
+    code = ErrorCode.NO_SUCH_BUCKET if is_valid_name else ErrorCode.INVALID_BUCKET_NAME
+    return _bucket_error(code)(error)
 
 
 def _no_such_key(error: metadata.NoSuchKey) -> S3Error:
@@ -44,7 +44,7 @@ def _precondition_failed(error: metadata.PreconditionFailed) -> S3Error:
     return S3Error(ErrorCode.PRECONDITION_FAILED, details={"Condition": error.condition})
 
 
-def _locked(_: metadata.ObjectLocked) -> S3Error:
+def _object_locked(_: metadata.ObjectLocked) -> S3Error:
     return S3Error(
         ErrorCode.ACCESS_DENIED, "Access Denied because object protected by object lock."
     )
@@ -63,7 +63,7 @@ def _too_many_tags(error: TooManyTags) -> S3Error:
     return S3Error(ErrorCode.BAD_REQUEST, error.reason)
 
 
-_REFUSALS = {
+_ENCRYPTION_ERROR_CODES = {
     Refusal.INVALID_ARGUMENT: ErrorCode.INVALID_ARGUMENT,
     Refusal.INVALID_REQUEST: ErrorCode.INVALID_REQUEST,
     Refusal.INVALID_ALGORITHM: ErrorCode.INVALID_ENCRYPTION_ALGORITHM,
@@ -73,11 +73,11 @@ _REFUSALS = {
 }
 
 
-def _encryption(error: EncryptionRefused) -> S3Error:
+def _encryption_error(error: EncryptionRefused) -> S3Error:
     details = {}
     if error.argument:
         details = {"ArgumentName": error.argument, "ArgumentValue": error.value}
-    return S3Error(_REFUSALS[error.refusal], error.message, details=details)
+    return S3Error(_ENCRYPTION_ERROR_CODES[error.refusal], error.message, details=details)
 
 
 def _no_such_master_key(error: kms.KeyNotFound) -> S3Error:
@@ -93,11 +93,11 @@ def _unavailable(message: str) -> Callable[..., S3Error]:
     return lambda _: S3Error(ErrorCode.SERVICE_UNAVAILABLE, message)
 
 
-ERROR_MAP: dict[type[Exception], Row] = {
+ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     # Client errors
     TagRefused: _invalid_tag,
     TooManyTags: _too_many_tags,
-    EncryptionRefused: _encryption,
+    EncryptionRefused: _encryption_error,
     kms.KeyNotFound: _no_such_master_key,
     kms.KeyServiceDenied: ErrorCode.ACCESS_DENIED,
     kms.KeyServiceUnavailable: _unavailable("The key service cannot be reached."),
@@ -105,13 +105,13 @@ ERROR_MAP: dict[type[Exception], Row] = {
     MalformedPolicy: _malformed_policy,
     metadata.NoSuchBucket: _no_such_bucket,
     metadata.NotBucketOwner: ErrorCode.ACCESS_DENIED,
-    metadata.BucketTaken: _bucket(ErrorCode.BUCKET_ALREADY_EXISTS),
-    metadata.BucketOwned: _bucket(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
+    metadata.BucketTaken: _bucket_error(ErrorCode.BUCKET_ALREADY_EXISTS),
+    metadata.BucketOwned: _bucket_error(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
     metadata.BucketNotEmpty: _not_empty,
     metadata.TooManyBuckets: ErrorCode.TOO_MANY_BUCKETS,
     metadata.NoSuchKey: _no_such_key,
     metadata.PreconditionFailed: _precondition_failed,
-    metadata.ObjectLocked: _locked,
+    metadata.ObjectLocked: _object_locked,
     metadata.QuotaExceeded: _quota_exceeded,
     metadata.SessionExpired: ErrorCode.EXPIRED_TOKEN,
     # Lost races, which SDKs retry
@@ -180,8 +180,8 @@ def to_s3_error(error: Exception) -> S3Error | None:
     if isinstance(error, S3Error):
         return error
     for kind in type(error).__mro__:
-        row = ERROR_MAP.get(kind)
-        if row is None:
+        mapping = ERROR_MAP.get(kind)
+        if mapping is None:
             continue
-        return S3Error(row) if isinstance(row, ErrorCode) else row(error)
+        return S3Error(mapping) if isinstance(mapping, ErrorCode) else mapping(error)
     return None

@@ -14,102 +14,104 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import UNSIZED, Buffer, S3Response
 from gateway.s3.xml import DECLARATION, XML_HEADERS
 
-PATIENCE_SECONDS: Final = 1.0
+KEEPALIVE_SECONDS: Final = 1.0
 """How long to wait before sending the response headers, and between runs of spaces."""
-_BLANKS: Final = b" " * 64
+_PADDING: Final = b" " * 64
 """Many spaces are sent at once, because curl rounds its bytes-per-second measurement down."""
 
 In = TypeVar("In")
 Out = TypeVar("Out")
 Headers = list[tuple[str, str]]
-Announce = Callable[[Headers], None]
+AnnounceHeaders = Callable[[Headers], None]
 """A callback through which a handler provides its response headers before it starts slow work.
 
 The headers common to all XML responses are added separately.
 """
 
 
-class Late(NamedTuple):
+class PendingResult(NamedTuple):
     """The response headers and the running task of an operation that has not finished yet."""
 
     headers: Headers
     result: "asyncio.Task[Any]"
 
 
-def in_time(
-    handle: Callable[[Context, In, Announce], Coroutine[Any, Any, Out]],
-) -> Callable[[Context, In], Awaitable[Out | Late]]:
-    """Wrap an operation's handler so that it returns `Late` if the work takes too long."""
+def with_keepalive(
+    handle: Callable[[Context, In, AnnounceHeaders], Coroutine[Any, Any, Out]],
+) -> Callable[[Context, In], Awaitable[Out | PendingResult]]:
+    """Wrap an operation's handler so that it returns `PendingResult` if the work takes too long."""
 
-    async def run(context: Context, asked: In) -> Out | Late:
+    async def run(context: Context, params: In) -> Out | PendingResult:
         head: asyncio.Future[Headers] = asyncio.get_running_loop().create_future()
 
         def announce(headers: Headers) -> None:
             if not head.done():
                 head.set_result(headers)
 
-        work = asyncio.ensure_future(handle(context, asked, announce))
-        await _wait(work, timeout_seconds=PATIENCE_SECONDS)
+        work = asyncio.ensure_future(handle(context, params, announce))
+        await _wait(work, timeout_seconds=KEEPALIVE_SECONDS)
         if not work.done():
             await _wait(work, head)
         if work.done():
             return work.result()
         # Retrieve the exception, since the result is never read if the client disconnects.
         work.add_done_callback(lambda done: done.cancelled() or done.exception())
-        return Late(head.result(), work)
+        return PendingResult(head.result(), work)
 
     return run
 
 
-def encode_in_time(encode: Callable[[Out], S3Response]) -> Callable[[Out | Late], S3Response]:
-    """Wrap an operation's encoder so that it also accepts the `Late` that `in_time` may return."""
+def encode_with_keepalive(
+    encode: Callable[[Out], S3Response],
+) -> Callable[[Out | PendingResult], S3Response]:
+    """Wrap an operation's encoder so that it also accepts the `PendingResult` that `with_keepalive` may return."""
 
-    def run(result: Out | Late) -> S3Response:
-        if isinstance(result, Late):
+    def run(result: Out | PendingResult) -> S3Response:
+        if isinstance(result, PendingResult):
             headers = [*XML_HEADERS, *result.headers]
-            return S3Response(200, headers, LateDocument(result, encode))
+            return S3Response(200, headers, KeepaliveStream(result, encode))
         return encode(result)
 
     return run
 
 
-class LateDocument:
+class KeepaliveStream:
     """A response stream that sends spaces until the operation's XML result is ready.
 
-    The request pipeline sets `refuse`, which converts an exception to an error response.
+    The request pipeline sets `error_response`, which converts an exception to an error response.
     """
 
-    refuse: Callable[[Exception], S3Response]
+    error_response: Callable[[Exception], S3Response]
 
-    def __init__(self, late: Late, encode: Callable[[Any], S3Response]) -> None:
+    def __init__(self, pending: PendingResult, encode: Callable[[Any], S3Response]) -> None:
         self.size_bytes = UNSIZED
-        self._late = late
+        self._pending = pending
         self._encode = encode
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         """Yield the XML declaration, which must precede any whitespace, then spaces and the
         result.
         """
-        declaration, work = DECLARATION.encode(), self._late.result
+        declaration, work = DECLARATION.encode(), self._pending.result
         try:
             yield [declaration]
             while not work.done():
-                yield [_BLANKS]
-                await _wait(work, timeout_seconds=PATIENCE_SECONDS)
-            document = self._answer().body
+                yield [_PADDING]
+                await _wait(work, timeout_seconds=KEEPALIVE_SECONDS)
+            document = self._final_response().body
             assert isinstance(document, bytes)
             yield [document.removeprefix(declaration)]
         finally:
             await _wait(work)  # finish the work even if the client has disconnected
 
-    def _answer(self) -> S3Response:
+    def _final_response(self) -> S3Response:
         try:
-            response = self._encode(self._late.result.result())
-            if not set(self._late.headers) <= set(response.headers):
+            response = self._encode(self._pending.result.result())
+            if not set(self._pending.headers) <= set(response.headers):
                 # A concurrent write changed the version ID that the headers announced.
                 raise S3Error(ErrorCode.SERVICE_UNAVAILABLE)
         except Exception as error:
-            return self.refuse(error)
+            return self.error_response(error)
         return response
 
 

@@ -3,6 +3,7 @@
 from gateway.operation import AnyOperation
 from gateway.operations.buckets import (
     acceleration,
+    access_logging,
     buckets,
     cors,
     empty_configurations,
@@ -20,21 +21,20 @@ from gateway.operations.buckets import (
     versions,
     website,
 )
-from gateway.operations.buckets import access_logging as bucket_logging
-from gateway.operations.multipart import uploads as multipart
+from gateway.operations.multipart import uploads
 from gateway.operations.objects import (
     acl,
+    attributes,
     copy_object,
     delete_objects,
+    encryption_update,
     get_object,
+    lock,
     post_object,
     put_object,
     rename,
     tagging,
 )
-from gateway.operations.objects import attributes as object_attributes
-from gateway.operations.objects import encryption_update as object_encryption_update
-from gateway.operations.objects import lock as object_lock
 
 OPERATIONS: tuple[AnyOperation, ...] = (
     *buckets.OPERATIONS,
@@ -48,20 +48,20 @@ OPERATIONS: tuple[AnyOperation, ...] = (
     *copy_object.OPERATIONS,
     *rename.OPERATIONS,
     *delete_objects.OPERATIONS,
-    *multipart.OPERATIONS,
+    *uploads.OPERATIONS,
     *post_object.OPERATIONS,
-    *object_attributes.OPERATIONS,
+    *attributes.OPERATIONS,
     *tagging.OPERATIONS,
     *encryption.OPERATIONS,
-    *object_encryption_update.OPERATIONS,
+    *encryption_update.OPERATIONS,
     *cors.OPERATIONS,
     *lifecycle.OPERATIONS,
     *versions.OPERATIONS,
-    *object_lock.OPERATIONS,
+    *lock.OPERATIONS,
     *website.OPERATIONS,
     *notifications.OPERATIONS,
     *listen.OPERATIONS,
-    *bucket_logging.OPERATIONS,
+    *access_logging.OPERATIONS,
     *inventory.OPERATIONS,
     *replication.OPERATIONS,
     *acceleration.OPERATIONS,

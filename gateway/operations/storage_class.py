@@ -23,10 +23,10 @@ from gateway.s3.errors import ErrorCode, S3Error
 
 STORAGE_CLASS: Final = "x-amz-storage-class"
 _REQUESTED: Final = "StorageClassRequested"
-_PLAIN: Final = Kept()
+_DEFAULT_STORAGE: Final = Kept()
 
 
-def class_asked(headers: Mapping[str, str]) -> str:
+def parse_storage_class(headers: Mapping[str, str]) -> str:
     """Parse a write's storage class, "" for STANDARD.
 
     Raises NotImplemented or InvalidStorageClass.
@@ -43,11 +43,11 @@ def class_asked(headers: Mapping[str, str]) -> str:
     return name
 
 
-def kept_in(context: Context, entry: BucketEntry, storage_class: str) -> Kept:
+def resolve_storage(context: Context, entry: BucketEntry, storage_class: str) -> Kept:
     """Return the storage class and scheme for a new object. Raises InvalidStorageClass."""
     bucket_scheme = entry.record.scheme
     if not storage_class and bucket_scheme is None:
-        return _PLAIN
+        return _DEFAULT_STORAGE
     try:
         return kept_as(storage_class, bucket_scheme, context.objects.schemes)
     except ClassNotMapped:
@@ -56,7 +56,7 @@ def kept_in(context: Context, entry: BucketEntry, storage_class: str) -> Kept:
         ) from None
 
 
-async def shares_scheme(context: Context, kept: Kept, source: ObjectRecord) -> bool:
+async def shares_scheme(context: Context, storage: Kept, source: ObjectRecord) -> bool:
     """Return whether the source's blobs already use the copy's scheme. Raises BlobDamaged."""
     blobs = await ways_stored(source, context.objects)
-    return stays_put(kept, source.scheme, blobs, context.objects.schemes)
+    return stays_put(storage, source.scheme, blobs, context.objects.schemes)

@@ -19,7 +19,7 @@ SOURCE = {"Bucket": "versions", "Key": "large"}
 def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreProcess]:
     """A store where everything takes long."""
     directory: Path = tmp_path_factory.mktemp("long") / "data"
-    soon = {"gateway.operations.keepalive_responses.PATIENCE_SECONDS": 0.001}
+    soon = {"gateway.operations.keepalive_responses.KEEPALIVE_SECONDS": 0.001}
     with served(directory, ("--workers", "1"), constants=soon) as running:
         yield running
 

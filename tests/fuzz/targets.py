@@ -25,7 +25,7 @@ from gateway.http.request_head import HeadParser
 from gateway.http.trusted_proxies import UNKNOWN, Origin, TrustedProxies, address_of
 from gateway.iam.request_form import read_form as read_iam_form
 from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
-from gateway.operations.buckets.website import website_fields, website_of
+from gateway.operations.buckets.website import build_website, website_fields
 from gateway.operations.objects.post_object import form_fields, header_fields
 from gateway.s3.addressing import parse_address, parse_query, split_target
 from gateway.s3.authentication import parse_claim
@@ -144,10 +144,10 @@ _DOCUMENTS: Final[tuple[Callable[[bytes], object], ...]] = (
 def _xml(data: bytes) -> None:
     for parse in _DOCUMENTS:
         _tolerant(parse)(data)
-    website = website_of(website_documents.parse_website(data))
+    website = build_website(website_documents.parse_website(data))
     shown = "".join(website_documents.website_elements(website_fields(website)))
     again = f"<WebsiteConfiguration>{shown}</WebsiteConfiguration>".encode()
-    assert website_of(website_documents.parse_website(again)) == website
+    assert build_website(website_documents.parse_website(again)) == website
 
 
 def _lifecycle(data: bytes) -> None:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from gateway.http.message import HttpRequest
 from gateway.objects.errors import BlobDamaged, BlobOutOfReach
 from gateway.operations.error_map import to_s3_error
-from gateway.operations.keepalive_responses import LateDocument
+from gateway.operations.keepalive_responses import KeepaliveStream
 from gateway.s3.errors import ClientDisconnected, ErrorCode
 from gateway.s3.message import UNSIZED, S3Response
 from tests.sim.loop import Process
@@ -151,7 +151,7 @@ async def _serve(
         if not isinstance(response, S3Response):
             response = await response
         answer = Answer(response.status, _headers(response), await _whole(response, pace))
-        if isinstance(response.body, LateDocument) and b"<Error><Code>" in answer.body:
+        if isinstance(response.body, KeepaliveStream) and b"<Error><Code>" in answer.body:
             answer = replace(answer, status=_STATUSES[answer.code])
     except ClientDisconnected:
         pass

@@ -7,7 +7,12 @@ import msgspec
 from gateway.context import Context
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
+from gateway.operations.bucket_settings import (
+    BucketTarget,
+    change_bucket,
+    decode_bucket_target,
+    find_bucket,
+)
 from gateway.s3.documents.fixed import SUSPENDED, enables_acceleration
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
@@ -16,31 +21,33 @@ from gateway.s3.xml import element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class SetAcceleration:
+class PutAccelerationInput:
     """Input of PutBucketAccelerateConfiguration."""
 
-    named: BucketNamed
+    target: BucketTarget
     enables: bool
 
 
-def _decode_put(request: S3Request) -> SetAcceleration:
-    return SetAcceleration(bucket_named(request), enables_acceleration(request.document))
+def _decode_put(request: S3Request) -> PutAccelerationInput:
+    return PutAccelerationInput(
+        decode_bucket_target(request), enables_acceleration(request.document)
+    )
 
 
-async def _set(context: Context, asked: SetAcceleration) -> None:
+async def _put(context: Context, params: PutAccelerationInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
-        if asked.enables:
+        if params.enables:
             raise S3Error(
                 ErrorCode.NOT_IMPLEMENTED,
                 "Transfer acceleration is not implemented by this server.",
             )
         return msgspec.structs.replace(record, acceleration_suspended=True)
 
-    await change_bucket(context, asked.named, change)
+    await change_bucket(context, params.target, change)
 
 
-async def _get(context: Context, asked: BucketNamed) -> bool:
-    entry = await find_bucket(context, asked)
+async def _get(context: Context, params: BucketTarget) -> bool:
+    entry = await find_bucket(context, params)
     return entry.record.acceleration_suspended
 
 
@@ -56,7 +63,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("accelerate",)),
         permission="s3:PutAccelerateConfiguration",
         decode=_decode_put,
-        handle=_set,
+        handle=_put,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -64,7 +71,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketAccelerateConfiguration",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("accelerate",)),
         permission="s3:GetAccelerateConfiguration",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),

@@ -14,10 +14,10 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.documents.logging import LoggingFields, logging_elements, parse_logging
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -27,30 +27,30 @@ from gateway.s3.xml import xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class SetLogging:
+class PutLoggingInput:
     """Input of PutBucketLogging. A `logging` of None disables logging."""
 
-    named: BucketNamed
-    target: LoggingFields | None
+    target: BucketTarget
+    logging: LoggingFields | None
 
 
-def _decode_put(request: S3Request) -> SetLogging:
-    return SetLogging(bucket_named(request), parse_logging(request.document))
+def _decode_put(request: S3Request) -> PutLoggingInput:
+    return PutLoggingInput(decode_bucket_target(request), parse_logging(request.document))
 
 
-async def _set(context: Context, asked: SetLogging) -> None:
-    entry = await find_bucket(context, asked.named)
-    target = None if asked.target is None else LoggingTarget(**asked.target)
-    if target is not None:
-        there = await _target(context, entry.record.owner, target.bucket)
+async def _put(context: Context, params: PutLoggingInput) -> None:
+    entry = await find_bucket(context, params.target)
+    destination = None if params.logging is None else LoggingTarget(**params.logging)
+    if destination is not None:
+        target_entry = await _read_target_bucket(context, entry.record.owner, destination.bucket)
         require_delivery_permission(
-            asked.named.principal, LOGGING_SERVICE, entry, there, target.prefix
+            params.target.principal, LOGGING_SERVICE, entry, target_entry, destination.prefix
         )
 
-    await set_in_bucket(context, asked.named, logging=target)
+    await set_bucket_fields(context, params.target, logging=destination)
 
 
-async def _target(context: Context, owner: str, bucket: str) -> BucketEntry:
+async def _read_target_bucket(context: Context, owner: str, bucket: str) -> BucketEntry:
     """Read the target bucket for access logs, which must belong to the account `owner`.
 
     Raises InvalidTargetBucketForLogging.
@@ -72,13 +72,13 @@ async def _target(context: Context, owner: str, bucket: str) -> BucketEntry:
     return entry
 
 
-async def _get(context: Context, asked: BucketNamed) -> LoggingTarget | None:
-    return (await find_bucket(context, asked)).record.logging
+async def _get(context: Context, params: BucketTarget) -> LoggingTarget | None:
+    return (await find_bucket(context, params)).record.logging
 
 
-def _encode(target: LoggingTarget | None) -> S3Response:
-    shown = [] if target is None else logging_elements(msgspec.structs.asdict(target))
-    return xml_response("BucketLoggingStatus", shown)
+def _encode(destination: LoggingTarget | None) -> S3Response:
+    elements = [] if destination is None else logging_elements(msgspec.structs.asdict(destination))
+    return xml_response("BucketLoggingStatus", elements)
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -87,7 +87,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("logging",)),
         permission="s3:PutBucketLogging",
         decode=_decode_put,
-        handle=_set,
+        handle=_put,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -95,7 +95,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketLogging",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("logging",)),
         permission="s3:GetBucketLogging",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),

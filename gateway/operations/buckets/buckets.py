@@ -12,9 +12,15 @@ from gateway.metadata.buckets.buckets import OwnedBuckets
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketOwned
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
-from gateway.operations.acl_grants import AclAsked, Person, acl_asked, person_element, resolve
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
-from gateway.operations.continuation_tokens import name_before, token_after
+from gateway.operations.acl_grants import (
+    AccountDisplay,
+    RequestedAcl,
+    account_element,
+    parse_acl_headers,
+    resolve_acl,
+)
+from gateway.operations.bucket_settings import BucketTarget, decode_bucket_target, find_bucket
+from gateway.operations.continuation_tokens import decode_token, encode_token
 from gateway.s3.addressing import is_bucket_name, regional_namespace
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES, parse_create_bucket
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
@@ -27,7 +33,7 @@ _OWNERSHIP = "x-amz-object-ownership"
 PRIVATE = "private"
 LEGACY_REGION = "us-east-1"
 """The region that has no LocationConstraint, and where re-creating your own bucket succeeds."""
-BUCKETS_A_PAGE_MAX = 10_000
+BUCKETS_PER_PAGE_MAX = 10_000
 _OBJECT_LOCK = "x-amz-bucket-object-lock-enabled"
 _NAMESPACE = "x-amz-bucket-namespace"
 _BUCKET_ARN = "x-amz-bucket-arn"
@@ -55,7 +61,7 @@ class ListBucketsInput:
 class ListBucketsOutput:
     """A page of buckets and the ListBuckets input that produced it."""
 
-    asked: ListBucketsInput
+    params: ListBucketsInput
     page: OwnedBuckets
 
 
@@ -65,28 +71,28 @@ def _decode_list_buckets(request: S3Request) -> ListBucketsInput:
     text = query.get("max-buckets")
     if text is not None:
         limit = parse_digits(text, 9)
-        if limit is None or not 1 <= limit <= BUCKETS_A_PAGE_MAX:
+        if limit is None or not 1 <= limit <= BUCKETS_PER_PAGE_MAX:
             raise invalid_argument(
                 "max-buckets", text, "Argument max-buckets must be an integer between 1 and 10000"
             )
     return ListBucketsInput(
         principal=get_principal(request),
         prefix=query.get("prefix", ""),
-        after=name_before(query.get("continuation-token", "")),
+        after=decode_token(query.get("continuation-token", "")),
         region=query.get("bucket-region") or None,
         limit=limit,
     )
 
 
-async def _list_buckets(context: Context, asked: ListBucketsInput) -> ListBucketsOutput:
+async def _list_buckets(context: Context, params: ListBucketsInput) -> ListBucketsOutput:
     page = await context.metadata.owned_buckets(
-        asked.principal,
-        prefix=asked.prefix,
-        after=asked.after,
-        region=asked.region,
-        limit=asked.limit or BUCKETS_A_PAGE_MAX,
+        params.principal,
+        prefix=params.prefix,
+        after=params.after,
+        region=params.region,
+        limit=params.limit or BUCKETS_PER_PAGE_MAX,
     )
-    return ListBucketsOutput(asked, page)
+    return ListBucketsOutput(params, page)
 
 
 def _encode_list_buckets(output: ListBucketsOutput) -> S3Response:
@@ -94,23 +100,23 @@ def _encode_list_buckets(output: ListBucketsOutput) -> S3Response:
         f"<Bucket><Name>{each.name}</Name>"
         f"<CreationDate>{format_modified(each.created_ms)}</CreationDate>"
         # AWS includes the region only if the request has a parameter.
-        f"{_region_of(output, each.region)}{element('BucketArn', _arn(each.name))}</Bucket>"
+        f"{_region_element(output, each.region)}{element('BucketArn', _arn(each.name))}</Bucket>"
         for each in output.page.buckets
     ]
-    principal = output.asked.principal
-    owner = person_element("Owner", Person(principal.canonical_id, principal.name))
+    principal = output.params.principal
+    owner = account_element("Owner", AccountDisplay(principal.canonical_id, principal.name))
     children = [owner, "<Buckets>", *lines, "</Buckets>"]
     if output.page.more:
         last = output.page.buckets[-1].name
-        children.append(element("ContinuationToken", token_after(last)))
-    if output.asked.prefix:
-        children.append(element("Prefix", output.asked.prefix))
+        children.append(element("ContinuationToken", encode_token(last)))
+    if output.params.prefix:
+        children.append(element("Prefix", output.params.prefix))
     return xml_response("ListAllMyBucketsResult", children)
 
 
-def _region_of(output: ListBucketsOutput, region: str) -> str:
-    asked = output.asked
-    if asked.limit is None and asked.region is None and not asked.prefix and not asked.after:
+def _region_element(output: ListBucketsOutput, region: str) -> str:
+    params = output.params
+    if params.limit is None and params.region is None and not params.prefix and not params.after:
         return ""
     return element("BucketRegion", region)
 
@@ -132,7 +138,7 @@ class CreateBucketInput:
     tags: Tags
     object_lock: bool
     ownership: str
-    acl: AclAsked | None
+    acl: RequestedAcl | None
     regional: bool
 
 
@@ -145,8 +151,8 @@ def _decode_create_bucket(request: S3Request) -> CreateBucketInput:
         raise invalid_argument(
             _OWNERSHIP, ownership, f"Invalid x-amz-object-ownership header: {ownership}"
         )
-    asked_acl = acl_asked(request.headers)
-    if ownership == ENFORCED and asked_acl is not None and asked_acl.canned != PRIVATE:
+    requested_acl = parse_acl_headers(request.headers)
+    if ownership == ENFORCED and requested_acl is not None and requested_acl.canned != PRIVATE:
         raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
     configuration = parse_create_bucket(request.document)
     if configuration.unsupported:
@@ -160,58 +166,60 @@ def _decode_create_bucket(request: S3Request) -> CreateBucketInput:
         check_tags(configuration.tags, count_max=BUCKET_TAGS_MAX),
         request.headers.get(_OBJECT_LOCK, "").lower() == "true",
         ownership or "",
-        asked_acl,
+        requested_acl,
         request.headers.get(_NAMESPACE) == "account-regional",
     )
 
 
-async def _create_bucket(context: Context, asked: CreateBucketInput) -> str:
-    require_service_action(asked.principal, _CREATE)
-    _check_location(asked.location, context.region)
-    for action in _needed_besides(asked):
-        require_service_action(asked.principal, action)
-    owner = asked.principal.account_id
-    namespace = regional_namespace(asked.bucket)
-    if namespace != (owner, context.region) and (asked.regional or namespace is not None):
-        raise S3Error(ErrorCode.INVALID_BUCKET_NAME, details={"BucketName": asked.bucket})
+async def _create_bucket(context: Context, params: CreateBucketInput) -> str:
+    require_service_action(params.principal, _CREATE)
+    _check_location(params.location, context.region)
+    for action in _additional_actions(params):
+        require_service_action(params.principal, action)
+    owner = params.principal.account_id
+    namespace = regional_namespace(params.bucket)
+    if namespace != (owner, context.region) and (params.regional or namespace is not None):
+        raise S3Error(ErrorCode.INVALID_BUCKET_NAME, details={"BucketName": params.bucket})
     grants = None
-    if asked.acl is not None:
-        grants = await resolve(context, asked.acl, owner=owner, bucket_owner=owner, of_bucket=True)
+    if params.acl is not None:
+        grants = await resolve_acl(
+            context, params.acl, owner=owner, bucket_owner=owner, of_bucket=True
+        )
     try:
         await context.metadata.create_bucket(
-            asked.bucket,
-            asked.principal,
+            params.bucket,
+            params.principal,
             context.region,
-            object_lock=asked.object_lock,
-            ownership=asked.ownership,
+            object_lock=params.object_lock,
+            ownership=params.ownership,
             acl=grants,
-            tags=asked.tags,
+            tags=params.tags,
         )
     except BucketOwned:
-        if context.region != LEGACY_REGION or asked.tags:
+        if context.region != LEGACY_REGION or params.tags:
             raise
-        found = await context.metadata.bucket(asked.bucket, asked.principal)
-        if found.record.acl != grants:
+        existing = await context.metadata.bucket(params.bucket, params.principal)
+        if existing.record.acl != grants:
             # AWS would reset the ACL here, but CreateBucket must not change who can access an
             # existing bucket.
             raise S3Error(
-                ErrorCode.BUCKET_ALREADY_EXISTS, details={"BucketName": asked.bucket}
+                ErrorCode.BUCKET_ALREADY_EXISTS, details={"BucketName": params.bucket}
             ) from None
-    return asked.bucket
+    return params.bucket
 
 
-def _needed_besides(asked: CreateBucketInput) -> Iterator[str]:
+def _additional_actions(params: CreateBucketInput) -> Iterator[str]:
     """Yield the additional permissions that the new bucket's initial settings require.
 
     Source: S3 API Reference, CreateBucket, "Permissions".
     """
-    if asked.tags:
+    if params.tags:
         yield "s3:TagResource"
-    if asked.acl is not None and asked.acl.canned != PRIVATE:
+    if params.acl is not None and params.acl.canned != PRIVATE:
         yield "s3:PutBucketAcl"
-    if asked.ownership:
+    if params.ownership:
         yield "s3:PutBucketOwnershipControls"
-    if asked.object_lock:
+    if params.object_lock:
         yield "s3:PutBucketObjectLockConfiguration"
         yield "s3:PutBucketVersioning"
 
@@ -242,18 +250,18 @@ def _encode_created(bucket: str) -> S3Response:
 # HeadBucket, DeleteBucket, GetBucketLocation
 
 
-async def _head(context: Context, asked: BucketNamed) -> BucketEntry:
+async def _head(context: Context, params: BucketTarget) -> BucketEntry:
     """Handle HeadBucket. AccessDenied includes the region, which clients probe for anonymously."""
     try:
-        return await find_bucket(context, asked)
+        return await find_bucket(context, params)
     except S3Error as error:
         if error.code is ErrorCode.ACCESS_DENIED:
             error.headers.setdefault(BUCKET_REGION, context.region)
         raise
 
 
-async def _delete_bucket(context: Context, asked: BucketNamed) -> None:
-    await context.metadata.delete_bucket(asked.bucket, asked.principal)
+async def _delete_bucket(context: Context, params: BucketTarget) -> None:
+    await context.metadata.delete_bucket(params.bucket, params.principal)
 
 
 def _encode_head(entry: BucketEntry) -> S3Response:
@@ -299,7 +307,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="HeadBucket",
         match=RouteMatch("HEAD", ResourceKind.BUCKET),
         permission="s3:ListBucket",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_head,
         encode=_encode_head,
     ),
@@ -307,7 +315,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucket",
         match=RouteMatch("DELETE", ResourceKind.BUCKET),
         permission="s3:DeleteBucket",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_delete_bucket,
         encode=lambda _: S3Response(204),
     ),
@@ -315,7 +323,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketLocation",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("location",)),
         permission="s3:GetBucketLocation",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=find_bucket,
         encode=_encode_location,
     ),

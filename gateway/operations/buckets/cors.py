@@ -17,11 +17,11 @@ from gateway.metadata.buckets.cors import pack_cors
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
     required_document,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.documents.cors import (
     CORS_DOCUMENT_LIMIT_BYTES,
@@ -43,37 +43,39 @@ _REQUESTED_HEADERS: Final = "access-control-request-headers"
 
 
 @dataclass(frozen=True, slots=True)
-class SetCors:
+class SetCorsInput:
     """Input of PutBucketCors, and of DeleteBucketCors (with no rules)."""
 
-    named: BucketNamed
+    target: BucketTarget
     rules: CorsRules = ()
 
 
-def _decode_put(request: S3Request) -> SetCors:
-    wanted = parse_cors(required_document(request))
-    return SetCors(bucket_named(request), tuple(CorsRule(**rule._asdict()) for rule in wanted))
+def _decode_put(request: S3Request) -> SetCorsInput:
+    documents = parse_cors(required_document(request))
+    return SetCorsInput(
+        decode_bucket_target(request), tuple(CorsRule(**rule._asdict()) for rule in documents)
+    )
 
 
-async def _set(context: Context, asked: SetCors) -> None:
-    packed = pack_cors(asked.rules) if asked.rules else b""
+async def _set(context: Context, params: SetCorsInput) -> None:
+    packed = pack_cors(params.rules) if params.rules else b""
 
-    await set_in_bucket(context, asked.named, cors=packed)
+    await set_bucket_fields(context, params.target, cors=packed)
 
 
-async def _get(context: Context, asked: BucketNamed) -> CorsRules:
-    entry = await find_bucket(context, asked)
+async def _get(context: Context, params: BucketTarget) -> CorsRules:
+    entry = await find_bucket(context, params)
     if not entry.cors:
-        raise S3Error(ErrorCode.NO_SUCH_CORS, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_CORS, details={"BucketName": params.bucket})
     return entry.cors
 
 
 def _encode(rules: CorsRules) -> S3Response:
-    shown = [rule_element(CorsRuleDocument(**msgspec.structs.asdict(rule))) for rule in rules]
-    return xml_response("CORSConfiguration", shown)
+    elements = [rule_element(CorsRuleDocument(**msgspec.structs.asdict(rule))) for rule in rules]
+    return xml_response("CORSConfiguration", elements)
 
 
-async def answer_preflight(context: Context, request: S3Request) -> S3Response:
+async def handle_preflight(context: Context, request: S3Request) -> S3Response:
     """Respond to a CORS preflight request using the first rule that matches.
 
     Preflight requests are never signed, so no authorization is needed. Raises BadRequest if the
@@ -102,8 +104,8 @@ async def answer_preflight(context: Context, request: S3Request) -> S3Response:
         raise S3Error(ErrorCode.ACCESS_FORBIDDEN, details=details)
     if method is None:
         raise S3Error(ErrorCode.BAD_REQUEST, "Invalid Access-Control-Request-Method: null")
-    asked = request.headers.get(_REQUESTED_HEADERS, "")
-    headers = requested_headers(asked)
+    header_list = request.headers.get(_REQUESTED_HEADERS, "")
+    headers = requested_headers(header_list)
     for name in headers:
         if HEADER_NAME.fullmatch(name) is None:
             raise S3Error(
@@ -122,7 +124,7 @@ async def answer_preflight(context: Context, request: S3Request) -> S3Response:
     return S3Response(200, answer_headers(rule, origin, headers))
 
 
-async def headers_of_answer(
+async def cors_response_headers(
     context: Context, bucket: str, method: str, headers: dict[str, str]
 ) -> list[tuple[str, str]]:
     """Return the CORS headers to add to the response to a request that has an Origin header.
@@ -137,9 +139,9 @@ async def headers_of_answer(
         return []
     # AWS honors the preflight headers on other requests too.
     method = headers.get(_REQUESTED_METHOD, method)
-    wanted = requested_headers(headers.get(_REQUESTED_HEADERS, ""))
+    header_names = requested_headers(headers.get(_REQUESTED_HEADERS, ""))
     origin = headers["origin"]
-    rule = answering_rule(entry.cors, origin, method, wanted)
+    rule = answering_rule(entry.cors, origin, method, header_names)
     return [] if rule is None else answer_headers(rule, origin)
 
 
@@ -157,7 +159,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketCors",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("cors",)),
         permission="s3:GetBucketCORS",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -165,7 +167,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketCors",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("cors",)),
         permission="s3:PutBucketCORS",
-        decode=lambda request: SetCors(bucket_named(request)),
+        decode=lambda request: SetCorsInput(decode_bucket_target(request)),
         handle=_set,
         encode=lambda _: S3Response(204),
     ),

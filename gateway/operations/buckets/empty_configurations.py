@@ -8,13 +8,13 @@ from typing import Final, NamedTuple
 
 from gateway.context import Context
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
+from gateway.operations.bucket_settings import BucketTarget, decode_bucket_target, find_bucket
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Response
 from gateway.s3.xml import element, xml_response
 
 
-class _Family(NamedTuple):
+class _ConfigurationKind(NamedTuple):
     """A kind of bucket configuration that is always empty.
 
     `name` appears in operation and permission names, `argument` is the query parameter, and `page`
@@ -26,24 +26,24 @@ class _Family(NamedTuple):
     page: str
 
 
-_FAMILIES: Final = (
-    _Family("Analytics", "analytics", "ListBucketAnalyticsConfigurationResult"),
-    _Family(
+_CONFIGURATION_KINDS: Final = (
+    _ConfigurationKind("Analytics", "analytics", "ListBucketAnalyticsConfigurationResult"),
+    _ConfigurationKind(
         "IntelligentTiering",
         "intelligent-tiering",
         "ListBucketIntelligentTieringConfigurationsOutput",
     ),
-    _Family("Metrics", "metrics", "ListMetricsConfigurationsResult"),
+    _ConfigurationKind("Metrics", "metrics", "ListMetricsConfigurationsResult"),
 )
 
 
-async def _find(context: Context, asked: BucketNamed) -> None:
-    await find_bucket(context, asked)
+async def _raise_not_found(context: Context, params: BucketTarget) -> None:
+    await find_bucket(context, params)
     raise S3Error(ErrorCode.NO_SUCH_CONFIGURATION)
 
 
-def _operations_of(family: _Family) -> tuple[AnyOperation, ...]:
-    name, argument, page = family
+def _build_operations(kind: _ConfigurationKind) -> tuple[AnyOperation, ...]:
+    name, argument, page = kind
 
     def encode_page(_: object) -> S3Response:
         return xml_response(page, [element("IsTruncated", "false")])
@@ -53,7 +53,7 @@ def _operations_of(family: _Family) -> tuple[AnyOperation, ...]:
             name=f"ListBucket{name}Configurations",
             match=RouteMatch("GET", ResourceKind.BUCKET, (argument,)),
             permission=f"s3:Get{name}Configuration",
-            decode=bucket_named,
+            decode=decode_bucket_target,
             handle=find_bucket,
             encode=encode_page,
         ),
@@ -61,21 +61,21 @@ def _operations_of(family: _Family) -> tuple[AnyOperation, ...]:
             name=f"GetBucket{name}Configuration",
             match=RouteMatch("GET", ResourceKind.BUCKET, (argument, "id")),
             permission=f"s3:Get{name}Configuration",
-            decode=bucket_named,
-            handle=_find,
+            decode=decode_bucket_target,
+            handle=_raise_not_found,
             encode=encode_page,
         ),
         Operation(
             name=f"DeleteBucket{name}Configuration",
             match=RouteMatch("DELETE", ResourceKind.BUCKET, (argument,)),
             permission=f"s3:Put{name}Configuration",
-            decode=bucket_named,
-            handle=_find,
+            decode=decode_bucket_target,
+            handle=_raise_not_found,
             encode=encode_page,
         ),
     )
 
 
 OPERATIONS: tuple[AnyOperation, ...] = tuple(
-    operation for family in _FAMILIES for operation in _operations_of(family)
+    operation for kind in _CONFIGURATION_KINDS for operation in _build_operations(kind)
 )

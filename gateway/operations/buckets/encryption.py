@@ -4,16 +4,15 @@ from dataclasses import dataclass
 
 from gateway.context import Context
 from gateway.domain.encryption import default_rule
-from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketEncryption
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
-    set_in_bucket,
+    set_bucket_fields,
 )
-from gateway.operations.objects.encryption import rule_of
+from gateway.operations.objects.encryption import effective_encryption_rule
 from gateway.s3.documents.encryption import EncryptionRuleDocument, parse_encryption
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
@@ -22,42 +21,38 @@ from gateway.s3.xml import boolean_element, element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class PutEncryption:
+class PutEncryptionInput:
     """Input of PutBucketEncryption."""
 
-    named: BucketNamed
+    target: BucketTarget
     rule: EncryptionRuleDocument
 
 
-def _decode_put(request: S3Request) -> PutEncryption:
-    return PutEncryption(bucket_named(request), parse_encryption(request.document))
+def _decode_put(request: S3Request) -> PutEncryptionInput:
+    return PutEncryptionInput(decode_bucket_target(request), parse_encryption(request.document))
 
 
-async def _put(context: Context, asked: PutEncryption) -> None:
-    await find_bucket(context, asked.named)
-    rule = default_rule(*asked.rule)
+async def _put(context: Context, params: PutEncryptionInput) -> None:
+    await find_bucket(context, params.target)
+    rule = default_rule(*params.rule)
     stored = BucketEncryption(
         algorithm=rule.algorithm,
         key_id=rule.key_id,
         bucket_key=rule.bucket_key,
         blocked=rule.blocked,
     )
-    await _change(context, asked.named, stored)
+    await set_bucket_fields(context, params.target, encryption=stored)
 
 
-async def _delete(context: Context, asked: BucketNamed) -> None:
-    await _change(context, asked, None)
+async def _delete(context: Context, params: BucketTarget) -> None:
+    await set_bucket_fields(context, params, encryption=None)
 
 
-async def _change(context: Context, named: BucketNamed, rule: BucketEncryption | None) -> None:
-    await set_in_bucket(context, named, encryption=rule)
-
-
-async def _get(context: Context, asked: BucketNamed) -> BucketEncryption:
-    entry: BucketEntry = await find_bucket(context, asked)
-    rule = rule_of(context, entry.record.encryption)
+async def _get(context: Context, params: BucketTarget) -> BucketEncryption:
+    entry = await find_bucket(context, params)
+    rule = effective_encryption_rule(context, entry.record.encryption)
     if rule is None:
-        raise S3Error(ErrorCode.NO_SUCH_ENCRYPTION, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_ENCRYPTION, details={"BucketName": params.bucket})
     return rule
 
 
@@ -77,14 +72,6 @@ def _encode(rule: BucketEncryption) -> S3Response:
     return xml_response("ServerSideEncryptionConfiguration", [f"<Rule>{''.join(children)}</Rule>"])
 
 
-def _done(_: None) -> S3Response:
-    return S3Response(200)
-
-
-def _gone(_: None) -> S3Response:
-    return S3Response(204)
-
-
 OPERATIONS: tuple[AnyOperation, ...] = (
     Operation(
         name="PutBucketEncryption",
@@ -92,14 +79,14 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:PutEncryptionConfiguration",
         decode=_decode_put,
         handle=_put,
-        encode=_done,
+        encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
     Operation(
         name="GetBucketEncryption",
         match=RouteMatch("GET", ResourceKind.BUCKET, query=("encryption",)),
         permission="s3:GetEncryptionConfiguration",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -107,8 +94,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketEncryption",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, query=("encryption",)),
         permission="s3:PutEncryptionConfiguration",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_delete,
-        encode=_gone,
+        encode=lambda _: S3Response(204),
     ),
 )

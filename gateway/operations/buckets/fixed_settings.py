@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from gateway.context import Context
 from gateway.metadata.entries import BucketEntry
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, find_bucket
+from gateway.operations.bucket_settings import BucketTarget, decode_bucket_target, find_bucket
 from gateway.s3.documents.fixed import (
     BUCKET_OWNER,
     DISABLED,
@@ -22,36 +22,39 @@ def _encode_payer(_: BucketEntry) -> S3Response:
     return xml_response("RequestPaymentConfiguration", [element("Payer", BUCKET_OWNER)])
 
 
-def _encode_access_by_tags(_: BucketEntry) -> S3Response:
+def _encode_abac(_: BucketEntry) -> S3Response:
     return xml_response("AbacStatus", [element("Status", DISABLED)])
 
 
 @dataclass(frozen=True, slots=True)
-class SetFixed:
+class PutFixedSettingInput:
     """Input of PutBucketRequestPayment and PutBucketAbac.
 
-    `unoffered` is the name of the unsupported feature that the request enables, or "".
+    `unsupported_feature` is the name of the unsupported feature that the request enables, or "".
     """
 
-    named: BucketNamed
-    unoffered: str
+    target: BucketTarget
+    unsupported_feature: str
 
 
-def _decode_payer(request: S3Request) -> SetFixed:
-    asks = enables_requester_pays(request.document)
-    return SetFixed(bucket_named(request), "Requester Pays" if asks else "")
+def _decode_payer(request: S3Request) -> PutFixedSettingInput:
+    enables = enables_requester_pays(request.document)
+    return PutFixedSettingInput(decode_bucket_target(request), "Requester Pays" if enables else "")
 
 
-def _decode_access_by_tags(request: S3Request) -> SetFixed:
-    asks = enables_abac(request.document)
-    return SetFixed(bucket_named(request), "Attribute-based access control" if asks else "")
+def _decode_abac(request: S3Request) -> PutFixedSettingInput:
+    enables = enables_abac(request.document)
+    return PutFixedSettingInput(
+        decode_bucket_target(request), "Attribute-based access control" if enables else ""
+    )
 
 
-async def _set(context: Context, asked: SetFixed) -> None:
-    await find_bucket(context, asked.named)
-    if asked.unoffered:
+async def _put(context: Context, params: PutFixedSettingInput) -> None:
+    await find_bucket(context, params.target)
+    if params.unsupported_feature:
         raise S3Error(
-            ErrorCode.NOT_IMPLEMENTED, f"{asked.unoffered} is not implemented by this server."
+            ErrorCode.NOT_IMPLEMENTED,
+            f"{params.unsupported_feature} is not implemented by this server.",
         )
 
 
@@ -60,7 +63,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketRequestPayment",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("requestPayment",)),
         permission="s3:GetBucketRequestPayment",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=find_bucket,
         encode=_encode_payer,
     ),
@@ -69,7 +72,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("requestPayment",)),
         permission="s3:PutBucketRequestPayment",
         decode=_decode_payer,
-        handle=_set,
+        handle=_put,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -77,16 +80,16 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketAbac",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("abac",)),
         permission="s3:GetBucketAbac",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=find_bucket,
-        encode=_encode_access_by_tags,
+        encode=_encode_abac,
     ),
     Operation(
         name="PutBucketAbac",
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("abac",)),
         permission="s3:PutBucketAbac",
-        decode=_decode_access_by_tags,
-        handle=_set,
+        decode=_decode_abac,
+        handle=_put,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),

@@ -25,8 +25,13 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
-from gateway.operations.continuation_tokens import name_before, token_after
+from gateway.operations.bucket_settings import (
+    BucketTarget,
+    change_bucket,
+    decode_bucket_target,
+    find_bucket,
+)
+from gateway.operations.continuation_tokens import decode_token, encode_token
 from gateway.s3.documents.inventory import InventoryFields, inventory_elements, parse_inventory
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
@@ -39,32 +44,32 @@ _FIELDS: Final = frozenset(OPTIONAL_FIELDS)
 
 
 @dataclass(frozen=True, slots=True)
-class SetInventory:
+class PutInventoryInput:
     """Input of PutBucketInventoryConfiguration."""
 
-    named: BucketNamed
+    target: BucketTarget
     configuration: InventoryFields
 
 
 @dataclass(frozen=True, slots=True)
-class InventoryNamed:
+class InventoryIdInput:
     """Input of GetBucketInventoryConfiguration and DeleteBucketInventoryConfiguration."""
 
-    named: BucketNamed
+    target: BucketTarget
     id: str
 
 
 @dataclass(frozen=True, slots=True)
-class ListInventories:
+class ListInventoriesInput:
     """Input of ListBucketInventoryConfigurations. `after` is the last ID of the previous page."""
 
-    named: BucketNamed
+    target: BucketTarget
     token: str
     after: str
 
 
 @dataclass(frozen=True, slots=True)
-class Inventories:
+class InventoryPage:
     """A page of inventory configurations, sorted by ID."""
 
     token: str
@@ -72,33 +77,33 @@ class Inventories:
     more: bool
 
 
-def _id_of(request: S3Request) -> str:
-    identity = request.query.get("id", "")
-    if not identity:
-        raise invalid_argument("id", identity, "Missing required parameter: id")
-    return identity
+def _configuration_id(request: S3Request) -> str:
+    configuration_id = request.query.get("id", "")
+    if not configuration_id:
+        raise invalid_argument("id", configuration_id, "Missing required parameter: id")
+    return configuration_id
 
 
-def _decode_put(request: S3Request) -> SetInventory:
-    found = parse_inventory(request.document, _id_of(request), _FIELDS)
-    return SetInventory(bucket_named(request), found)
+def _decode_put(request: S3Request) -> PutInventoryInput:
+    fields = parse_inventory(request.document, _configuration_id(request), _FIELDS)
+    return PutInventoryInput(decode_bucket_target(request), fields)
 
 
-async def _put(context: Context, asked: SetInventory) -> None:
-    entry = await find_bucket(context, asked.named)
-    rule = InventoryRule(**asked.configuration)
-    there = await _destination(context, entry.record.owner, rule)
+async def _put(context: Context, params: PutInventoryInput) -> None:
+    entry = await find_bucket(context, params.target)
+    rule = InventoryRule(**params.configuration)
+    destination = await _read_destination_bucket(context, entry.record.owner, rule)
     key = f"{reports_prefix(rule, entry.name)}/"
-    require_delivery_permission(asked.named.principal, INVENTORY_SERVICE, entry, there, key)
+    require_delivery_permission(params.target.principal, INVENTORY_SERVICE, entry, destination, key)
 
     def change(record: BucketRecord) -> BucketRecord:
         rules = stored_inventories(record.inventories, entry.name)
-        return _with(record, (*(each for each in rules if each.id != rule.id), rule))
+        return _with_rules(record, (*(each for each in rules if each.id != rule.id), rule))
 
-    await change_bucket(context, asked.named, change)
+    await change_bucket(context, params.target, change)
 
 
-def _with(record: BucketRecord, rules: InventoryRules) -> BucketRecord:
+def _with_rules(record: BucketRecord, rules: InventoryRules) -> BucketRecord:
     ordered = tuple(sorted(rules, key=lambda rule: rule.id))
     packed = pack_inventories(ordered) if ordered else b""
     if len(ordered) > CONFIGURATIONS_MAX or len(packed) > PACKED_SIZE_BYTES_MAX:
@@ -106,7 +111,9 @@ def _with(record: BucketRecord, rules: InventoryRules) -> BucketRecord:
     return msgspec.structs.replace(record, inventories=packed)
 
 
-async def _destination(context: Context, owner: str, rule: InventoryRule) -> BucketEntry:
+async def _read_destination_bucket(
+    context: Context, owner: str, rule: InventoryRule
+) -> BucketEntry:
     """Read the destination bucket for inventory reports, which must belong to `owner`.
 
     Raises InvalidS3DestinationBucket.
@@ -125,56 +132,58 @@ async def _destination(context: Context, owner: str, rule: InventoryRule) -> Buc
     return entry
 
 
-def _decode_named(request: S3Request) -> InventoryNamed:
-    return InventoryNamed(bucket_named(request), _id_of(request))
+def _decode_id(request: S3Request) -> InventoryIdInput:
+    return InventoryIdInput(decode_bucket_target(request), _configuration_id(request))
 
 
-async def _get(context: Context, asked: InventoryNamed) -> InventoryRule:
-    for rule in await _rules(context, asked.named):
-        if rule.id == asked.id:
+async def _get(context: Context, params: InventoryIdInput) -> InventoryRule:
+    for rule in await _read_rules(context, params.target):
+        if rule.id == params.id:
             return rule
     raise S3Error(ErrorCode.NO_SUCH_CONFIGURATION)
 
 
-async def _rules(context: Context, named: BucketNamed) -> InventoryRules:
-    entry = await find_bucket(context, named)
+async def _read_rules(context: Context, target: BucketTarget) -> InventoryRules:
+    entry = await find_bucket(context, target)
     return stored_inventories(entry.record.inventories, entry.name)
 
 
-async def _delete(context: Context, asked: InventoryNamed) -> None:
-    await _get(context, asked)
+async def _delete(context: Context, params: InventoryIdInput) -> None:
+    await _get(context, params)
 
     def change(record: BucketRecord) -> BucketRecord:
-        rules = stored_inventories(record.inventories, asked.named.bucket)
-        return _with(record, tuple(rule for rule in rules if rule.id != asked.id))
+        rules = stored_inventories(record.inventories, params.target.bucket)
+        return _with_rules(record, tuple(rule for rule in rules if rule.id != params.id))
 
-    await change_bucket(context, asked.named, change)
+    await change_bucket(context, params.target, change)
 
 
-def _decode_list(request: S3Request) -> ListInventories:
+def _decode_list(request: S3Request) -> ListInventoriesInput:
     token = request.query.get("continuation-token", "")
-    return ListInventories(bucket_named(request), token, name_before(token))
+    return ListInventoriesInput(decode_bucket_target(request), token, decode_token(token))
 
 
-async def _list(context: Context, asked: ListInventories) -> Inventories:
-    rules = tuple(rule for rule in await _rules(context, asked.named) if rule.id > asked.after)
+async def _list(context: Context, params: ListInventoriesInput) -> InventoryPage:
+    rules = tuple(
+        rule for rule in await _read_rules(context, params.target) if rule.id > params.after
+    )
     page = rules[:PAGE_CONFIGURATIONS]
-    return Inventories(asked.token, page, more=len(page) < len(rules))
+    return InventoryPage(params.token, page, more=len(page) < len(rules))
 
 
 def _encode_get(rule: InventoryRule) -> S3Response:
     return xml_response("InventoryConfiguration", inventory_elements(msgspec.structs.asdict(rule)))
 
 
-def _encode_list(page: Inventories) -> S3Response:
-    shown = [element("ContinuationToken", page.token)] if page.token else []
+def _encode_list(page: InventoryPage) -> S3Response:
+    elements = [element("ContinuationToken", page.token)] if page.token else []
     for rule in page.rules:
         inside = "".join(inventory_elements(msgspec.structs.asdict(rule)))
-        shown.append(f"<InventoryConfiguration>{inside}</InventoryConfiguration>")
-    shown.append(boolean_element("IsTruncated", page.more))
+        elements.append(f"<InventoryConfiguration>{inside}</InventoryConfiguration>")
+    elements.append(boolean_element("IsTruncated", page.more))
     if page.more:
-        shown.append(element("NextContinuationToken", token_after(page.rules[-1].id)))
-    return xml_response("ListInventoryConfigurationsResult", shown)
+        elements.append(element("NextContinuationToken", encode_token(page.rules[-1].id)))
+    return xml_response("ListInventoryConfigurationsResult", elements)
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -192,7 +201,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketInventoryConfiguration",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("inventory", "id")),
         permission="s3:GetInventoryConfiguration",
-        decode=_decode_named,
+        decode=_decode_id,
         handle=_get,
         encode=_encode_get,
     ),
@@ -200,7 +209,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketInventoryConfiguration",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("inventory",)),
         permission="s3:PutInventoryConfiguration",
-        decode=_decode_named,
+        decode=_decode_id,
         handle=_delete,
         encode=lambda _: S3Response(204),
     ),

@@ -11,11 +11,11 @@ from gateway.domain.transitions import ALL_CLASSES, MINIMUMS, why_refused
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
     required_document,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.documents.lifecycle import (
     LIFECYCLE_DOCUMENT_LIMIT_BYTES,
@@ -35,57 +35,62 @@ This fits 1,000 rules with the longest prefixes. The rules are part of the bucke
 limits a request to 1.5 MiB.
 """
 _ID_SIZE_BYTES = 16
-_MINIMUM = "x-amz-transition-default-minimum-object-size"
-_MOVES = ("transitions", "noncurrent_transitions")
+_MINIMUM_SIZE_HEADER = "x-amz-transition-default-minimum-object-size"
+_TRANSITION_FIELDS = ("transitions", "noncurrent_transitions")
 
 
 @dataclass(frozen=True, slots=True)
-class SetLifecycle:
+class SetLifecycleInput:
     """Input of PutBucketLifecycleConfiguration, and of DeleteBucketLifecycle (with no rules)."""
 
-    named: BucketNamed
+    target: BucketTarget
     rules: list[LifecycleFields] = field(default_factory=list)
     minimum: str = ""
 
 
-def _decode_put(request: S3Request) -> SetLifecycle:
+def _decode_put(request: S3Request) -> SetLifecycleInput:
     document = required_document(request)
-    minimum = request.headers.get(_MINIMUM, "")
+    minimum = request.headers.get(_MINIMUM_SIZE_HEADER, "")
     if minimum and minimum not in MINIMUMS:
-        raise invalid_argument(_MINIMUM, minimum, "The default minimum object size is not valid.")
-    return SetLifecycle(bucket_named(request), parse_lifecycle(document), minimum)
+        raise invalid_argument(
+            _MINIMUM_SIZE_HEADER, minimum, "The default minimum object size is not valid."
+        )
+    return SetLifecycleInput(decode_bucket_target(request), parse_lifecycle(document), minimum)
 
 
 def lifecycle_rule(fields: LifecycleFields) -> LifecycleRule:
     """Build a lifecycle rule from the fields parsed from its XML."""
-    moves = {name: tuple(Transition(**move) for move in fields.get(name, ())) for name in _MOVES}
-    return LifecycleRule(**{**fields, **moves})
+    transitions = {
+        name: tuple(Transition(**transition) for transition in fields.get(name, ()))
+        for name in _TRANSITION_FIELDS
+    }
+    return LifecycleRule(**{**fields, **transitions})
 
 
 def lifecycle_fields(rule: LifecycleRule) -> LifecycleFields:
     """Convert a lifecycle rule to the fields that `rule_element` renders."""
     fields = msgspec.structs.asdict(rule)
-    for name in _MOVES:
-        fields[name] = tuple(msgspec.structs.asdict(move) for move in fields[name])
+    for name in _TRANSITION_FIELDS:
+        fields[name] = tuple(msgspec.structs.asdict(transition) for transition in fields[name])
     return fields
 
 
-def _rule(context: Context, fields: LifecycleFields, minimum: str) -> LifecycleRule:
+def _build_rule(context: Context, fields: LifecycleFields, minimum: str) -> LifecycleRule:
     """Build and validate a lifecycle rule, generating an ID if it has none.
 
     Raises InvalidArgument, MalformedXML or NotImplemented.
     """
-    identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
-    rule = lifecycle_rule({**fields, "id": identity, "transition_minimum": minimum})
-    for move in (*rule.transitions, *rule.noncurrent_transitions):
-        _demand_class(context, move.storage_class)
+    rule_id = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
+    rule = lifecycle_rule({**fields, "id": rule_id, "transition_minimum": minimum})
+    for transition in (*rule.transitions, *rule.noncurrent_transitions):
+        _check_storage_class(context, transition.storage_class)
     reason = why_refused(rule)
     if reason is not None:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, reason)
     return rule
 
 
-def _demand_class(context: Context, name: str) -> None:
+def _check_storage_class(context: Context, name: str) -> None:
     """Raise NotImplemented or MalformedXML unless objects can transition to this storage class."""
     reason = why_not_offered(name)
     if reason is not None:
@@ -94,22 +99,22 @@ def _demand_class(context: Context, name: str) -> None:
         raise malformed_xml("StorageClass must be a class that objects can transition to")
 
 
-async def _set(context: Context, asked: SetLifecycle) -> None:
+async def _set(context: Context, params: SetLifecycleInput) -> None:
     packed = b""
-    if asked.rules:
+    if params.rules:
         packed = pack_lifecycle(
-            tuple(_rule(context, fields, asked.minimum) for fields in asked.rules)
+            tuple(_build_rule(context, fields, params.minimum) for fields in params.rules)
         )
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise S3Error(ErrorCode.INVALID_REQUEST, "The lifecycle configuration is too large.")
 
-    await set_in_bucket(context, asked.named, lifecycle=packed)
+    await set_bucket_fields(context, params.target, lifecycle=packed)
 
 
-async def _get(context: Context, asked: BucketNamed) -> LifecycleRules:
-    entry = await find_bucket(context, asked)
+async def _get(context: Context, params: BucketTarget) -> LifecycleRules:
+    entry = await find_bucket(context, params)
     if not entry.lifecycle:
-        raise S3Error(ErrorCode.NO_SUCH_LIFECYCLE, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_LIFECYCLE, details={"BucketName": params.bucket})
     return entry.lifecycle
 
 
@@ -117,18 +122,18 @@ def _encode(rules: LifecycleRules) -> S3Response:
     response = xml_response(
         "LifecycleConfiguration", [rule_element(lifecycle_fields(r)) for r in rules]
     )
-    response.headers.append((_MINIMUM, rules[0].transition_minimum or ALL_CLASSES))
+    response.headers.append((_MINIMUM_SIZE_HEADER, rules[0].transition_minimum or ALL_CLASSES))
     return response
 
 
-async def _put(context: Context, asked: SetLifecycle) -> str:
-    await _set(context, asked)
-    return asked.minimum
+async def _put(context: Context, params: SetLifecycleInput) -> str:
+    await _set(context, params)
+    return params.minimum
 
 
 def _encode_put(minimum: str) -> S3Response:
     """Encode the response. Like AWS, include the default minimum size, which Terraform checks."""
-    return S3Response(200, [(_MINIMUM, minimum or ALL_CLASSES)])
+    return S3Response(200, [(_MINIMUM_SIZE_HEADER, minimum or ALL_CLASSES)])
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -145,7 +150,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketLifecycleConfiguration",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("lifecycle",)),
         permission="s3:GetLifecycleConfiguration",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -153,7 +158,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketLifecycle",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("lifecycle",)),
         permission="s3:PutLifecycleConfiguration",
-        decode=lambda request: SetLifecycle(bucket_named(request)),
+        decode=lambda request: SetLifecycleInput(decode_bucket_target(request)),
         handle=_set,
         encode=lambda _: S3Response(204),
     ),

@@ -31,12 +31,12 @@ from placement.metastore.interface import Range, prefix_end
 
 KEEP_ALIVE_SECONDS: Final = 0.5
 """The interval between keep-alive spaces, and between checks that the client is connected."""
-BUCKET_SECONDS: Final = 10.0
+RECHECK_SECONDS: Final = 10.0
 """How long a stream may continue after its bucket is deleted or the permission is revoked."""
 _PERMISSION: Final = "s3:ListenNotification"
 _PING_SECONDS_MAX: Final = 3600
 _NAMES_MAX: Final = 20_000
-_NOTHING: Final = b'{"Records":null}\n'
+_EMPTY_RECORDS: Final = b'{"Records":null}\n'
 _HEADERS: Final = (
     ("Content-Type", "text/event-stream"),
     ("Cache-Control", "no-cache"),
@@ -45,7 +45,7 @@ _HEADERS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Listen:
+class ListenInput:
     """Input of ListenNotification and ListenBucketNotification.
 
     `bucket` is None for all buckets of the caller's account. If `ping_seconds` is positive, empty
@@ -60,7 +60,7 @@ class Listen:
     ping_seconds: int
     token: str | None = None
 
-    def asks_for(self, change: ObjectChange) -> bool:
+    def matches(self, change: ObjectChange) -> bool:
         """Return whether the change matches the requested events, prefix and suffix."""
         family = change.event.partition(":")[0]
         return (
@@ -70,16 +70,16 @@ class Listen:
         )
 
 
-def _decode(request: S3Request) -> Listen:
-    said = parse_qsl(request.raw_query.decode("latin-1"), keep_blank_values=True)
-    events = frozenset(value for name, value in said if name == "events")
+def _decode(request: S3Request) -> ListenInput:
+    parameters = parse_qsl(request.raw_query.decode("latin-1"), keep_blank_values=True)
+    events = frozenset(value for name, value in parameters if name == "events")
     for event in events - EVENTS_OF_MINIO:
         raise invalid_argument("events", event, "A specified event is not supported.")
     ping = request.query.get("ping", "0")
     ping_seconds = parse_digits(ping, 4)
     if ping_seconds is None or ping_seconds > _PING_SECONDS_MAX:
-        raise invalid_argument("ping", ping, "ping is a number of seconds.")
-    return Listen(
+        raise invalid_argument("ping", ping, "The ping parameter must be a number of seconds.")
+    return ListenInput(
         get_principal(request),
         request.bucket,
         events,
@@ -97,13 +97,13 @@ class EventStream:
     is deleted or access is revoked. Clients then reconnect and receive the appropriate error.
     """
 
-    def __init__(self, context: Context, asked: Listen, entry: BucketEntry | None) -> None:
+    def __init__(self, context: Context, params: ListenInput, entry: BucketEntry | None) -> None:
         """`entry` is the bucket to watch, or None for all buckets of the account."""
         self.size_bytes = ENDLESS
         self._context = context
-        self._asked = asked
+        self._params = params
         self._entry = entry
-        self._names = _BucketNames(context, asked.principal.account_id)
+        self._names = _BucketNames(context, params.principal.account_id)
         if entry is not None:
             self._names.known[entry.bucket_id] = entry.name, entry.record
 
@@ -113,28 +113,28 @@ class EventStream:
         The response headers are sent with the first group, when no later event can be missed. An
         empty group writes nothing but detects a disconnected client.
         """
-        clock, ping_seconds = self._context.clock, self._asked.ping_seconds
+        clock, ping_seconds = self._context.clock, self._params.ping_seconds
         bucket_id = None if self._entry is None else self._entry.bucket_id
         changes = self._context.metadata.object_changes.follow(bucket_id)
         waiting: asyncio.Future[list[ObjectChange]] | None = None
-        told_at = looked_at = clock.monotonic()
+        sent_at = checked_at = clock.monotonic()
         try:
             while True:
                 waiting = waiting or asyncio.ensure_future(anext(changes))
                 await asyncio.wait((waiting,), timeout=KEEP_ALIVE_SECONDS)
                 lines: list[Buffer] = []
                 if waiting.done():
-                    found, waiting = waiting.result(), None
-                    lines = await self._lines(found)
+                    batch, waiting = waiting.result(), None
+                    lines = await self._render_events(batch)
                 now = clock.monotonic()
-                if not lines and now >= told_at + (ping_seconds or KEEP_ALIVE_SECONDS):
-                    lines = [_NOTHING if ping_seconds else b" "]
+                if not lines and now >= sent_at + (ping_seconds or KEEP_ALIVE_SECONDS):
+                    lines = [_EMPTY_RECORDS if ping_seconds else b" "]
                 if lines:
-                    told_at = now
+                    sent_at = now
                 yield lines
-                if now >= looked_at + BUCKET_SECONDS:
-                    looked_at = now
-                    if not await self._may_go_on():
+                if now >= checked_at + RECHECK_SECONDS:
+                    checked_at = now
+                    if not await self._is_still_authorized():
                         return
         except (PlacementError, MetadataError, TooManyFollowers, StopAsyncIteration):
             return
@@ -144,24 +144,24 @@ class EventStream:
                 await asyncio.gather(waiting, return_exceptions=True)
             await changes.aclose()
 
-    async def _lines(self, changes: list[ObjectChange]) -> list[Buffer]:
-        found: list[Buffer] = []
+    async def _render_events(self, changes: list[ObjectChange]) -> list[Buffer]:
+        lines: list[Buffer] = []
         for change in changes:
-            if self._asked.asks_for(change):
-                named = await self._names.of(change.bucket_id)
-                if named is not None:
+            if self._params.matches(change):
+                bucket = await self._names.look_up(change.bucket_id)
+                if bucket is not None:
                     now_ms = self._context.metadata.now_ms()
-                    found.append(line_of(change, *named, now_ms=now_ms))
-        return found
+                    lines.append(render_event(change, *bucket, now_ms=now_ms))
+        return lines
 
-    async def _may_go_on(self) -> bool:
+    async def _is_still_authorized(self) -> bool:
         """Return whether the caller may still listen, given their current key and policies."""
-        asked, metadata = self._asked, self._context.metadata
-        principal = asked.principal
+        params, metadata = self._params, self._context.metadata
+        principal = params.principal
         try:
             if principal.access_key:
-                known = await look_up_identity(metadata, principal.access_key, asked.token)
-                principal = refresh_principal(principal, known.principal)
+                identity = await look_up_identity(metadata, principal.access_key, params.token)
+                principal = refresh_principal(principal, identity.principal)
             if self._entry is None:
                 require_service_action(principal, _PERMISSION)
                 return True
@@ -180,7 +180,7 @@ class _BucketNames:
         self.known: dict[bytes, tuple[str, BucketRecord] | None] = {}
         """A value of None marks another account's bucket."""
 
-    async def of(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
+    async def look_up(self, bucket_id: BucketId) -> tuple[str, BucketRecord] | None:
         """Return a bucket's name and its record at creation, or None if another account owns it."""
         if bucket_id not in self.known:
             prefix = keys.owned_buckets(self._account_id)
@@ -194,7 +194,7 @@ class _BucketNames:
         return self.known[bucket_id]
 
 
-def line_of(change: ObjectChange, bucket: str, record: BucketRecord, *, now_ms: int) -> bytes:
+def render_event(change: ObjectChange, bucket: str, record: BucketRecord, *, now_ms: int) -> bytes:
     """Render an event as one JSON line in MinIO's format, which differs slightly from AWS's."""
     event = {
         "eventVersion": "2.0",
@@ -213,31 +213,31 @@ def line_of(change: ObjectChange, bucket: str, record: BucketRecord, *, now_ms: 
                 "ownerIdentity": {"principalId": record.owner},
                 "arn": f"arn:aws:s3:::{bucket}",
             },
-            "object": _object(change),
+            "object": _object_fields(change),
         },
         "source": {"host": "", "port": "", "userAgent": ""},
     }
     return json.dumps({"Records": [event]}, separators=(",", ":")).encode() + b"\n"
 
 
-def _object(change: ObjectChange) -> dict[str, Any]:
-    told: dict[str, Any] = {"key": quote_plus(change.key)}
+def _object_fields(change: ObjectChange) -> dict[str, Any]:
+    fields: dict[str, Any] = {"key": quote_plus(change.key)}
     record = change.record
     if record is not None and not change.event.startswith("ObjectRemoved"):
-        told |= {"size": record.size_bytes, "eTag": etag_text(record)}
-        told["contentType"] = record.content_type or "binary/octet-stream"
+        fields |= {"size": record.size_bytes, "eTag": etag_text(record)}
+        fields["contentType"] = record.content_type or "binary/octet-stream"
     if record is not None and record.version_id:
-        told["versionId"] = version_text(record.version_id)
-    return {**told, "sequencer": f"{change.revision:016X}"}
+        fields["versionId"] = version_text(record.version_id)
+    return {**fields, "sequencer": f"{change.revision:016X}"}
 
 
-async def _listen(context: Context, asked: Listen) -> EventStream:
+async def _listen(context: Context, params: ListenInput) -> EventStream:
     entry = None
-    if asked.bucket is not None:
-        entry = await context.metadata.bucket(asked.bucket, asked.principal)
+    if params.bucket is not None:
+        entry = await context.metadata.bucket(params.bucket, params.principal)
     if context.metadata.object_changes.is_full:
         raise S3Error(ErrorCode.SLOW_DOWN)
-    return EventStream(context, asked, entry)
+    return EventStream(context, params, entry)
 
 
 def _operation(name: str, resource: ResourceKind) -> AnyOperation:

@@ -30,7 +30,7 @@ from gateway.s3.headers import parse_digits
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.xml import boolean_element, element, escape, xml_response
 
-_KEYS_MAX_ARGUMENT = 2**31 - 1
+_MAX_KEYS_LIMIT = 2**31 - 1
 _TOKEN_VERSION = 1
 _URL_SAFE = "/*"
 _OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
@@ -40,7 +40,7 @@ _ORIGINS = {number: origin for origin, number in _TOKEN_ORIGINS.items()}
 
 
 @dataclass(frozen=True, slots=True)
-class ListInput:
+class ListObjectsInput:
     """Input of ListObjects and ListObjectsV2."""
 
     bucket: str
@@ -56,10 +56,10 @@ class ListInput:
 
 
 @dataclass(frozen=True, slots=True)
-class ListOutput:
+class ListObjectsResult:
     """A page of objects and the input that produced it. `owners` is empty if none are shown."""
 
-    asked: ListInput
+    params: ListObjectsInput
     listing: Listing
     records: Sequence[ListedObject]
     owners: dict[str, str]
@@ -68,7 +68,7 @@ class ListOutput:
 # Decoding
 
 
-class Asked(Protocol):
+class ListingInput(Protocol):
     """The input of any listing operation, reduced to how its keys are encoded."""
 
     @property
@@ -77,7 +77,7 @@ class Asked(Protocol):
         ...
 
 
-def wants_urls(request: S3Request) -> bool:
+def parse_encoding_type(request: S3Request) -> bool:
     """Return whether the request has encoding-type=url. Raises InvalidArgument for other values."""
     encoding = request.query.get("encoding-type")
     if encoding is not None and encoding != "url":
@@ -87,12 +87,12 @@ def wants_urls(request: S3Request) -> bool:
     return encoding is not None
 
 
-def check_arguments(request: S3Request) -> bool:
+def parse_listing_options(request: S3Request) -> bool:
     """Validate an object listing's options, and return whether its keys are to be URL-encoded.
 
     Raises InvalidArgument for an unknown encoding or optional attribute.
     """
-    url_encoded = wants_urls(request)
+    url_encoded = parse_encoding_type(request)
     for attribute in request.headers.get(_OPTIONAL_ATTRIBUTES, "RestoreStatus").split(","):
         # Objects are never archived, so there is no restore status to report.
         if attribute.strip() != "RestoreStatus":
@@ -102,25 +102,27 @@ def check_arguments(request: S3Request) -> bool:
     return url_encoded
 
 
-def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -> ListInput:
+def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -> ListObjectsInput:
     assert request.bucket is not None
     query = request.query
-    url_encoded = check_arguments(request)
+    url_encoded = parse_listing_options(request)
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
     marker = query.get(marker_name, "")
-    plain_prefix, plain_delimiter = prefix.encode(), delimiter.encode()
+    prefix_bytes, delimiter_bytes = prefix.encode(), delimiter.encode()
     if token:  # an empty token is echoed but otherwise ignored
-        after: Position | None = _read_token(token)
+        after: Position | None = _parse_token(token)
     else:
         position_of = after_marker if marker_name == "marker" else after_start
-        after = position_of(marker.encode(), plain_prefix, plain_delimiter)
-    return ListInput(
+        after = position_of(marker.encode(), prefix_bytes, delimiter_bytes)
+    return ListObjectsInput(
         bucket=request.bucket,
         principal=get_principal(request),
         prefix=prefix,
         delimiter=delimiter,
         marker=marker,
-        question=Question(plain_prefix, plain_delimiter, after, keys_max(query.get("max-keys"))),
+        question=Question(
+            prefix_bytes, delimiter_bytes, after, parse_max_keys(query.get("max-keys"))
+        ),
         url_encoded=url_encoded,
         token=token,
         # ListObjects (V1) always includes the owner.
@@ -128,7 +130,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
     )
 
 
-def keys_max(text: str | None) -> int:
+def parse_max_keys(text: str | None) -> int:
     """Parse the max-keys parameter. As in S3, the result is capped at 1,000."""
     if not text:
         return KEYS_MAX
@@ -138,21 +140,21 @@ def keys_max(text: str | None) -> int:
             "max-keys", text, "Provided max-keys not an integer or within integer range"
         )
     number = int(text)
-    if not 0 <= number <= _KEYS_MAX_ARGUMENT:
+    if not 0 <= number <= _MAX_KEYS_LIMIT:
         raise invalid_argument(
             "max-keys", text, "Argument maxKeys must be an integer between 0 and 2147483647"
         )
     return min(number, KEYS_MAX)
 
 
-def _decode_v1(request: S3Request) -> ListInput:
+def _decode_v1(request: S3Request) -> ListObjectsInput:
     kind = request.query.get("list-type", "")
     if kind not in ("", "1"):
         raise invalid_argument("list-type", kind, "Invalid List Type specified in Request")
     return _decode(request, "marker")
 
 
-def _decode_v2(request: S3Request) -> ListInput:
+def _decode_v2(request: S3Request) -> ListObjectsInput:
     token = request.query.get("continuation-token")
     return _decode(request, "start-after", token=token)
 
@@ -163,7 +165,7 @@ def make_token(position: Position) -> str:
     return urlsafe_b64encode(raw).decode()
 
 
-def _read_token(token: str) -> Position:
+def _parse_token(token: str) -> Position:
     try:
         if 0 < len(token) <= _TOKEN_LENGTH_MAX and token.isascii():
             raw = urlsafe_b64decode(token)
@@ -178,15 +180,15 @@ def _read_token(token: str) -> Position:
 # Handling
 
 
-async def _list(context: Context, asked: ListInput) -> ListOutput:
-    entry = await context.metadata.bucket(asked.bucket, asked.principal)
-    listing = await list_keys(context.metadata.pages(entry), asked.question)
+async def _list(context: Context, params: ListObjectsInput) -> ListObjectsResult:
+    entry = await context.metadata.bucket(params.bucket, params.principal)
+    listing = await list_keys(context.metadata.pages(entry), params.question)
     records = listed_objects(listing.values)
     owners: dict[str, str] = {}
     # S3 does not reveal owners to anonymous callers.
-    if asked.fetch_owner and asked.principal.account_id != ANONYMOUS_ACCOUNT_ID:
-        owners = await owner_elements(context, entry, records, asked.principal)
-    return ListOutput(asked, listing, records, owners)
+    if params.fetch_owner and params.principal.account_id != ANONYMOUS_ACCOUNT_ID:
+        owners = await owner_elements(context, entry, records, params.principal)
+    return ListObjectsResult(params, listing, records, owners)
 
 
 # Encoding
@@ -197,19 +199,19 @@ def _escape_url(text: str) -> str:
     return quote(text, safe=_URL_SAFE)
 
 
-def texts(asked: Asked) -> Callable[[str], str]:
+def key_escaper(params: ListingInput) -> Callable[[str], str]:
     """Return the function that escapes a key for this listing's response."""
-    return _escape_url if asked.url_encoded else escape
+    return _escape_url if params.url_encoded else escape
 
 
-def names_of(keys: list[bytes], asked: Asked) -> list[str]:
+def escape_keys(keys: list[bytes], params: ListingInput) -> list[str]:
     """Escape all keys for a listing response in one pass, which is much faster than one by one."""
-    together = b"\n".join(keys).decode()
-    written = quote(together, safe=_URL_SAFE + "\n") if asked.url_encoded else escape(together)
-    names = written.split("\n")
+    joined = b"\n".join(keys).decode()
+    escaped = quote(joined, safe=_URL_SAFE + "\n") if params.url_encoded else escape(joined)
+    names = escaped.split("\n")
     if len(names) == len(keys):
         return names
-    text = texts(asked)  # a key contains a line break
+    text = key_escaper(params)  # a key contains a line break
     return [text(key.decode()) for key in keys]
 
 
@@ -223,12 +225,12 @@ def checksum_summary(checksum: ListedChecksum | None) -> str:
     )
 
 
-def _contents(output: ListOutput) -> list[str]:
+def _contents_elements(output: ListObjectsResult) -> list[str]:
     """Render one `<Contents>` element per key. This is the hot loop of a listing."""
-    names = names_of(output.listing.keys, output.asked)
+    names = escape_keys(output.listing.keys, output.params)
     owners = output.owners
     owner, summary, second, stamp = "", "", -1, ""
-    described: ListedChecksum | None = None
+    previous_checksum: ListedChecksum | None = None
     lines: list[str] = []
     for key, record in zip(names, output.records, strict=True):
         if owners:
@@ -239,9 +241,9 @@ def _contents(output: ListOutput) -> list[str]:
         etag = record.etag.hex()
         if record.etag_parts:
             etag = f"{etag}-{record.etag_parts}"
-        if record.checksum != described:
-            described = record.checksum
-            summary = checksum_summary(described)
+        if record.checksum != previous_checksum:
+            previous_checksum = record.checksum
+            summary = checksum_summary(previous_checksum)
         lines.append(
             f"<Contents><Key>{key}</Key>"
             f"<LastModified>{stamp}</LastModified>"
@@ -252,62 +254,72 @@ def _contents(output: ListOutput) -> list[str]:
     return lines
 
 
-def prefix_elements(prefixes: Sequence[bytes], asked: Asked) -> list[str]:
+def prefix_elements(prefixes: Sequence[bytes], params: ListingInput) -> list[str]:
     """Render one `<CommonPrefixes>` element per prefix."""
-    text = texts(asked)
+    text = key_escaper(params)
     return [
         f"<CommonPrefixes><Prefix>{text(prefix.decode())}</Prefix></CommonPrefixes>"
         for prefix in prefixes
     ]
 
 
-def asked_element(name: str, text: str, asked: Asked) -> str:
+def key_element(name: str, text: str, params: ListingInput) -> str:
     """Render an element that holds a key, prefix or delimiter, in the listing's encoding."""
-    return f"<{name}>{texts(asked)(text)}</{name}>"
+    return f"<{name}>{key_escaper(params)(text)}</{name}>"
 
 
-def _tail(output: ListOutput) -> list[str]:
+def _page_elements(output: ListObjectsResult) -> list[str]:
     """Render the MaxKeys, Delimiter, EncodingType and IsTruncated elements."""
-    asked = output.asked
-    tail = [element("MaxKeys", str(asked.question.keys_max))]
-    if asked.delimiter:
-        tail.append(asked_element("Delimiter", asked.delimiter, asked))
-    if asked.url_encoded:
+    params = output.params
+    tail = [element("MaxKeys", str(params.question.keys_max))]
+    if params.delimiter:
+        tail.append(key_element("Delimiter", params.delimiter, params))
+    if params.url_encoded:
         tail.append("<EncodingType>url</EncodingType>")
     tail.append(boolean_element("IsTruncated", output.listing.next is not None))
     return tail
 
 
-def _encode_v1(output: ListOutput) -> S3Response:
-    asked, position = output.asked, output.listing.next
+def _encode_v1(output: ListObjectsResult) -> S3Response:
+    params, position = output.params, output.listing.next
     head = [
-        element("Name", asked.bucket),
-        asked_element("Prefix", asked.prefix, asked),
-        asked_element("Marker", asked.marker, asked),
+        element("Name", params.bucket),
+        key_element("Prefix", params.prefix, params),
+        key_element("Marker", params.marker, params),
     ]
-    if position is not None and asked.delimiter:
-        head.append(asked_element("NextMarker", position.key.decode(), asked))
-    contents = _contents(output)
+    if position is not None and params.delimiter:
+        head.append(key_element("NextMarker", position.key.decode(), params))
+    contents = _contents_elements(output)
     return xml_response(
         "ListBucketResult",
-        [*head, *_tail(output), *contents, *prefix_elements(output.listing.prefixes, asked)],
+        [
+            *head,
+            *_page_elements(output),
+            *contents,
+            *prefix_elements(output.listing.prefixes, params),
+        ],
     )
 
 
-def _encode_v2(output: ListOutput) -> S3Response:
-    asked, listing = output.asked, output.listing
-    head = [element("Name", asked.bucket), asked_element("Prefix", asked.prefix, asked)]
-    if asked.token is not None:
-        head.append(element("ContinuationToken", asked.token))
+def _encode_v2(output: ListObjectsResult) -> S3Response:
+    params, listing = output.params, output.listing
+    head = [element("Name", params.bucket), key_element("Prefix", params.prefix, params)]
+    if params.token is not None:
+        head.append(element("ContinuationToken", params.token))
     if listing.next is not None:
         head.append(element("NextContinuationToken", make_token(listing.next)))
-    if asked.marker:
-        head.append(asked_element("StartAfter", asked.marker, asked))
+    if params.marker:
+        head.append(key_element("StartAfter", params.marker, params))
     head.append(element("KeyCount", str(len(listing.keys) + len(listing.prefixes))))
-    contents = _contents(output)
+    contents = _contents_elements(output)
     return xml_response(
         "ListBucketResult",
-        [*head, *_tail(output), *contents, *prefix_elements(output.listing.prefixes, asked)],
+        [
+            *head,
+            *_page_elements(output),
+            *contents,
+            *prefix_elements(output.listing.prefixes, params),
+        ],
     )
 
 

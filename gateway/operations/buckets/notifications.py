@@ -23,9 +23,9 @@ from gateway.metadata.objects.event_queue import TEST_EVENT, tested
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
     change_bucket,
+    decode_bucket_target,
     find_bucket,
     required_document,
 )
@@ -48,27 +48,27 @@ _SKIP: Final = "x-amz-skip-destination-validation"
 
 
 @dataclass(frozen=True, slots=True)
-class SetNotifications:
-    """Input of PutBucketNotificationConfiguration. With `is_silent`, no test event is sent."""
+class PutNotificationsInput:
+    """Input of PutBucketNotificationConfiguration. With `skip_test_event`, no test event is sent."""
 
-    named: BucketNamed
+    target: BucketTarget
     rules: list[NotificationFields]
-    is_silent: bool
+    skip_test_event: bool
     cause: Cause
 
 
-def _decode_put(request: S3Request) -> SetNotifications:
-    return SetNotifications(
-        bucket_named(request),
+def _decode_put(request: S3Request) -> PutNotificationsInput:
+    return PutNotificationsInput(
+        decode_bucket_target(request),
         parse_notifications(required_document(request)),
         request.headers.get(_SKIP, "").lower() == "true",
         change_cause(request, TEST_EVENT),
     )
 
 
-def _rule(context: Context, fields: NotificationFields) -> NotificationRule:
-    identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
-    rule = NotificationRule(**{**fields, "id": identity})
+def _build_rule(context: Context, fields: NotificationFields) -> NotificationRule:
+    rule_id = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
+    rule = NotificationRule(**{**fields, "id": rule_id})
     for event in rule.events:
         if event not in events_for(rule.arn):
             raise invalid_argument(
@@ -77,7 +77,7 @@ def _rule(context: Context, fields: NotificationFields) -> NotificationRule:
     return rule
 
 
-async def _demand_destinations(context: Context, rules: NotificationRules) -> None:
+async def _check_destinations(context: Context, rules: NotificationRules) -> None:
     """Raise InvalidArgument unless every rule's destination exists."""
     for rule in rules:
         name = destination_of(rule)
@@ -89,16 +89,16 @@ async def _demand_destinations(context: Context, rules: NotificationRules) -> No
             )
 
 
-async def _set(context: Context, asked: SetNotifications) -> None:
-    await find_bucket(context, asked.named)
-    rules = tuple(_rule(context, fields) for fields in asked.rules)
+async def _put(context: Context, params: PutNotificationsInput) -> None:
+    await find_bucket(context, params.target)
+    rules = tuple(_build_rule(context, fields) for fields in params.rules)
     if overlapping(rules):
         raise S3Error(
             ErrorCode.INVALID_ARGUMENT,
             "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if "
             "the prefixes are overlapping for the same event type.",
         )
-    await _demand_destinations(context, rules)
+    await _check_destinations(context, rules)
     packed = pack_notifications(rules) if rules else b""
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise S3Error(ErrorCode.INVALID_REQUEST, "The notification configuration is too large.")
@@ -106,27 +106,27 @@ async def _set(context: Context, asked: SetNotifications) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         return msgspec.structs.replace(record, notifications=packed)
 
-    entry = await change_bucket(context, asked.named, change)
-    if not asked.is_silent:
+    entry = await change_bucket(context, params.target, change)
+    if not params.skip_test_event:
         now_ms = context.metadata.now_ms()
         tests = [
             put
             for rule in entry.notifications
             for put in tested(
-                entry, rule, asked.cause, now_ms, context.randomness.token(_UNIQUE_SIZE_BYTES)
+                entry, rule, params.cause, now_ms, context.randomness.token(_UNIQUE_SIZE_BYTES)
             )
         ]
         if tests:
             await context.metadata.transactions.run(Txn((), tuple(tests)))
 
 
-async def _get(context: Context, asked: BucketNamed) -> NotificationRules:
-    return (await find_bucket(context, asked)).notifications
+async def _get(context: Context, params: BucketTarget) -> NotificationRules:
+    return (await find_bucket(context, params)).notifications
 
 
 def _encode(rules: NotificationRules) -> S3Response:
-    shown = [rule_element(msgspec.structs.asdict(rule)) for rule in rules]
-    return xml_response("NotificationConfiguration", shown)
+    elements = [rule_element(msgspec.structs.asdict(rule)) for rule in rules]
+    return xml_response("NotificationConfiguration", elements)
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -135,7 +135,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("notification",)),
         permission="s3:PutBucketNotification",
         decode=_decode_put,
-        handle=_set,
+        handle=_put,
         encode=lambda _: S3Response(200),
         document_limit_bytes=NOTIFICATION_DOCUMENT_LIMIT_BYTES,
     ),
@@ -143,7 +143,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketNotificationConfiguration",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("notification",)),
         permission="s3:GetBucketNotification",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),

@@ -10,7 +10,12 @@ from gateway.domain import acl
 from gateway.domain.access import ENFORCED, OWNERSHIPS
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
+from gateway.operations.bucket_settings import (
+    BucketTarget,
+    change_bucket,
+    decode_bucket_target,
+    find_bucket,
+)
 from gateway.s3.documents.access import parse_ownership
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
@@ -19,33 +24,33 @@ from gateway.s3.xml import element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class SetOwnership:
+class SetOwnershipInput:
     """Input of PutBucketOwnershipControls, and of DeleteBucketOwnershipControls (with "")."""
 
-    named: BucketNamed
+    target: BucketTarget
     ownership: str
 
 
-def _decode_put(request: S3Request) -> SetOwnership:
+def _decode_put(request: S3Request) -> SetOwnershipInput:
     ownership = parse_ownership(request.document)
     if ownership not in OWNERSHIPS:
         raise S3Error(ErrorCode.MALFORMED_XML)
-    return SetOwnership(bucket_named(request), ownership)
+    return SetOwnershipInput(decode_bucket_target(request), ownership)
 
 
-async def _set(context: Context, asked: SetOwnership) -> None:
+async def _set(context: Context, params: SetOwnershipInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
-        if asked.ownership == ENFORCED and not acl.is_private(record.acl, record.owner):
+        if params.ownership == ENFORCED and not acl.is_private(record.acl, record.owner):
             raise S3Error(ErrorCode.INVALID_BUCKET_ACL_WITH_OWNERSHIP)
-        return msgspec.structs.replace(record, ownership=asked.ownership)
+        return msgspec.structs.replace(record, ownership=params.ownership)
 
-    await change_bucket(context, asked.named, change)
+    await change_bucket(context, params.target, change)
 
 
-async def _get(context: Context, asked: BucketNamed) -> str:
-    entry = await find_bucket(context, asked)
+async def _get(context: Context, params: BucketTarget) -> str:
+    entry = await find_bucket(context, params)
     if not entry.record.ownership:
-        raise S3Error(ErrorCode.NO_SUCH_OWNERSHIP_CONTROLS, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_OWNERSHIP_CONTROLS, details={"BucketName": params.bucket})
     return entry.record.ownership
 
 
@@ -68,7 +73,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketOwnershipControls",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:GetBucketOwnershipControls",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -76,7 +81,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketOwnershipControls",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("ownershipControls",)),
         permission="s3:PutBucketOwnershipControls",
-        decode=lambda request: SetOwnership(bucket_named(request), ""),
+        decode=lambda request: SetOwnershipInput(decode_bucket_target(request), ""),
         handle=_set,
         encode=lambda _: S3Response(204),
     ),

@@ -22,10 +22,10 @@ from gateway.metadata.policy_principals import bind_principals, policy_today
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
@@ -33,55 +33,55 @@ from gateway.s3.xml import boolean_element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class PutPolicy:
+class PutPolicyInput:
     """Input of PutBucketPolicy. `text` is the policy document exactly as received."""
 
-    named: BucketNamed
+    target: BucketTarget
     text: bytes
     policy: Policy
 
 
-def _decode_put(request: S3Request) -> PutPolicy:
-    named = bucket_named(request)
-    policy = read_bucket_policy(request.document, named.bucket)
+def _decode_put(request: S3Request) -> PutPolicyInput:
+    target = decode_bucket_target(request)
+    policy = read_bucket_policy(request.document, target.bucket)
     refuse_unknown_actions(policy)
     refuse_mismatches(policy)
-    return PutPolicy(named, request.document, policy)
+    return PutPolicyInput(target, request.document, policy)
 
 
-def _demand_own(record: BucketRecord, asked: BucketNamed) -> None:
+def _require_owner_account(record: BucketRecord, params: BucketTarget) -> None:
     """Raise MethodNotAllowed unless the caller belongs to the account that owns the bucket.
 
     Other accounts cannot read or change a bucket policy, whatever it allows. Source: S3 API
     Reference, PutBucketPolicy, GetBucketPolicy and DeleteBucketPolicy.
     """
-    if asked.principal.account_id != record.owner:
+    if params.principal.account_id != record.owner:
         raise S3Error(ErrorCode.METHOD_NOT_ALLOWED)
 
 
-async def _put(context: Context, asked: PutPolicy) -> None:
-    public = is_public(asked.policy)
-    packed = pack_policy(asked.text)
+async def _put(context: Context, params: PutPolicyInput) -> None:
+    public = is_public(params.policy)
+    packed = pack_policy(params.text)
     metadata = context.metadata
-    entry = await metadata.bucket(asked.named.bucket, asked.named.principal)
-    _demand_own(entry.record, asked.named)  # before revealing which principals exist
-    principals = await bind_principals(metadata.identities, metadata.accounts, asked.policy)
+    entry = await metadata.bucket(params.target.bucket, params.target.principal)
+    _require_owner_account(entry.record, params.target)  # before revealing which principals exist
+    principals = await bind_principals(metadata.identities, metadata.accounts, params.policy)
 
     def change(record: BucketRecord) -> BucketRecord:
-        _demand_own(record, asked.named)
+        _require_owner_account(record, params.target)
         block = record.public_access_block
         if public and block is not None and block[2]:
             raise access_denied()
         return msgspec.structs.replace(record, policy=packed, policy_principals=principals)
 
-    await metadata.change_bucket(asked.named.bucket, asked.named.principal, change)
+    await metadata.change_bucket(params.target.bucket, params.target.principal, change)
 
 
-async def _get(context: Context, asked: BucketNamed) -> bytes:
-    entry = await find_bucket(context, asked)
-    _demand_own(entry.record, asked)
+async def _get(context: Context, params: BucketTarget) -> bytes:
+    entry = await find_bucket(context, params)
+    _require_owner_account(entry.record, params)
     if not entry.record.policy:
-        raise S3Error(ErrorCode.NO_SUCH_BUCKET_POLICY, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_BUCKET_POLICY, details={"BucketName": params.bucket})
     return await policy_today(
         context.metadata.identities,
         unpack_policy(entry.record.policy),
@@ -89,17 +89,17 @@ async def _get(context: Context, asked: BucketNamed) -> bytes:
     )
 
 
-async def _delete(context: Context, asked: BucketNamed) -> None:
-    entry = await find_bucket(context, asked)
-    _demand_own(entry.record, asked)
+async def _delete(context: Context, params: BucketTarget) -> None:
+    entry = await find_bucket(context, params)
+    _require_owner_account(entry.record, params)
     if not entry.record.policy:
         return
 
-    await set_in_bucket(context, asked, policy=b"", policy_principals=())
+    await set_bucket_fields(context, params, policy=b"", policy_principals=())
 
 
-async def _status(context: Context, asked: BucketNamed) -> bool:
-    return is_public_bucket(await find_bucket(context, asked))
+async def _get_status(context: Context, params: BucketTarget) -> bool:
+    return is_public_bucket(await find_bucket(context, params))
 
 
 def is_public_bucket(entry: BucketEntry) -> bool:
@@ -132,7 +132,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketPolicy",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("policy",)),
         permission="s3:GetBucketPolicy",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=lambda text: S3Response(200, [("Content-Type", "application/json")], text),
     ),
@@ -140,7 +140,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketPolicy",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("policy",)),
         permission="s3:DeleteBucketPolicy",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_delete,
         encode=lambda _: S3Response(204),
     ),
@@ -148,8 +148,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketPolicyStatus",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("policyStatus",)),
         permission="s3:GetBucketPolicyStatus",
-        decode=bucket_named,
-        handle=_status,
+        decode=decode_bucket_target,
+        handle=_get_status,
         encode=_encode_status,
     ),
 )

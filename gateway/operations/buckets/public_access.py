@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from gateway.context import Context
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.documents.access import parse_public_access_block, public_access_block_elements
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
@@ -16,34 +16,36 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import xml_response
 
-Block = tuple[bool, bool, bool, bool]
+BlockSettings = tuple[bool, bool, bool, bool]
 
 
 @dataclass(frozen=True, slots=True)
-class SetBlock:
+class SetPublicAccessBlockInput:
     """Input of PutPublicAccessBlock, and of DeletePublicAccessBlock (with None)."""
 
-    named: BucketNamed
-    block: Block | None
+    target: BucketTarget
+    block: BlockSettings | None
 
 
-def _decode_put(request: S3Request) -> SetBlock:
-    return SetBlock(bucket_named(request), parse_public_access_block(request.document))
+def _decode_put(request: S3Request) -> SetPublicAccessBlockInput:
+    return SetPublicAccessBlockInput(
+        decode_bucket_target(request), parse_public_access_block(request.document)
+    )
 
 
-async def _set(context: Context, asked: SetBlock) -> None:
-    await set_in_bucket(context, asked.named, public_access_block=asked.block)
+async def _set(context: Context, params: SetPublicAccessBlockInput) -> None:
+    await set_bucket_fields(context, params.target, public_access_block=params.block)
 
 
-async def _get(context: Context, asked: BucketNamed) -> Block:
-    entry = await find_bucket(context, asked)
+async def _get(context: Context, params: BucketTarget) -> BlockSettings:
+    entry = await find_bucket(context, params)
     block = entry.record.public_access_block
     if block is None:
-        raise S3Error(ErrorCode.NO_SUCH_PUBLIC_ACCESS_BLOCK, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_PUBLIC_ACCESS_BLOCK, details={"BucketName": params.bucket})
     return block
 
 
-def _encode(block: Block) -> S3Response:
+def _encode(block: BlockSettings) -> S3Response:
     return xml_response("PublicAccessBlockConfiguration", public_access_block_elements(block))
 
 
@@ -61,7 +63,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetPublicAccessBlock",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:GetBucketPublicAccessBlock",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -69,7 +71,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeletePublicAccessBlock",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("publicAccessBlock",)),
         permission="s3:PutBucketPublicAccessBlock",
-        decode=lambda request: SetBlock(bucket_named(request), None),
+        decode=lambda request: SetPublicAccessBlockInput(decode_bucket_target(request), None),
         handle=_set,
         encode=lambda _: S3Response(204),
     ),

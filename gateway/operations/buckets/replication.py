@@ -25,12 +25,12 @@ from gateway.metadata.buckets.replication import ExistingRecord, pack_replicatio
 from gateway.metadata.records import BucketRecord, encode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
     change_bucket,
+    decode_bucket_target,
     find_bucket,
     required_document,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.addressing import is_legacy_bucket_name
 from gateway.s3.documents.replication import (
@@ -50,33 +50,35 @@ _ID_SIZE_BYTES: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class SetReplication:
+class PutReplicationInput:
     """Input of PutBucketReplication."""
 
-    named: BucketNamed
+    target: BucketTarget
     role: str
     rules: list[ReplicationFields]
 
 
-def _decode_put(request: S3Request) -> SetReplication:
-    return SetReplication(bucket_named(request), *parse_replication(required_document(request)))
+def _decode_put(request: S3Request) -> PutReplicationInput:
+    return PutReplicationInput(
+        decode_bucket_target(request), *parse_replication(required_document(request))
+    )
 
 
-def _rule(context: Context, fields: ReplicationFields) -> ReplicationRule:
+def _build_rule(context: Context, fields: ReplicationFields) -> ReplicationRule:
     """Build a replication rule, validating its tags and generating an ID if it has none."""
     check_tags(fields["tags"], count_max=OBJECT_TAGS_MAX)
-    identity = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
-    return ReplicationRule(**{**fields, "id": identity})
+    rule_id = fields["id"] or context.randomness.token(_ID_SIZE_BYTES).hex()
+    return ReplicationRule(**{**fields, "id": rule_id})
 
 
-async def _demand_destinations(
+async def _check_destinations(
     context: Context, owner: str, rules: tuple[ReplicationRule, ...]
 ) -> None:
     """Check the number of destinations, and that `owner` may replicate to each remote store.
 
     Raises InvalidArgument, InvalidRequest or NotImplemented.
     """
-    targets = {_target(rule.arn) for rule in rules}
+    targets = {_parse_destination(rule.arn) for rule in rules}
     if len(targets) > 1 and any(rule.priority is None for rule in rules):
         raise S3Error(
             ErrorCode.INVALID_REQUEST, "Number of distinct destination bucket ARNs cannot exceed 1"
@@ -97,7 +99,7 @@ async def _demand_destinations(
             )
 
 
-def _target(arn: str) -> Target:
+def _parse_destination(arn: str) -> Target:
     """Parse a destination ARN, which must specify a remote store.
 
     Raises InvalidArgument or NotImplemented.
@@ -114,12 +116,12 @@ def _target(arn: str) -> Target:
     return target
 
 
-async def _put(context: Context, asked: SetReplication) -> None:
-    found = await find_bucket(context, asked.named)
-    rules = tuple(_rule(context, fields) for fields in asked.rules)
-    await _demand_destinations(context, found.record.owner, rules)
-    earlier = "" if found.replication is None else found.replication.unnamed
-    packed = pack_replication(Replication(role=asked.role, rules=rules, earlier=earlier))
+async def _put(context: Context, params: PutReplicationInput) -> None:
+    current = await find_bucket(context, params.target)
+    rules = tuple(_build_rule(context, fields) for fields in params.rules)
+    await _check_destinations(context, current.record.owner, rules)
+    earlier = "" if current.replication is None else current.replication.unnamed
+    packed = pack_replication(Replication(role=params.role, rules=rules, earlier=earlier))
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise S3Error(ErrorCode.INVALID_REQUEST, "The replication configuration is too large.")
 
@@ -131,32 +133,32 @@ async def _put(context: Context, asked: SetReplication) -> None:
             )
         return msgspec.structs.replace(record, replication=packed)
 
-    entry = await change_bucket(context, asked.named, change)
+    entry = await change_bucket(context, params.target, change)
     destinations = {rule.destination for rule in rules if rule.existing and rule.is_enabled}
     queues = [
         keys.replication_queue(entry.bucket_id, destination_id(each)) for each in destinations
     ]
     if queues:
-        anew = encode(ExistingRecord(bucket=entry.name))
-        begun = tuple(Put(keys.existing(queue), anew) for queue in queues)
-        await context.metadata.transactions.run(Txn((), begun))
+        initial_record = encode(ExistingRecord(bucket=entry.name))
+        puts = tuple(Put(keys.existing(queue), initial_record) for queue in queues)
+        await context.metadata.transactions.run(Txn((), puts))
 
 
-async def _get(context: Context, asked: BucketNamed) -> Replication:
-    entry = await find_bucket(context, asked)
+async def _get(context: Context, params: BucketTarget) -> Replication:
+    entry = await find_bucket(context, params)
     if entry.replication is None:
-        raise S3Error(ErrorCode.NO_SUCH_REPLICATION, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_REPLICATION, details={"BucketName": params.bucket})
     return entry.replication
 
 
-async def _delete(context: Context, asked: BucketNamed) -> None:
+async def _delete(context: Context, params: BucketTarget) -> None:
     """Delete the replication configuration. As in AWS, this succeeds if there is none."""
-    await set_in_bucket(context, asked, replication=b"")
+    await set_bucket_fields(context, params, replication=b"")
 
 
-def _encode(found: Replication) -> S3Response:
-    rules = [rule_element(msgspec.structs.asdict(rule)) for rule in found.rules]
-    return xml_response("ReplicationConfiguration", [element("Role", found.role), *rules])
+def _encode(replication: Replication) -> S3Response:
+    rules = [rule_element(msgspec.structs.asdict(rule)) for rule in replication.rules]
+    return xml_response("ReplicationConfiguration", [element("Role", replication.role), *rules])
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -173,7 +175,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketReplication",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("replication",)),
         permission="s3:GetReplicationConfiguration",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -181,7 +183,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketReplication",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("replication",)),
         permission="s3:PutReplicationConfiguration",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_delete,
         encode=lambda _: S3Response(204),
     ),

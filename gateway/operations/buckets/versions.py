@@ -19,16 +19,21 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ListedVersion
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import owner_elements
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
+from gateway.operations.bucket_settings import (
+    BucketTarget,
+    change_bucket,
+    decode_bucket_target,
+    find_bucket,
+)
 from gateway.operations.buckets.listing import (
-    asked_element,
-    check_arguments,
     checksum_summary,
-    keys_max,
-    names_of,
+    escape_keys,
+    key_element,
+    parse_listing_options,
+    parse_max_keys,
     prefix_elements,
 )
-from gateway.operations.objects.headers import named_version
+from gateway.operations.objects.headers import parse_version_id
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES, parse_versioning
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import format_modified
@@ -39,41 +44,41 @@ from gateway.s3.xml import boolean_element, element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class SetVersioning:
+class PutVersioningInput:
     """Input of PutBucketVersioning. `state` is "Enabled" or "Suspended"."""
 
-    named: BucketNamed
+    target: BucketTarget
     state: str
 
 
-def _decode_set(request: S3Request) -> SetVersioning:
+def _decode_set(request: S3Request) -> PutVersioningInput:
     settings = parse_versioning(request.document)
     state = settings.get("Status")
     if state is None:
         raise S3Error(ErrorCode.ILLEGAL_VERSIONING, "The Versioning element must be specified")
     if settings.get("MfaDelete") == "Enabled":
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, details={"Element": "MfaDelete"})
-    return SetVersioning(bucket_named(request), state)
+    return PutVersioningInput(decode_bucket_target(request), state)
 
 
-async def _set(context: Context, asked: SetVersioning) -> None:
+async def _set(context: Context, params: PutVersioningInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
-        if record.object_lock and asked.state != ENABLED:
+        if record.object_lock and params.state != ENABLED:
             raise S3Error(
                 ErrorCode.INVALID_BUCKET_STATE,
                 "An Object Lock configuration is present on this bucket, so the versioning state "
                 "cannot be changed.",
             )
-        if record.replication and asked.state != ENABLED:
+        if record.replication and params.state != ENABLED:
             raise S3Error(
                 ErrorCode.INVALID_BUCKET_STATE,
                 "A replication configuration is present on this bucket, so you cannot change the "
                 "versioning state. To change the versioning state, first delete the replication "
                 "configuration.",
             )
-        return msgspec.structs.replace(record, versioning=asked.state)
+        return msgspec.structs.replace(record, versioning=params.state)
 
-    await change_bucket(context, asked.named, change)
+    await change_bucket(context, params.target, change)
 
 
 def _encode_state(entry: BucketEntry) -> S3Response:
@@ -85,7 +90,7 @@ def _encode_state(entry: BucketEntry) -> S3Response:
 
 
 @dataclass(frozen=True, slots=True)
-class ListVersions:
+class ListVersionsInput:
     """Input of ListObjectVersions. `marker_version` is None if there is no version-id-marker."""
 
     bucket: str
@@ -100,26 +105,26 @@ class ListVersions:
 
 
 @dataclass(frozen=True, slots=True)
-class Versions:
+class ListVersionsResult:
     """A page of object versions and the input that produced it."""
 
-    asked: ListVersions
+    params: ListVersionsInput
     listing: VersionListing[ListedVersion]
     owners: dict[str, str]
 
 
-def _decode_list(request: S3Request) -> ListVersions:
+def _decode_list(request: S3Request) -> ListVersionsInput:
     assert request.bucket is not None
     query = request.query
     key_marker, version_marker = query.get("key-marker", ""), query.get("version-id-marker", "")
-    marker_version = named_version(version_marker or None)
+    marker_version = parse_version_id(version_marker or None)
     if version_marker and not key_marker:
         raise invalid_argument(
             "version-id-marker",
             version_marker,
             "A version-id marker cannot be specified without a key marker.",
         )
-    return ListVersions(
+    return ListVersionsInput(
         bucket=request.bucket,
         principal=get_principal(request),
         prefix=query.get("prefix", ""),
@@ -127,79 +132,83 @@ def _decode_list(request: S3Request) -> ListVersions:
         key_marker=key_marker,
         version_marker=version_marker,
         marker_version=marker_version,
-        keys_max=keys_max(query.get("max-keys")),
-        url_encoded=check_arguments(request),
+        keys_max=parse_max_keys(query.get("max-keys")),
+        url_encoded=parse_listing_options(request),
     )
 
 
-async def _list(context: Context, asked: ListVersions) -> Versions:
-    entry = await context.metadata.bucket(asked.bucket, asked.principal)
+async def _list(context: Context, params: ListVersionsInput) -> ListVersionsResult:
+    entry = await context.metadata.bucket(params.bucket, params.principal)
     question = VersionQuestion(
-        asked.prefix.encode(),
-        asked.delimiter.encode(),
-        await _start(context, entry, asked),
-        asked.keys_max,
+        params.prefix.encode(),
+        params.delimiter.encode(),
+        await _start_position(context, entry, params),
+        params.keys_max,
     )
     pages = context.metadata.versions.pages(entry)
     listing = await list_versions(pages, question)
     records = [item.value for item in listing.items]
-    return Versions(asked, listing, await owner_elements(context, entry, records, asked.principal))
+    return ListVersionsResult(
+        params, listing, await owner_elements(context, entry, records, params.principal)
+    )
 
 
-async def _start(
-    context: Context, entry: BucketEntry, asked: ListVersions
+async def _start_position(
+    context: Context, entry: BucketEntry, params: ListVersionsInput
 ) -> VersionPosition | None:
-    key, version = asked.key_marker.encode(), asked.marker_version
-    behind = after_key_marker(key, asked.prefix.encode(), asked.delimiter.encode())
-    if version is None or (behind is not None and behind.origin is From.PAST):
-        return behind
+    key, version = params.key_marker.encode(), params.marker_version
+    after_key = after_key_marker(key, params.prefix.encode(), params.delimiter.encode())
+    if version is None or (after_key is not None and after_key.origin is From.PAST):
+        return after_key
     if len(version) > RANDOM_SIZE_BYTES:
         return VersionPosition(From.AT, key, order_of(version))
-    found = await context.metadata.versions.find(entry, asked.key_marker, version)
+    marker_entry = await context.metadata.versions.find(entry, params.key_marker, version)
     # If the marker's null version has been deleted, its position is unknown. Repeating some
     # versions of the key is safer than skipping any.
-    return VersionPosition(From.AT, key, None if found is None else found.record.order)
+    return VersionPosition(
+        From.AT, key, None if marker_entry is None else marker_entry.record.order
+    )
 
 
-def _encode_list(output: Versions) -> S3Response:
-    asked, listing = output.asked, output.listing
+def _encode_list(output: ListVersionsResult) -> S3Response:
+    params, listing = output.params, output.listing
     head = [
-        element("Name", asked.bucket),
-        asked_element("Prefix", asked.prefix, asked),
-        asked_element("KeyMarker", asked.key_marker, asked),
-        element("VersionIdMarker", asked.version_marker),
-        *_next(output),
-        element("MaxKeys", str(asked.keys_max)),
+        element("Name", params.bucket),
+        key_element("Prefix", params.prefix, params),
+        key_element("KeyMarker", params.key_marker, params),
+        element("VersionIdMarker", params.version_marker),
+        *_next_marker_elements(output),
+        element("MaxKeys", str(params.keys_max)),
     ]
-    if asked.delimiter:
-        head.append(asked_element("Delimiter", asked.delimiter, asked))
-    if asked.url_encoded:
+    if params.delimiter:
+        head.append(key_element("Delimiter", params.delimiter, params))
+    if params.url_encoded:
         head.append("<EncodingType>url</EncodingType>")
     head.append(boolean_element("IsTruncated", listing.last is not None))
-    names = names_of([item.key for item in listing.items], asked)
+    names = escape_keys([item.key for item in listing.items], params)
     versions = [
-        _element(name, item, output.owners[item.value.owner])
+        _version_element(name, item, output.owners[item.value.owner])
         for name, item in zip(names, listing.items, strict=True)
     ]
-    prefixes = prefix_elements(listing.prefixes, asked)
+    prefixes = prefix_elements(listing.prefixes, params)
     return xml_response("ListVersionsResult", [*head, *versions, *prefixes])
 
 
-def _next(output: Versions) -> list[str]:
+def _next_marker_elements(output: ListVersionsResult) -> list[str]:
     """Render the markers for the next page, from the last version or common prefix listed."""
     match output.listing.last:
         case None:
             return []
         case Item() as item:
             return [
-                asked_element("NextKeyMarker", item.key.decode(), output.asked),
+                key_element("NextKeyMarker", item.key.decode(), output.params),
                 element("NextVersionIdMarker", version_text(item.value.version_id)),
             ]
         case prefix:
-            return [asked_element("NextKeyMarker", prefix.decode(), output.asked)]
+            return [key_element("NextKeyMarker", prefix.decode(), output.params)]
 
 
-def _element(name: str, item: Item[ListedVersion], owner: str) -> str:
+def _version_element(name: str, item: Item[ListedVersion], owner: str) -> str:
     record = item.value
     head = (
         f"<Key>{name}</Key><VersionId>{version_text(record.version_id)}</VersionId>"
@@ -232,7 +241,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketVersioning",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("versioning",)),
         permission="s3:GetBucketVersioning",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=find_bucket,
         encode=_encode_state,
     ),

@@ -9,11 +9,11 @@ from gateway.domain.website import Redirect, RoutingRule, Website
 from gateway.metadata.buckets.website import pack_website, stored_website
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
     required_document,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.s3.documents.website import (
     WEBSITE_DOCUMENT_LIMIT_BYTES,
@@ -27,22 +27,24 @@ from gateway.s3.xml import xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class SetWebsite:
+class SetWebsiteInput:
     """Input of PutBucketWebsite, and of DeleteBucketWebsite (with None)."""
 
-    named: BucketNamed
+    target: BucketTarget
     website: Website | None = None
 
 
-def _decode_put(request: S3Request) -> SetWebsite:
-    return SetWebsite(bucket_named(request), website_of(parse_website(required_document(request))))
+def _decode_put(request: S3Request) -> SetWebsiteInput:
+    return SetWebsiteInput(
+        decode_bucket_target(request), build_website(parse_website(required_document(request)))
+    )
 
 
-def website_of(fields: WebsiteFields) -> Website:
+def build_website(fields: WebsiteFields) -> Website:
     """Build a website configuration from the fields parsed from its XML."""
-    everything = fields.get("redirect_all")
+    redirect_all = fields.get("redirect_all")
     return Website(
-        redirect_all=None if everything is None else Redirect(**everything),
+        redirect_all=None if redirect_all is None else Redirect(**redirect_all),
         index_suffix=fields.get("index_suffix", ""),
         error_key=fields.get("error_key", ""),
         rules=tuple(
@@ -64,17 +66,17 @@ def website_fields(website: Website) -> WebsiteFields:
     return fields
 
 
-async def _set(context: Context, asked: SetWebsite) -> None:
-    packed = b"" if asked.website is None else pack_website(asked.website)
+async def _set(context: Context, params: SetWebsiteInput) -> None:
+    packed = b"" if params.website is None else pack_website(params.website)
 
-    await set_in_bucket(context, asked.named, website=packed)
+    await set_bucket_fields(context, params.target, website=packed)
 
 
-async def _get(context: Context, asked: BucketNamed) -> Website:
-    entry = await find_bucket(context, asked)
-    website = stored_website(entry.record.website, asked.bucket)
+async def _get(context: Context, params: BucketTarget) -> Website:
+    entry = await find_bucket(context, params)
+    website = stored_website(entry.record.website, params.bucket)
     if website is None:
-        raise S3Error(ErrorCode.NO_SUCH_WEBSITE, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_WEBSITE, details={"BucketName": params.bucket})
     return website
 
 
@@ -96,7 +98,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketWebsite",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("website",)),
         permission="s3:GetBucketWebsite",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get,
         encode=_encode,
     ),
@@ -104,7 +106,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketWebsite",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("website",)),
         permission="s3:DeleteBucketWebsite",
-        decode=lambda request: SetWebsite(bucket_named(request)),
+        decode=lambda request: SetWebsiteInput(decode_bucket_target(request)),
         handle=_set,
         encode=lambda _: S3Response(204),
     ),

@@ -45,24 +45,24 @@ from gateway.objects.errors import ObjectsError
 from gateway.objects.manifest import encode_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.multipart.parts import (
-    UploadNamed,
-    algorithm_of,
-    checksum_type_of,
-    look_up,
+    UploadTarget,
+    decode_upload_target,
+    look_up_upload,
     no_such_upload,
-    upload_named,
+    upload_checksum_algorithm,
+    upload_checksum_type,
 )
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    demand_completion_key,
-    encryption_asked,
+    RequestedEncryption,
+    check_completion_key,
     encryption_headers,
+    parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers, expiration_of
+from gateway.operations.objects.expiration import expiration_headers, format_expiration
 from gateway.operations.objects.headers import checksum_elements, quoted_etag, write_conditions
-from gateway.operations.objects.lock_headers import lock_of_upload
-from gateway.operations.objects.put_object import demand_write
-from gateway.operations.objects.versions import made_version, version_headers
+from gateway.operations.objects.lock_headers import resolve_upload_lock
+from gateway.operations.objects.put_object import check_write_conditions
+from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.addressing import object_url
 from gateway.s3.checksums import (
     ALGORITHM_BY_ELEMENT,
@@ -87,18 +87,18 @@ from placement.ids import GroupId
 
 INLINE_TABLE_SIZE_BYTES_MAX = 512
 """Maximum size of a part table that is stored in the object's record instead of in a blob."""
-_TRIES = 8
+_ATTEMPTS_MAX = 8
 _OBJECT_SIZE = "x-amz-mp-object-size"
 
 
 @dataclass(frozen=True, slots=True)
-class Complete:
+class CompleteUploadInput:
     """Input of CompleteMultipartUpload.
 
     `listed` holds the part numbers and ETags. `parts` also has the client's checksums.
     """
 
-    named: UploadNamed
+    target: UploadTarget
     listed: tuple[ListedPart, ...]
     parts: tuple[CompletedPart, ...]
     token: bytes
@@ -107,22 +107,22 @@ class Complete:
     size_bytes: int | None
     conditions: WriteConditions | None
     location: str
-    encryption: EncryptionAsked | None
+    encryption: RequestedEncryption | None
     cause: Cause
 
 
 @dataclass(frozen=True, slots=True)
-class Completed:
+class CompleteUploadResult:
     """Result of CompleteMultipartUpload: the committed record, version ID and expiration header."""
 
-    asked: Complete
+    params: CompleteUploadInput
     record: ObjectRecord
     version: str
     expiration: str
 
 
 @dataclass(frozen=True, slots=True)
-class Assembly:
+class AssembledObject:
     """The object that the listed parts form. `unused` holds parts uploaded but not listed."""
 
     parts: tuple[PartRef, ...]
@@ -136,7 +136,7 @@ class Assembly:
 # Decoding
 
 
-def _decode(request: S3Request) -> Complete:
+def _decode(request: S3Request) -> CompleteUploadInput:
     parts = parse_complete(request.document)
     for part in parts:
         if part.part_number < 1:
@@ -148,22 +148,22 @@ def _decode(request: S3Request) -> Complete:
                 f"Part number must be an integer between 1 and {PART_NUMBER_MAX}, inclusive",
             )
     listed = tuple(ListedPart(part.part_number, part.etag.strip('"')) for part in parts)
-    return Complete(
-        named=upload_named(request),
+    return CompleteUploadInput(
+        target=decode_upload_target(request),
         listed=listed,
         parts=parts,
         token=completion_token(listed),
         checksum=header_checksum(request.headers),
         checksum_type=parse_checksum_type(request.headers.get("x-amz-checksum-type")),
-        size_bytes=_object_size(request.headers),
+        size_bytes=_parse_object_size(request.headers),
         conditions=write_conditions(request.headers),
         location=object_url(request),
-        encryption=encryption_asked(request),
+        encryption=parse_encryption_headers(request),
         cause=change_cause(request, "ObjectCreated:CompleteMultipartUpload"),
     )
 
 
-def _object_size(headers: Mapping[str, str]) -> int | None:
+def _parse_object_size(headers: Mapping[str, str]) -> int | None:
     text = headers.get(_OBJECT_SIZE)
     if text is None:
         return None
@@ -183,7 +183,9 @@ def _object_size(headers: Mapping[str, str]) -> int | None:
 # Validation
 
 
-def assemble(asked: Complete, upload: UploadRecord, entries: Sequence[PartEntry]) -> Assembly:
+def assemble(
+    params: CompleteUploadInput, upload: UploadRecord, entries: Sequence[PartEntry]
+) -> AssembledObject:
     """Validate the client's part list and compute the object's size, ETag and checksum.
 
     Raises InvalidPart, InvalidPartOrder, EntityTooSmall, BadDigest or InvalidRequest.
@@ -191,22 +193,22 @@ def assemble(asked: Complete, upload: UploadRecord, entries: Sequence[PartEntry]
     known = {
         entry.number: KnownPart(entry.record.etag, entry.record.size_bytes) for entry in entries
     }
-    refusal = judge_parts(asked.listed, known)
-    if refusal is not None:
-        raise _refused(refusal, asked)
+    problem = judge_parts(params.listed, known)
+    if problem is not None:
+        raise _part_list_error(problem, params)
     by_number = {entry.number: entry for entry in entries}
-    chosen = [by_number.pop(part.number) for part in asked.listed]
+    chosen = [by_number.pop(part.number) for part in params.listed]
     size_bytes = sum(entry.record.size_bytes for entry in chosen)
-    checksum = _checksum(upload, chosen)
-    _demand_checksum(asked, upload, checksum)
-    _demand_part_checksums(asked, upload, chosen)
-    if asked.size_bytes is not None and asked.size_bytes != size_bytes:
+    checksum = _compute_checksum(upload, chosen)
+    _check_object_checksum(params, upload, checksum)
+    _check_part_checksums(params, upload, chosen)
+    if params.size_bytes is not None and params.size_bytes != size_bytes:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
-            f"The provided '{_OBJECT_SIZE}' header value {asked.size_bytes} does not match what "
+            f"The provided '{_OBJECT_SIZE}' header value {params.size_bytes} does not match what "
             f"was computed: {size_bytes}",
         )
-    return Assembly(
+    return AssembledObject(
         parts=tuple(
             PartRef(
                 number=entry.number,
@@ -224,14 +226,14 @@ def assemble(asked: Complete, upload: UploadRecord, entries: Sequence[PartEntry]
     )
 
 
-def _refused(refusal: Refusal, asked: Complete) -> S3Error:
-    match refusal:
+def _part_list_error(problem: Refusal, params: CompleteUploadInput) -> S3Error:
+    match problem:
         case NotAscending():
             return S3Error(
-                ErrorCode.INVALID_PART_ORDER, details={"UploadId": asked.named.upload_id}
+                ErrorCode.INVALID_PART_ORDER, details={"UploadId": params.target.upload_id}
             )
         case PartNotFound(part):
-            return _invalid_part(asked, part)
+            return _invalid_part(params, part)
         case PartTooSmall(part, size_bytes):
             return S3Error(
                 ErrorCode.ENTITY_TOO_SMALL,
@@ -244,19 +246,19 @@ def _refused(refusal: Refusal, asked: Complete) -> S3Error:
             )
 
 
-def _invalid_part(asked: Complete, part: ListedPart) -> S3Error:
+def _invalid_part(params: CompleteUploadInput, part: ListedPart) -> S3Error:
     return S3Error(
         ErrorCode.INVALID_PART,
         details={
-            "UploadId": asked.named.upload_id,
+            "UploadId": params.target.upload_id,
             "PartNumber": str(part.number),
             "ETag": part.etag,
         },
     )
 
 
-def _checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Checksum:
-    algorithm, kind = algorithm_of(upload), checksum_type_of(upload)
+def _compute_checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Checksum:
+    algorithm, kind = upload_checksum_algorithm(upload), upload_checksum_type(upload)
     if kind is ChecksumType.COMPOSITE:
         value = composite_checksum(algorithm, [entry.record.checksum for entry in chosen])
     else:
@@ -272,19 +274,21 @@ def _checksum(upload: UploadRecord, chosen: Sequence[PartEntry]) -> Checksum:
     )
 
 
-def _demand_checksum(asked: Complete, upload: UploadRecord, computed: Checksum) -> None:
+def _check_object_checksum(
+    params: CompleteUploadInput, upload: UploadRecord, computed: Checksum
+) -> None:
     """Check the object checksum and checksum type that the client sent against the computed
     ones.
     """
-    if asked.checksum_type is not None and asked.checksum_type.value != computed.type:
+    if params.checksum_type is not None and params.checksum_type.value != computed.type:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
             f"The upload was created using the {computed.type} checksum mode. The complete request "
             "must use the same checksum mode.",
         )
-    if asked.checksum is None:
+    if params.checksum is None:
         return
-    algorithm, text = asked.checksum
+    algorithm, text = params.checksum
     if algorithm.text != computed.algorithm:
         if not upload.checksum_algorithm:
             return  # AWS ignores a checksum that the upload was not created with.
@@ -301,107 +305,113 @@ def _demand_checksum(asked: Complete, upload: UploadRecord, computed: Checksum) 
         )
 
 
-def _demand_part_checksums(
-    asked: Complete, upload: UploadRecord, chosen: Sequence[PartEntry]
+def _check_part_checksums(
+    params: CompleteUploadInput, upload: UploadRecord, chosen: Sequence[PartEntry]
 ) -> None:
     """Check the checksums in the part list. A composite checksum requires one for every part."""
-    own = algorithm_of(upload)
-    needed = bool(upload.checksum_algorithm) and (
-        checksum_type_of(upload) is ChecksumType.COMPOSITE
+    upload_algorithm = upload_checksum_algorithm(upload)
+    is_required = bool(upload.checksum_algorithm) and (
+        upload_checksum_type(upload) is ChecksumType.COMPOSITE
     )
-    for claimed, listed, entry in zip(asked.parts, asked.listed, chosen, strict=True):
-        if needed and own.element not in claimed.checksums:
+    for claimed, listed, entry in zip(params.parts, params.listed, chosen, strict=True):
+        if is_required and upload_algorithm.element not in claimed.checksums:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
-                f"The upload was created using a {own.text.lower()} checksum. The complete request "
+                f"The upload was created using a {upload_algorithm.text.lower()} checksum. The complete request "
                 "must include the checksum for each part. It was missing for part "
                 f"{listed.number} in the request.",
             )
         for name, text in claimed.checksums.items():
             algorithm = ALGORITHM_BY_ELEMENT[name]
-            if algorithm is own:
+            if algorithm is upload_algorithm:
                 value = entry.record.checksum
             elif algorithm.text == entry.record.declared_algorithm:
                 value = entry.record.declared
             else:
-                raise _invalid_part(asked, listed)
+                raise _invalid_part(params, listed)
             if decode_base64(text) != value:
-                raise _invalid_part(asked, listed)
+                raise _invalid_part(params, listed)
 
 
 # Handling
 
 
-async def _complete(context: Context, asked: Complete) -> Completed:
-    for attempt in range(_TRIES):
-        bucket, upload, previous = await _find(context, asked.named)
-        if upload.record.encryption or asked.encryption is not None:
-            demand_completion_key(
+async def _complete(context: Context, params: CompleteUploadInput) -> CompleteUploadResult:
+    for attempt in range(_ATTEMPTS_MAX):
+        bucket, upload, previous = await _find_upload(context, params.target)
+        if upload.record.encryption or params.encryption is not None:
+            check_completion_key(
                 context,
                 upload.record.encryption,
-                asked.encryption,
+                params.encryption,
                 checksummed=bool(upload.record.checksum_algorithm),
             )
-        state, same = upload.record.state, upload.record.token == asked.token
+        state, is_same_request = upload.record.state, upload.record.token == params.token
         if state == DONE:
             result = upload.record.result
             # If the upload completed during this request, succeed even if the object was deleted.
             was_deleted = previous is None and not attempt
-            if not same or result is None or was_deleted:
-                raise no_such_upload(asked.named)
-            return _completed(asked, bucket, result)
-        if attempt and state == COMPLETING and not same:
+            if not is_same_request or result is None or was_deleted:
+                raise no_such_upload(params.target)
+            return _build_result(params, bucket, result)
+        if attempt and state == COMPLETING and not is_same_request:
             raise S3Error(ErrorCode.OPERATION_ABORTED)  # another completion took over
         parts = await uploads.read_parts(context.metadata.metastore, upload.upload_id)
         try:
-            assembly = assemble(asked, upload.record, parts.entries)
+            assembly = assemble(params, upload.record, parts.entries)
         except S3Error:
-            _, again, _ = await _find(context, asked.named)
-            if again.mod_revision == upload.mod_revision:
+            _, reread, _ = await _find_upload(context, params.target)
+            if reread.mod_revision == upload.mod_revision:
                 raise
             continue  # another completion changed the upload while its parts were read
         frozen: UploadEntry | None = upload
-        if state != COMPLETING or not same:
-            demand_write(asked.conditions, asked.named.key, previous)
-            frozen = await _freeze(context, asked, bucket, upload, parts)
+        if state != COMPLETING or not is_same_request:
+            check_write_conditions(params.conditions, params.target.key, previous)
+            frozen = await _freeze(context, params, bucket, upload, parts)
         if frozen is None:
             continue
-        committed = await _finish_or_reopen(context, asked, bucket, frozen, previous, assembly)
+        committed = await _finish_or_reopen(context, params, bucket, frozen, previous, assembly)
         if committed is not None:
-            return _completed(asked, bucket, committed)
+            return _build_result(params, bucket, committed)
     raise Contended("the upload was modified concurrently too many times")
 
 
-def _completed(asked: Complete, bucket: BucketEntry, record: ObjectRecord) -> Completed:
-    expiration = expiration_of(bucket, asked.named.key, record) if bucket.lifecycle else ""
-    return Completed(asked, record, made_version(record), expiration)
+def _build_result(
+    params: CompleteUploadInput, bucket: BucketEntry, record: ObjectRecord
+) -> CompleteUploadResult:
+    expiration = format_expiration(bucket, params.target.key, record) if bucket.lifecycle else ""
+    return CompleteUploadResult(params, record, written_version_id(record), expiration)
 
 
-async def _find(
-    context: Context, named: UploadNamed
+async def _find_upload(
+    context: Context, target: UploadTarget
 ) -> tuple[BucketEntry, UploadEntry, ObjectEntry | None]:
-    bucket, _, upload, current = await look_up(context, named)
+    bucket, _, upload, current = await look_up_upload(context, target)
     if upload is None:
-        raise no_such_upload(named)
+        raise no_such_upload(target)
     return bucket, upload, current
 
 
 async def _freeze(
-    context: Context, asked: Complete, bucket: BucketEntry, upload: UploadEntry, parts: Parts
+    context: Context,
+    params: CompleteUploadInput,
+    bucket: BucketEntry,
+    upload: UploadEntry,
+    parts: Parts,
 ) -> UploadEntry | None:
     now_ms = context.clock.now_ms()
     return await upload_commits.freeze(
-        context.metadata, bucket, upload, parts, token=asked.token, now_ms=now_ms
+        context.metadata, bucket, upload, parts, token=params.token, now_ms=now_ms
     )
 
 
 async def _finish_or_reopen(
     context: Context,
-    asked: Complete,
+    params: CompleteUploadInput,
     bucket: BucketEntry,
     upload: UploadEntry,
     previous: ObjectEntry | None,
-    assembly: Assembly,
+    assembly: AssembledObject,
 ) -> ObjectRecord | None:
     """Commit the object. Return None if a precondition failed and the caller should retry.
 
@@ -409,7 +419,7 @@ async def _finish_or_reopen(
     unchanged for the client to retry.
     """
     try:
-        return await _finish(context, asked, bucket, upload, previous, assembly)
+        return await _finish(context, params, bucket, upload, previous, assembly)
     except RelianceBroken:
         return None
     except NoSuchBucket:
@@ -421,17 +431,17 @@ async def _finish_or_reopen(
 
 async def _finish(
     context: Context,
-    asked: Complete,
+    params: CompleteUploadInput,
     bucket: BucketEntry,
     upload: UploadEntry,
     previous: ObjectEntry | None,
-    assembly: Assembly,
+    assembly: AssembledObject,
 ) -> ObjectRecord:
     now_ms = context.clock.now_ms()
     commit_id = context.randomness.token(8)
     table = encode_parts(assembly.parts)
     stamp = context.metadata.versions.stamp(bucket, previous)
-    lock = lock_of_upload(bucket.record, upload.record, now_ms)
+    lock = resolve_upload_lock(bucket.record, upload.record, now_ms)
     inline = len(table) <= INLINE_TABLE_SIZE_BYTES_MAX
 
     def build(manifest: BlobRef | None) -> ObjectRecord:
@@ -468,16 +478,16 @@ async def _finish(
             context.metadata,
             bucket,
             upload,
-            bucket.object_key(asked.named.key),
+            bucket.object_key(params.target.key),
             record,
             value=value,
             stored_manifest=stored,
             previous=previous,
-            conditions=asked.conditions,
+            conditions=params.conditions,
             unused=assembly.unused,
             narrow=assembly.narrow,
             now_ms=now_ms,
-            cause=with_source_version(asked.cause, upload.record.source_version),
+            cause=with_source_version(params.cause, upload.record.source_version),
         )
 
     if inline:
@@ -492,14 +502,14 @@ async def _finish(
 # Encoding
 
 
-def _encode(completed: Completed) -> S3Response:
-    asked, record = completed.asked, completed.record
+def _encode(completed: CompleteUploadResult) -> S3Response:
+    params, record = completed.params, completed.record
     response = xml_response(
         "CompleteMultipartUploadResult",
         [
-            element("Location", asked.location),
-            element("Bucket", asked.named.bucket),
-            element("Key", asked.named.key),
+            element("Location", params.location),
+            element("Bucket", params.target.bucket),
+            element("Key", params.target.key),
             element("ETag", quoted_etag(record)),
             checksum_elements(record.checksum),
         ],

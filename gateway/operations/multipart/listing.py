@@ -16,14 +16,14 @@ from gateway.metadata.multipart import uploads
 from gateway.metadata.multipart.uploads import Parts
 from gateway.metadata.records import UploadRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
-from gateway.operations.acl_grants import Person, people, person_element
-from gateway.operations.buckets.listing import asked_element, prefix_elements, wants_urls
+from gateway.operations.acl_grants import AccountDisplay, account_element, look_up_accounts
+from gateway.operations.buckets.listing import key_element, parse_encoding_type, prefix_elements
 from gateway.operations.multipart.parts import (
-    UploadNamed,
-    find_unfinished,
+    UploadTarget,
+    decode_upload_target,
+    find_unfinished_upload,
     no_such_upload,
-    shown_checksum,
-    upload_named,
+    part_response_checksum,
 )
 from gateway.operations.objects.expiration import abort_headers
 from gateway.operations.objects.headers import Headers
@@ -37,7 +37,7 @@ PARTS_MAX = 1000
 _NUMBER_MAX = 2**31 - 1
 
 
-def _number(request: S3Request, name: str, default: int) -> int:
+def _parse_integer(request: S3Request, name: str, default: int) -> int:
     """Parse a nonnegative integer query parameter."""
     text = request.query.get(name)
     if not text:
@@ -62,68 +62,72 @@ def _checksum_elements(upload: UploadRecord) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class ListParts:
+class ListPartsInput:
     """Input of ListParts. The listing starts after the part number `marker`."""
 
-    named: UploadNamed
+    target: UploadTarget
     marker: int
     parts_max: int
     url_encoded: bool
 
 
 @dataclass(frozen=True, slots=True)
-class ListedParts:
+class ListPartsResult:
     """A page of parts and the ListParts input that produced it."""
 
-    asked: ListParts
+    params: ListPartsInput
     upload: UploadRecord
     parts: Parts
-    persons: dict[str, Person]
-    ending: Headers
+    accounts: dict[str, AccountDisplay]
+    abort_headers: Headers
 
 
-def _decode_parts(request: S3Request) -> ListParts:
-    return ListParts(
-        upload_named(request),
-        _number(request, "part-number-marker", 0),
-        min(_number(request, "max-parts", PARTS_MAX), PARTS_MAX),
-        wants_urls(request),
+def _decode_parts(request: S3Request) -> ListPartsInput:
+    return ListPartsInput(
+        decode_upload_target(request),
+        _parse_integer(request, "part-number-marker", 0),
+        min(_parse_integer(request, "max-parts", PARTS_MAX), PARTS_MAX),
+        parse_encoding_type(request),
     )
 
 
-async def _list_parts(context: Context, asked: ListParts) -> ListedParts:
-    bucket, upload = await find_unfinished(context, asked.named)
+async def _list_parts(context: Context, params: ListPartsInput) -> ListPartsResult:
+    bucket, upload = await find_unfinished_upload(context, params.target)
     parts = await uploads.page_of_parts(
-        context.metadata, bucket, upload, after=asked.marker, limit=asked.parts_max
+        context.metadata, bucket, upload, after=params.marker, limit=params.parts_max
     )
     if parts is None:  # the upload was completed or aborted concurrently
-        raise no_such_upload(asked.named)
+        raise no_such_upload(params.target)
     record = upload.record
-    persons = await people(context, (record.owner, record.initiator), asked.named.principal)
-    ending = abort_headers(bucket, asked.named.key, record.created_ms) if bucket.lifecycle else []
-    return ListedParts(asked, record, parts, persons, ending)
+    accounts = await look_up_accounts(
+        context, (record.owner, record.initiator), params.target.principal
+    )
+    lifecycle_headers = (
+        abort_headers(bucket, params.target.key, record.created_ms) if bucket.lifecycle else []
+    )
+    return ListPartsResult(params, record, parts, accounts, lifecycle_headers)
 
 
-def _encode_parts(listed: ListedParts) -> S3Response:
-    asked, upload, parts = listed.asked, listed.upload, listed.parts
-    named = asked.named
+def _encode_parts(listed: ListPartsResult) -> S3Response:
+    params, upload, parts = listed.params, listed.upload, listed.parts
+    target = params.target
     last = parts.entries[-1].number if parts.entries else 0
     lines = [
-        element("Bucket", named.bucket),
-        asked_element("Key", named.key, asked),
-        element("UploadId", named.upload_id),
-        person_element("Initiator", listed.persons[upload.initiator]),
-        person_element("Owner", listed.persons[upload.owner]),
+        element("Bucket", target.bucket),
+        key_element("Key", target.key, params),
+        element("UploadId", target.upload_id),
+        account_element("Initiator", listed.accounts[upload.initiator]),
+        account_element("Owner", listed.accounts[upload.owner]),
         element("StorageClass", upload.storage_class or "STANDARD"),
-        element("PartNumberMarker", str(asked.marker)),
+        element("PartNumberMarker", str(params.marker)),
         element("NextPartNumberMarker", str(last)),
-        element("MaxParts", str(asked.parts_max)),
-        "<EncodingType>url</EncodingType>" if asked.url_encoded else "",
+        element("MaxParts", str(params.parts_max)),
+        "<EncodingType>url</EncodingType>" if params.url_encoded else "",
         boolean_element("IsTruncated", parts.more),
         _checksum_elements(upload),
     ]
     for number, part in parts.entries:
-        algorithm, value = shown_checksum(upload, part)
+        algorithm, value = part_response_checksum(upload, part)
         lines.append(
             f"<Part><PartNumber>{number}</PartNumber>"
             f"<LastModified>{format_modified(part.modified_ms)}</LastModified>"
@@ -132,7 +136,7 @@ def _encode_parts(listed: ListedParts) -> S3Response:
             f"{element(algorithm.element, encode_base64(value))}</Part>"
         )
     response = xml_response("ListPartsResult", lines)
-    response.headers.extend(listed.ending)
+    response.headers.extend(listed.abort_headers)
     return response
 
 
@@ -140,7 +144,7 @@ def _encode_parts(listed: ListedParts) -> S3Response:
 
 
 @dataclass(frozen=True, slots=True)
-class ListUploads:
+class ListUploadsInput:
     """Input of ListMultipartUploads. The markers are as the client sent them."""
 
     bucket: str
@@ -154,15 +158,15 @@ class ListUploads:
 
 
 @dataclass(frozen=True, slots=True)
-class ListedUploads:
+class ListUploadsResult:
     """A page of uploads and the ListMultipartUploads input that produced it."""
 
-    asked: ListUploads
+    params: ListUploadsInput
     listing: Listing[UploadRecord]
-    persons: dict[str, Person]
+    accounts: dict[str, AccountDisplay]
 
 
-def _decode_uploads(request: S3Request) -> ListUploads:
+def _decode_uploads(request: S3Request) -> ListUploadsInput:
     assert request.bucket is not None
     query = request.query
     prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
@@ -173,8 +177,8 @@ def _decode_uploads(request: S3Request) -> ListUploads:
     after = after_markers(
         key_marker.encode(), upload_id or b"", prefix.encode(), delimiter.encode()
     )
-    uploads_max = min(_number(request, "max-uploads", UPLOADS_MAX), UPLOADS_MAX)
-    return ListUploads(
+    uploads_max = min(_parse_integer(request, "max-uploads", UPLOADS_MAX), UPLOADS_MAX)
+    return ListUploadsInput(
         bucket=request.bucket,
         principal=get_principal(request),
         prefix=prefix,
@@ -182,21 +186,23 @@ def _decode_uploads(request: S3Request) -> ListUploads:
         key_marker=key_marker,
         upload_id_marker=id_marker,
         question=Question(prefix.encode(), delimiter.encode(), after, uploads_max),
-        url_encoded=wants_urls(request),
+        url_encoded=parse_encoding_type(request),
     )
 
 
-async def _list_uploads(context: Context, asked: ListUploads) -> ListedUploads:
-    bucket = await context.metadata.bucket(asked.bucket, asked.principal)
+async def _list_uploads(context: Context, params: ListUploadsInput) -> ListUploadsResult:
+    bucket = await context.metadata.bucket(params.bucket, params.principal)
     source = uploads.BucketUploads(context.metadata, bucket)
-    listing = await list_uploads(source, asked.question)
+    listing = await list_uploads(source, params.question)
     records = [item.value for item in listing.items if item.value is not None]
     ids = {record.owner for record in records} | {record.initiator for record in records}
-    return ListedUploads(asked, listing, await people(context, ids, asked.principal))
+    return ListUploadsResult(
+        params, listing, await look_up_accounts(context, ids, params.principal)
+    )
 
 
-def _encode_uploads(listed: ListedUploads) -> S3Response:
-    asked, listing = listed.asked, listed.listing
+def _encode_uploads(listed: ListUploadsResult) -> S3Response:
+    params, listing = listed.params, listed.listing
     next_key, next_id = "", ""
     match listing.next:
         case AfterUpload(key, upload_id):
@@ -209,34 +215,34 @@ def _encode_uploads(listed: ListedUploads) -> S3Response:
         case None:
             pass
     lines = [
-        element("Bucket", asked.bucket),
-        asked_element("KeyMarker", asked.key_marker, asked),
-        element("UploadIdMarker", asked.upload_id_marker),
-        asked_element("NextKeyMarker", next_key, asked),
+        element("Bucket", params.bucket),
+        key_element("KeyMarker", params.key_marker, params),
+        element("UploadIdMarker", params.upload_id_marker),
+        key_element("NextKeyMarker", next_key, params),
         element("NextUploadIdMarker", next_id),
     ]
-    if asked.prefix:
-        lines.append(asked_element("Prefix", asked.prefix, asked))
-    if asked.delimiter:
-        lines.append(asked_element("Delimiter", asked.delimiter, asked))
-    lines.append(element("MaxUploads", str(asked.question.uploads_max)))
-    if asked.url_encoded:
+    if params.prefix:
+        lines.append(key_element("Prefix", params.prefix, params))
+    if params.delimiter:
+        lines.append(key_element("Delimiter", params.delimiter, params))
+    lines.append(element("MaxUploads", str(params.question.uploads_max)))
+    if params.url_encoded:
         lines.append("<EncodingType>url</EncodingType>")
     lines.append(boolean_element("IsTruncated", listing.next is not None))
     for item in listing.items:
         record = item.value
         assert record is not None
-        persons = person_element("Initiator", listed.persons[record.initiator])
-        persons += person_element("Owner", listed.persons[record.owner])
+        account_elements = account_element("Initiator", listed.accounts[record.initiator])
+        account_elements += account_element("Owner", listed.accounts[record.owner])
         lines.append(
-            f"<Upload>{asked_element('Key', item.key.decode(), asked)}"
-            f"<UploadId>{item.upload_id.hex()}</UploadId>{persons}"
+            f"<Upload>{key_element('Key', item.key.decode(), params)}"
+            f"<UploadId>{item.upload_id.hex()}</UploadId>{account_elements}"
             f"{element('StorageClass', record.storage_class or 'STANDARD')}"
             f"<Initiated>{format_modified(record.created_ms)}</Initiated>"
             f"{_checksum_elements(record)}</Upload>"
         )
     return xml_response(
-        "ListMultipartUploadsResult", [*lines, *prefix_elements(listing.prefixes, asked)]
+        "ListMultipartUploadsResult", [*lines, *prefix_elements(listing.prefixes, params)]
     )
 
 

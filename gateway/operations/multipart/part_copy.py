@@ -9,33 +9,38 @@ from gateway.metadata.entries import ObjectEntry
 from gateway.objects.bodies import StreamBody
 from gateway.objects.errors import BlobDamaged
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
-from gateway.operations.keepalive_responses import Announce, Headers, encode_in_time, in_time
+from gateway.operations.keepalive_responses import (
+    AnnounceHeaders,
+    Headers,
+    encode_with_keepalive,
+    with_keepalive,
+)
 from gateway.operations.multipart.parts import (
-    NewPart,
-    UploadNamed,
-    algorithm_of,
-    find_open,
-    key_for_part,
-    shown_checksum,
+    StoredPart,
+    UploadTarget,
+    decode_upload_target,
+    find_open_upload,
+    part_data_key,
+    part_response_checksum,
     store_part,
-    upload_named,
+    upload_checksum_algorithm,
 )
 from gateway.operations.objects.copy_object import (
     COPY_SOURCE,
     SOURCE_VERSION,
     CopySource,
-    copy_source,
     find_source,
+    parse_copy_source,
 )
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    encryption_asked,
+    RequestedEncryption,
     encryption_headers,
-    source_key,
+    parse_encryption_headers,
+    source_data_key,
 )
-from gateway.operations.objects.headers import read_part_number
+from gateway.operations.objects.headers import parse_part_number
 from gateway.operations.objects.ranges import stream_range
-from gateway.operations.objects.versions import made_version
+from gateway.operations.objects.versions import written_version_id
 from gateway.s3.checksums import Digests, encode_base64
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import ByteRange, format_modified, parse_copy_range, quote_etag
@@ -43,46 +48,46 @@ from gateway.s3.message import S3Request, S3Response
 from gateway.s3.xml import element, xml_response
 
 _COPY_RANGE = "x-amz-copy-source-range"
-_TRIES = 3
+_ATTEMPTS_MAX = 3
 
 
 @dataclass(frozen=True, slots=True)
-class CopyPart:
+class CopyPartInput:
     """Input of UploadPartCopy. If `range` is None, the whole source is copied."""
 
-    named: UploadNamed
+    target: UploadTarget
     number: int
     source: CopySource
     range: ByteRange | None
-    encryption: EncryptionAsked | None
+    encryption: RequestedEncryption | None
 
 
-def _decode(request: S3Request) -> CopyPart:
+def _decode(request: S3Request) -> CopyPartInput:
     if request.body.size_bytes:
         raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
     text = request.headers.get(_COPY_RANGE)
-    return CopyPart(
-        upload_named(request),
-        read_part_number(request.query["partNumber"]),
-        copy_source(request.headers),
+    return CopyPartInput(
+        decode_upload_target(request),
+        parse_part_number(request.query["partNumber"]),
+        parse_copy_source(request.headers),
         None if text is None else parse_copy_range(text),
-        encryption_asked(request),
+        parse_encryption_headers(request),
     )
 
 
-def _window(asked: CopyPart, source: ObjectEntry) -> tuple[int, int]:
+def _source_range(params: CopyPartInput, source: ObjectEntry) -> tuple[int, int]:
     """Return the (offset, length) to copy. The range must be entirely within the source."""
     size_bytes = source.record.size_bytes
     offset, length = 0, size_bytes
-    if asked.range is not None:
-        assert asked.range.last is not None
-        if asked.range.last >= size_bytes:
+    if params.range is not None:
+        assert params.range.last is not None
+        if params.range.last >= size_bytes:
             raise invalid_argument(
                 _COPY_RANGE,
-                asked.range.text,
+                params.range.text,
                 f"Range specified is not valid for source object of size: {size_bytes}",
             )
-        offset, length = asked.range.resolve(size_bytes)
+        offset, length = params.range.resolve(size_bytes)
     if length > PART_SIZE_BYTES_MAX:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -92,45 +97,49 @@ def _window(asked: CopyPart, source: ObjectEntry) -> tuple[int, int]:
     return offset, length
 
 
-class CopiedPart(NamedTuple):
+class CopyPartResult(NamedTuple):
     """Result of UploadPartCopy: the new part and the source's version ID."""
 
-    part: NewPart
+    part: StoredPart
     source_version: str
 
 
-async def _copy(context: Context, asked: CopyPart, announce: Announce) -> CopiedPart:
-    found = await find_open(context, asked.named)
-    data_key = await key_for_part(context, found[1].record, asked.encryption)
-    for _ in range(_TRIES):
-        _, source = await find_source(context, asked.source, asked.named.principal)
-        offset, length = _window(asked, source)
-        opening = await source_key(context, source.record.encryption, asked.encryption)
-        version = made_version(source.record)
-        announce(_headers(found[1].record.encryption, version))
-        digests = Digests(algorithm_of(found[1].record))
+async def _copy(
+    context: Context, params: CopyPartInput, announce: AnnounceHeaders
+) -> CopyPartResult:
+    bucket_and_upload = await find_open_upload(context, params.target)
+    data_key = await part_data_key(context, bucket_and_upload[1].record, params.encryption)
+    for _ in range(_ATTEMPTS_MAX):
+        _, source = await find_source(context, params.source, params.target.principal)
+        offset, length = _source_range(params, source)
+        decryption_key = await source_data_key(context, source.record.encryption, params.encryption)
+        version = written_version_id(source.record)
+        announce(_headers(bucket_and_upload[1].record.encryption, version))
+        digests = Digests(upload_checksum_algorithm(bucket_and_upload[1].record))
         try:
-            body = StreamBody(await stream_range(context, source.record, offset, length, opening))
+            body = StreamBody(
+                await stream_range(context, source.record, offset, length, decryption_key)
+            )
             part = await store_part(
                 context,
-                asked.named,
-                found,
-                asked.number,
+                params.target,
+                bucket_and_upload,
+                params.number,
                 body,
                 digests,
-                _nothing_announced,
+                _skip_verification,
                 data_key,
             )
-            return CopiedPart(part, version)
+            return CopyPartResult(part, version)
         except BlobDamaged:
             # Retry if the source was replaced concurrently. Otherwise its data is unreadable.
-            _, again = await find_source(context, asked.source, asked.named.principal)
-            if again.mod_revision == source.mod_revision:
+            _, reread = await find_source(context, params.source, params.target.principal)
+            if reread.mod_revision == source.mod_revision:
                 raise
     raise S3Error(ErrorCode.OPERATION_ABORTED)
 
 
-def _nothing_announced() -> None:
+def _skip_verification() -> None:
     """Do nothing, because copied bytes are verified as they are read."""
 
 
@@ -141,11 +150,11 @@ def _headers(encryption: bytes, source_version: str) -> Headers:
     return headers
 
 
-def _encode(copied: CopiedPart) -> S3Response:
+def _encode(copied: CopyPartResult) -> S3Response:
     part = copied.part
     checksum = ""
     if part.upload.checksum_algorithm:  # S3 returns a checksum only if the upload requested one.
-        algorithm, value = shown_checksum(part.upload, part.record)
+        algorithm, value = part_response_checksum(part.upload, part.record)
         checksum = element(algorithm.element, encode_base64(value))
     response = xml_response(
         "CopyPartResult",
@@ -167,7 +176,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         ),
         permission="s3:PutObject",
         decode=_decode,
-        handle=in_time(_copy),
-        encode=encode_in_time(_encode),
+        handle=with_keepalive(_copy),
+        encode=encode_with_keepalive(_encode),
     ),
 )

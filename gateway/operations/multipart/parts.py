@@ -20,12 +20,12 @@ from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import SALT_SIZE_BYTES, BlobCipher, stage_body
 from gateway.operation import get_principal
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    envelope_of,
-    hidden_etag,
-    keeps_md5,
-    open_key,
-    part_customer,
+    RequestedEncryption,
+    decode_envelope,
+    has_md5_etag,
+    opaque_part_etag,
+    part_customer_key,
+    unwrap_data_key,
 )
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.errors import ErrorCode, S3Error
@@ -39,7 +39,7 @@ STALE_COMPLETION_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
-class UploadNamed:
+class UploadTarget:
     """The multipart upload that a request addresses, and the caller."""
 
     bucket: str
@@ -49,58 +49,62 @@ class UploadNamed:
 
 
 @dataclass(frozen=True, slots=True)
-class NewPart:
+class StoredPart:
     """A newly stored part and the record of its upload."""
 
     record: PartRecord
     upload: UploadRecord
 
 
-def upload_named(request: S3Request) -> UploadNamed:
+def decode_upload_target(request: S3Request) -> UploadTarget:
     assert request.bucket is not None
     assert request.key is not None
-    return UploadNamed(
+    return UploadTarget(
         request.bucket, request.key, request.query["uploadId"], get_principal(request)
     )
 
 
-def no_such_upload(named: UploadNamed) -> S3Error:
+def no_such_upload(target: UploadTarget) -> S3Error:
     """Return the error for an upload that does not exist, was aborted or is complete."""
-    return S3Error(ErrorCode.NO_SUCH_UPLOAD, details={"UploadId": named.upload_id})
+    return S3Error(ErrorCode.NO_SUCH_UPLOAD, details={"UploadId": target.upload_id})
 
 
-async def look_up(
-    context: Context, named: UploadNamed
+async def look_up_upload(
+    context: Context, target: UploadTarget
 ) -> tuple[BucketEntry, UploadId, UploadEntry | None, ObjectEntry | None]:
     """Return the bucket, the upload ID, the upload in any state and the key's current object.
 
     Raises NoSuchUpload for a malformed ID, NoSuchBucket or NotBucketOwner.
     """
-    bucket = await context.metadata.bucket(named.bucket, named.principal)
-    upload_id = uploads.parse_upload_id(named.upload_id)
+    bucket = await context.metadata.bucket(target.bucket, target.principal)
+    upload_id = uploads.parse_upload_id(target.upload_id)
     if upload_id is None:
-        raise no_such_upload(named)
-    upload, current = await uploads.find(context.metadata, bucket, named.key, upload_id)
+        raise no_such_upload(target)
+    upload, current = await uploads.find(context.metadata, bucket, target.key, upload_id)
     return bucket, upload_id, upload, current
 
 
-async def find_unfinished(context: Context, named: UploadNamed) -> tuple[BucketEntry, UploadEntry]:
+async def find_unfinished_upload(
+    context: Context, target: UploadTarget
+) -> tuple[BucketEntry, UploadEntry]:
     """Find an upload that is open or completing.
 
     Raises NoSuchUpload, NoSuchBucket or NotBucketOwner.
     """
-    bucket, _, upload, _ = await look_up(context, named)
+    bucket, _, upload, _ = await look_up_upload(context, target)
     if upload is None or upload.record.state == DONE:
-        raise no_such_upload(named)
+        raise no_such_upload(target)
     return bucket, upload
 
 
-async def find_open(context: Context, named: UploadNamed) -> tuple[BucketEntry, UploadEntry]:
+async def find_open_upload(
+    context: Context, target: UploadTarget
+) -> tuple[BucketEntry, UploadEntry]:
     """Find an upload that accepts parts, reopening it if its completion was interrupted.
 
     Raises OperationAborted while a completion is in progress.
     """
-    bucket, upload = await find_unfinished(context, named)
+    bucket, upload = await find_unfinished_upload(context, target)
     if upload.record.state == COMPLETING:
         age_ms = context.clock.now_ms() - upload.record.completing_ms
         reopened = None
@@ -113,7 +117,7 @@ async def find_open(context: Context, named: UploadNamed) -> tuple[BucketEntry, 
     return bucket, upload
 
 
-def algorithm_of(upload: UploadRecord) -> ChecksumAlgorithm:
+def upload_checksum_algorithm(upload: UploadRecord) -> ChecksumAlgorithm:
     """Return the checksum algorithm that is computed for every part of the upload."""
     return (
         ChecksumAlgorithm(upload.checksum_algorithm)
@@ -122,34 +126,36 @@ def algorithm_of(upload: UploadRecord) -> ChecksumAlgorithm:
     )
 
 
-def checksum_type_of(upload: UploadRecord) -> ChecksumType:
+def upload_checksum_type(upload: UploadRecord) -> ChecksumType:
     """Return the checksum type of the object that the upload will create."""
     return ChecksumType(upload.checksum_type) if upload.checksum_type else ChecksumType.FULL_OBJECT
 
 
-def shown_checksum(upload: UploadRecord, part: PartRecord) -> tuple[ChecksumAlgorithm, bytes]:
+def part_response_checksum(
+    upload: UploadRecord, part: PartRecord
+) -> tuple[ChecksumAlgorithm, bytes]:
     """Return the part checksum to show in responses, preferring the one that the client sent."""
     if part.declared_algorithm:
         return ChecksumAlgorithm(part.declared_algorithm), part.declared
-    return algorithm_of(upload), part.checksum
+    return upload_checksum_algorithm(upload), part.checksum
 
 
-async def key_for_part(
-    context: Context, upload: UploadRecord, asked: EncryptionAsked | None
+async def part_data_key(
+    context: Context, upload: UploadRecord, requested: RequestedEncryption | None
 ) -> bytes | None:
     """Return the upload's data key, or None if the upload is not encrypted.
 
     For SSE-C, the part must come with the same customer key as the upload, or it is rejected.
     """
-    if not upload.encryption and asked is None:
+    if not upload.encryption and requested is None:
         return None
-    envelope = envelope_of(upload.encryption)
-    customer = part_customer(context, asked)
+    envelope = decode_envelope(upload.encryption)
+    customer = part_customer_key(context, requested)
     if envelope is None:
         demand_part_key("", "", customer)
         return None
     demand_part_key(envelope.kind, envelope.key_md5, customer)
-    return await open_key(context, envelope, customer)
+    return await unwrap_data_key(context, envelope, customer)
 
 
 class PartDigests:
@@ -157,28 +163,30 @@ class PartDigests:
     different.
     """
 
-    def __init__(self, asked: Digests, algorithm: ChecksumAlgorithm) -> None:
-        self._asked = asked
-        self._own = None if asked.algorithm is algorithm else Digests(algorithm, md5=False)
+    def __init__(self, request_digests: Digests, algorithm: ChecksumAlgorithm) -> None:
+        self._request_digests = request_digests
+        self._upload_digests = (
+            None if request_digests.algorithm is algorithm else Digests(algorithm, md5=False)
+        )
 
     def update_md5(self, buffer: memoryview) -> None:
-        self._asked.update_md5(buffer)
+        self._request_digests.update_md5(buffer)
 
     def update_rest(self, buffer: memoryview) -> None:
         """Update all digests except MD5."""
-        self._asked.update_rest(buffer)
-        if self._own is not None:
-            self._own.update_rest(buffer)
+        self._request_digests.update_rest(buffer)
+        if self._upload_digests is not None:
+            self._upload_digests.update_rest(buffer)
 
     @property
     def etag(self) -> bytes:
         """The part's MD5."""
-        return self._asked.md5
+        return self._request_digests.md5
 
     @property
     def checksum(self) -> bytes:
         """The part's checksum in the upload's algorithm."""
-        value = (self._own or self._asked).checksum
+        value = (self._upload_digests or self._request_digests).checksum
         assert value is not None
         return value
 
@@ -187,13 +195,13 @@ class PartDigests:
         """The client's checksum as (algorithm, value) if not the upload's algorithm, or ("",
         b"").
         """
-        value = self._asked.checksum
-        if self._own is None or self._asked.algorithm is None or value is None:
+        value = self._request_digests.checksum
+        if self._upload_digests is None or self._request_digests.algorithm is None or value is None:
             return "", b""
-        return self._asked.algorithm.text, value
+        return self._request_digests.algorithm.text, value
 
 
-async def _demand_room(
+async def _check_part_quota(
     context: Context, bucket: BucketEntry, upload: UploadEntry, number: int, size_bytes: int
 ) -> None:
     """Raise QuotaExceeded if a part would not fit, before its body is received.
@@ -205,31 +213,31 @@ async def _demand_room(
         quotas.demand(bucket, Amount(size_bytes))
     except QuotaExceeded:
         key = keys.part(upload.upload_id, number)
-        (found,) = await context.metadata.metastore.get_many((key,))
-        if found is None:
+        (existing,) = await context.metadata.metastore.get_many((key,))
+        if existing is None:
             raise
-        replaced = decode(PartRecord, found.value)
+        replaced = decode(PartRecord, existing.value)
         quotas.demand(bucket, Amount(size_bytes - replaced.size_bytes))
 
 
 async def store_part(
     context: Context,
-    named: UploadNamed,
-    found: tuple[BucketEntry, UploadEntry],
+    target: UploadTarget,
+    bucket_and_upload: tuple[BucketEntry, UploadEntry],
     number: int,
     body: RequestBody,
-    asked: Digests,
+    request_digests: Digests,
     verify: Callable[[], None],
     data_key: bytes | None,
-) -> NewPart:
+) -> StoredPart:
     """Receive a part, call `verify`, store the part durably and commit it to the upload.
 
-    `data_key` is the result of `key_for_part`.
+    `data_key` is the result of `part_data_key`.
     """
-    bucket, upload = found
+    bucket, upload = bucket_and_upload
     if context.metadata.quotas.active:
-        await _demand_room(context, bucket, upload, number, body.size_bytes)
-    digests = PartDigests(asked, algorithm_of(upload.record))
+        await _check_part_quota(context, bucket, upload, number, body.size_bytes)
+    digests = PartDigests(request_digests, upload_checksum_algorithm(upload.record))
     salt = b"" if data_key is None else context.randomness.token(SALT_SIZE_BYTES)
     staged = await stage_body(
         context.objects,
@@ -245,7 +253,7 @@ async def store_part(
     except S3Error:
         await context.objects.discard(staged)
         raise
-    etag = _etag(upload.record, digests, data_key, body.size_bytes)
+    etag = _part_etag(upload.record, digests, data_key, body.size_bytes)
     declared_algorithm, declared = digests.declared
     commit_id = context.randomness.token(8)
     now_ms = context.clock.now_ms()
@@ -285,15 +293,15 @@ async def store_part(
     except RelianceBroken as error:
         if error.key != upload.key:
             raise
-        await find_open(context, named)  # raises NoSuchUpload if the upload has ended
+        await find_open_upload(context, target)  # raises NoSuchUpload if the upload has ended
         raise S3Error(ErrorCode.OPERATION_ABORTED) from error
-    return NewPart(part, upload.record)
+    return StoredPart(part, upload.record)
 
 
-def _etag(
+def _part_etag(
     upload: UploadRecord, digests: PartDigests, data_key: bytes | None, size_bytes: int
 ) -> bytes:
-    if keeps_md5(upload.encryption):
+    if has_md5_etag(upload.encryption):
         return digests.etag
     assert data_key is not None
-    return hidden_etag(data_key, digests.checksum, size_bytes)
+    return opaque_part_etag(data_key, digests.checksum, size_bytes)

@@ -12,46 +12,44 @@ from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
 from gateway.minio_replication import source_version
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
-from gateway.operations.acl_grants import AclAsked, access_of_new, acl_asked
-from gateway.operations.multipart import complete as multipart_complete
-from gateway.operations.multipart import listing as multipart_listing
-from gateway.operations.multipart import part_copy as upload_part_copy
+from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
+from gateway.operations.multipart import complete, listing, part_copy
 from gateway.operations.multipart.parts import (
-    NewPart,
-    UploadNamed,
-    algorithm_of,
-    checksum_type_of,
-    find_open,
-    key_for_part,
-    look_up,
+    StoredPart,
+    UploadTarget,
+    decode_upload_target,
+    find_open_upload,
+    look_up_upload,
     no_such_upload,
-    shown_checksum,
+    part_data_key,
+    part_response_checksum,
     store_part,
-    upload_named,
+    upload_checksum_algorithm,
+    upload_checksum_type,
 )
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    encryption_asked,
+    RequestedEncryption,
     encryption_headers,
-    keeps_md5,
-    new_encryption,
+    has_md5_etag,
+    new_encryption_key,
+    parse_encryption_headers,
 )
 from gateway.operations.objects.expiration import abort_headers
 from gateway.operations.objects.headers import (
     Headers,
     ObjectHeaders,
     object_headers,
-    read_part_number,
+    parse_part_number,
 )
 from gateway.operations.objects.lock_headers import (
-    asked_lock,
-    demand_checksum,
-    lock_of_upload,
-    lock_of_version,
+    parse_lock_headers,
+    require_checksum_if_locked,
+    resolve_upload_lock,
+    resolve_version_lock,
 )
-from gateway.operations.objects.put_object import payload_of
+from gateway.operations.objects.put_object import get_payload
 from gateway.operations.objects.tag_headers import request_tags
-from gateway.operations.storage_class import class_asked, kept_in
+from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.checksums import (
     ChecksumAlgorithm,
     ChecksumType,
@@ -64,14 +62,14 @@ from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
 from gateway.s3.xml import element, xml_response
 
-_ABORT_TRIES = 8
+_ABORT_ATTEMPTS_MAX = 8
 
 
 # CreateMultipartUpload
 
 
 @dataclass(frozen=True, slots=True)
-class Create:
+class CreateUploadInput:
     """Input of CreateMultipartUpload."""
 
     bucket: str
@@ -81,103 +79,105 @@ class Create:
     checksum: tuple[ChecksumAlgorithm, ChecksumType] | None
     tags: Tags
     lock: Lock
-    acl: AclAsked | None
-    encryption: EncryptionAsked | None
+    acl: RequestedAcl | None
+    encryption: RequestedEncryption | None
     storage_class: str
-    begun_with: tuple[tuple[str, str], ...]
+    condition_headers: tuple[tuple[str, str], ...]
     source_version: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Created:
+class CreateUploadResult:
     """Result of CreateMultipartUpload.
 
-    `encryption` is the encoded envelope, and `ending` holds the x-amz-abort-* headers.
+    `encryption` is the encoded envelope, and `abort_headers` holds the x-amz-abort-* headers.
     """
 
-    asked: Create
+    params: CreateUploadInput
     upload_id: str
     encryption: bytes
-    ending: Headers
+    abort_headers: Headers
 
 
-def _decode_create(request: S3Request) -> Create:
+def _decode_create(request: S3Request) -> CreateUploadInput:
     assert request.bucket is not None
     assert request.key is not None
-    return Create(
+    return CreateUploadInput(
         request.bucket,
         request.key,
         get_principal(request),
         object_headers(request.headers),
         upload_checksum(request.headers),
         request_tags(request),
-        asked_lock(request.headers),
-        acl_asked(request.headers, request.query),
-        encryption_asked(request),
-        class_asked(request.headers),
+        parse_lock_headers(request.headers),
+        parse_acl_headers(request.headers, request.query),
+        parse_encryption_headers(request),
+        parse_storage_class(request.headers),
         upload_condition_headers(request),
         source_version(request),
     )
 
 
-async def _create(context: Context, asked: Create) -> Created:
-    bucket = await context.metadata.bucket(asked.bucket, asked.principal)
-    kept = kept_in(context, bucket, asked.storage_class)
-    sealed = None
+async def _create(context: Context, params: CreateUploadInput) -> CreateUploadResult:
+    bucket = await context.metadata.bucket(params.bucket, params.principal)
+    storage = resolve_storage(context, bucket, params.storage_class)
+    encryption_key = None
     if (
-        asked.encryption is not None
+        params.encryption is not None
         or bucket.record.encryption is not None
         or context.encrypts_everything
     ):
-        sealed = await new_encryption(context, asked.encryption, bucket)
-    encryption = b"" if sealed is None else sealed.encoded
+        encryption_key = await new_encryption_key(context, params.encryption, bucket)
+    encryption = b"" if encryption_key is None else encryption_key.encoded
     now_ms = context.clock.now_ms()
-    lock_of_version(bucket.record, asked.lock, context.clock)  # validate before any parts are sent
-    access = await access_of_new(context, bucket, asked.principal, asked.acl)
+    resolve_version_lock(
+        bucket.record, params.lock, context.clock
+    )  # validate before any parts are sent
+    ownership = await new_object_ownership(context, bucket, params.principal, params.acl)
     upload_id = uploads.new_upload_id(now_ms, context.randomness)
-    algorithm, kind = asked.checksum if asked.checksum is not None else (None, None)
+    algorithm, kind = params.checksum if params.checksum is not None else (None, None)
     record = UploadRecord(
         upload_id=upload_id,
-        owner=access.owner,
-        acl=access.grants,
-        initiator=asked.principal.account_id,
+        owner=ownership.owner,
+        acl=ownership.grants,
+        initiator=params.principal.account_id,
         created_ms=now_ms,
         checksum_algorithm="" if algorithm is None else algorithm.text,
         checksum_type="" if kind is None else kind.value,
-        content_type=asked.headers.content_type,
-        headers=asked.headers.headers,
-        metadata=asked.headers.metadata,
-        storage_class=kept.storage_class,
-        scheme=kept.named,
-        tags=asked.tags,
-        retention=asked.lock.retention,
-        legal_hold=asked.lock.is_held,
-        hold_lifted=asked.lock.is_lifted,
+        content_type=params.headers.content_type,
+        headers=params.headers.headers,
+        metadata=params.headers.metadata,
+        storage_class=storage.storage_class,
+        scheme=storage.named,
+        tags=params.tags,
+        retention=params.lock.retention,
+        legal_hold=params.lock.is_held,
+        hold_lifted=params.lock.is_lifted,
         encryption=encryption,
-        begun_with=asked.begun_with,
-        source_version=asked.source_version,
-        initiator_id=asked.principal.identity_id,
+        begun_with=params.condition_headers,
+        source_version=params.source_version,
+        initiator_id=params.principal.identity_id,
     )
-    await upload_commits.create(context.metadata, bucket, asked.key, record)
-    ending = abort_headers(bucket, asked.key, now_ms) if bucket.lifecycle else []
-    return Created(asked, upload_id.hex(), encryption, ending)
+    await upload_commits.create(context.metadata, bucket, params.key, record)
+    lifecycle_headers = abort_headers(bucket, params.key, now_ms) if bucket.lifecycle else []
+    return CreateUploadResult(params, upload_id.hex(), encryption, lifecycle_headers)
 
 
-def _encode_create(created: Created) -> S3Response:
-    asked = created.asked
+def _encode_create(created: CreateUploadResult) -> S3Response:
+    params = created.params
     response = xml_response(
         "InitiateMultipartUploadResult",
         [
-            element("Bucket", asked.bucket),
-            element("Key", asked.key),
+            element("Bucket", params.bucket),
+            element("Key", params.key),
             element("UploadId", created.upload_id),
         ],
     )
-    response.headers.extend(created.ending)
+    response.headers.extend(created.abort_headers)
     if created.encryption:
         response.headers.extend(encryption_headers(created.encryption, created=True))
-    if asked.checksum is not None:
-        algorithm, kind = asked.checksum
+    if params.checksum is not None:
+        algorithm, kind = params.checksum
         response.headers.append(("x-amz-checksum-algorithm", algorithm.text))
         response.headers.append(("x-amz-checksum-type", kind.value))
     return response
@@ -187,17 +187,17 @@ def _encode_create(created: Created) -> S3Response:
 
 
 @dataclass(frozen=True, slots=True)
-class UploadPart:
+class UploadPartInput:
     """Input of UploadPart."""
 
-    named: UploadNamed
+    target: UploadTarget
     number: int
     payload: Payload
-    encryption: EncryptionAsked | None
+    encryption: RequestedEncryption | None
 
 
-def _decode_part(request: S3Request) -> UploadPart:
-    payload = payload_of(request)
+def _decode_part(request: S3Request) -> UploadPartInput:
+    payload = get_payload(request)
     if payload.size_bytes > PART_SIZE_BYTES_MAX:
         raise S3Error(
             ErrorCode.ENTITY_TOO_LARGE,
@@ -206,15 +206,15 @@ def _decode_part(request: S3Request) -> UploadPart:
                 "MaxSizeAllowed": str(PART_SIZE_BYTES_MAX),
             },
         )
-    return UploadPart(
-        upload_named(request),
-        read_part_number(request.query["partNumber"]),
+    return UploadPartInput(
+        decode_upload_target(request),
+        parse_part_number(request.query["partNumber"]),
         payload,
-        encryption_asked(request),
+        parse_encryption_headers(request),
     )
 
 
-def _demand_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) -> None:
+def _check_part_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) -> None:
     """Raise InvalidRequest unless the part's checksum uses the upload's algorithm.
 
     A composite checksum requires one from the client. For a full-object checksum it is optional,
@@ -222,8 +222,8 @@ def _demand_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) -> N
     """
     if not upload.checksum_algorithm:
         return
-    algorithm = algorithm_of(upload)
-    optional = checksum_type_of(upload) is ChecksumType.FULL_OBJECT
+    algorithm = upload_checksum_algorithm(upload)
+    optional = upload_checksum_type(upload) is ChecksumType.FULL_OBJECT
     if sent is algorithm or (sent is None and optional):
         return
     actual = "null" if sent is None else sent.text.lower()
@@ -234,20 +234,22 @@ def _demand_algorithm(upload: UploadRecord, sent: ChecksumAlgorithm | None) -> N
     )
 
 
-async def _upload_part(context: Context, asked: UploadPart) -> NewPart:
-    found = await find_open(context, asked.named)
-    upload, payload = found[1].record, asked.payload
-    _demand_algorithm(upload, payload.algorithm)
-    if found[0].record.object_lock:
-        lock = lock_of_upload(found[0].record, upload, context.clock.now_ms())
-        demand_checksum(lock, "Put Part", is_there=payload.has_integrity)
-    data_key = await key_for_part(context, upload, asked.encryption)
-    digests = payload.digests(algorithm_of(upload), md5=keeps_md5(upload.encryption))
+async def _upload_part(context: Context, params: UploadPartInput) -> StoredPart:
+    bucket_and_upload = await find_open_upload(context, params.target)
+    upload, payload = bucket_and_upload[1].record, params.payload
+    _check_part_algorithm(upload, payload.algorithm)
+    if bucket_and_upload[0].record.object_lock:
+        lock = resolve_upload_lock(bucket_and_upload[0].record, upload, context.clock.now_ms())
+        require_checksum_if_locked(lock, "Put Part", has_checksum=payload.has_integrity)
+    data_key = await part_data_key(context, upload, params.encryption)
+    digests = payload.digests(
+        upload_checksum_algorithm(upload), md5=has_md5_etag(upload.encryption)
+    )
     return await store_part(
         context,
-        asked.named,
-        found,
-        asked.number,
+        params.target,
+        bucket_and_upload,
+        params.number,
         payload,
         digests,
         lambda: payload.verify(digests),
@@ -255,8 +257,8 @@ async def _upload_part(context: Context, asked: UploadPart) -> NewPart:
     )
 
 
-def _encode_part(part: NewPart) -> S3Response:
-    algorithm, value = shown_checksum(part.upload, part.record)
+def _encode_part(part: StoredPart) -> S3Response:
+    algorithm, value = part_response_checksum(part.upload, part.record)
     headers = [
         ("ETag", quote_etag(part.record.etag.hex())),
         (algorithm.header, encode_base64(value)),
@@ -269,14 +271,14 @@ def _encode_part(part: NewPart) -> S3Response:
 # AbortMultipartUpload
 
 
-async def _abort(context: Context, named: UploadNamed) -> None:
+async def _abort(context: Context, target: UploadTarget) -> None:
     """Abort an upload. As in S3, this succeeds if the upload was recently completed or aborted."""
-    for _ in range(_ABORT_TRIES):
-        bucket, upload_id, upload, _ = await look_up(context, named)
+    for _ in range(_ABORT_ATTEMPTS_MAX):
+        bucket, upload_id, upload, _ = await look_up_upload(context, target)
         if upload is None:
-            if await upload_commits.was_aborted(context.metadata, bucket, named.key, upload_id):
+            if await upload_commits.was_aborted(context.metadata, bucket, target.key, upload_id):
                 return
-            raise no_such_upload(named)
+            raise no_such_upload(target)
         if upload.record.state == uploads.DONE:
             return
         now_ms = context.clock.now_ms()
@@ -311,11 +313,11 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="AbortMultipartUpload",
         match=RouteMatch("DELETE", ResourceKind.OBJECT, query=("uploadId",)),
         permission="s3:AbortMultipartUpload",
-        decode=upload_named,
+        decode=decode_upload_target,
         handle=_abort,
         encode=_encode_abort,
     ),
-    *upload_part_copy.OPERATIONS,
-    *multipart_listing.OPERATIONS,
-    *multipart_complete.OPERATIONS,
+    *part_copy.OPERATIONS,
+    *listing.OPERATIONS,
+    *complete.OPERATIONS,
 )

@@ -14,20 +14,25 @@ from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.acl_grants import (
     CANNED_HEADER,
-    AclAsked,
-    acl_asked,
+    RequestedAcl,
     acl_elements,
-    demand_not_public,
-    people,
-    resolve,
+    look_up_accounts,
+    parse_acl_headers,
+    reject_blocked_public_acl,
+    resolve_acl,
 )
-from gateway.operations.bucket_settings import BucketNamed, bucket_named, change_bucket, find_bucket
+from gateway.operations.bucket_settings import (
+    BucketTarget,
+    change_bucket,
+    decode_bucket_target,
+    find_bucket,
+)
 from gateway.operations.objects.metadata_update import change_object
 from gateway.operations.objects.versions import (
-    ObjectNamed,
+    ObjectTarget,
+    decode_object_target,
     find_version,
-    object_named,
-    told_version,
+    requested_version_id,
     version_headers,
 )
 from gateway.s3.documents.access import ACCESS_DOCUMENT_LIMIT_BYTES, parse_acl
@@ -37,70 +42,70 @@ from gateway.s3.xml import xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class NewAcl:
+class AclUpdate:
     """The ACL in a put request. `owner` is the canonical ID in the body's Owner element, if any."""
 
-    asked: AclAsked
+    requested: RequestedAcl
     owner: str | None
 
 
 @dataclass(frozen=True, slots=True)
-class PutBucketAcl:
+class PutBucketAclInput:
     """Input of PutBucketAcl."""
 
-    named: BucketNamed
-    new: NewAcl
+    target: BucketTarget
+    new: AclUpdate
 
 
 @dataclass(frozen=True, slots=True)
-class PutObjectAcl:
+class PutObjectAclInput:
     """Input of PutObjectAcl."""
 
-    named: ObjectNamed
-    new: NewAcl
+    target: ObjectTarget
+    new: AclUpdate
     cause: Cause
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectAcl:
+class GetObjectAclResult:
     """Result of GetObjectAcl: the rendered elements and the version ID for the response."""
 
     children: list[str]
-    told_version: str
+    version_id: str
 
 
-def _new_acl(request: S3Request) -> NewAcl:
+def _parse_acl_update(request: S3Request) -> AclUpdate:
     """Parse the ACL from either the headers or the body. Specifying both is an error."""
-    asked = acl_asked(request.headers, request.query)
+    requested = parse_acl_headers(request.headers, request.query)
     has_document = bool(request.document.strip())
-    if asked is not None:
+    if requested is not None:
         if has_document:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
                 "Specifying both Canned ACLs and Body Grants is not allowed"
-                if asked.canned is not None
+                if requested.canned is not None
                 else "Specifying both Header Grants and Body Grants is not allowed",
             )
-        return NewAcl(asked, None)
+        return AclUpdate(requested, None)
     if not has_document:
         raise S3Error(
             ErrorCode.MISSING_SECURITY_HEADER, details={"MissingHeaderName": CANNED_HEADER}
         )
     document = parse_acl(request.document)
-    return NewAcl(AclAsked(None, document.grants), document.owner)
+    return AclUpdate(RequestedAcl(None, document.grants), document.owner)
 
 
-def _decode_put_bucket(request: S3Request) -> PutBucketAcl:
-    return PutBucketAcl(bucket_named(request), _new_acl(request))
+def _decode_put_bucket(request: S3Request) -> PutBucketAclInput:
+    return PutBucketAclInput(decode_bucket_target(request), _parse_acl_update(request))
 
 
-def _decode_put_object(request: S3Request) -> PutObjectAcl:
+def _decode_put_object(request: S3Request) -> PutObjectAclInput:
     cause = change_cause(request, "ObjectAcl:Put")
-    return PutObjectAcl(object_named(request), _new_acl(request), cause)
+    return PutObjectAclInput(decode_object_target(request), _parse_acl_update(request), cause)
 
 
-async def _grants(
-    context: Context, entry: BucketEntry, new: NewAcl, owner: str, *, of_bucket: bool
+async def _resolve_update(
+    context: Context, entry: BucketEntry, new: AclUpdate, owner: str, *, of_bucket: bool
 ) -> acl.Grants | None:
     """Return the grants to store for a bucket or object that belongs to the account `owner`.
 
@@ -109,68 +114,68 @@ async def _grants(
     if entry.record.ownership == ENFORCED:
         raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
     if new.owner is not None:
-        named = await context.metadata.accounts.by_canonical_id(new.owner)
-        if named is not None and named != owner:
+        document_owner = await context.metadata.accounts.by_canonical_id(new.owner)
+        if document_owner is not None and document_owner != owner:
             raise access_denied()  # an ACL cannot transfer ownership
-    grants = await resolve(
+    grants = await resolve_acl(
         context,
-        new.asked,
+        new.requested,
         owner=owner,
         bucket_owner=entry.record.owner,
         of_bucket=of_bucket,
     )
-    demand_not_public(entry, grants)
+    reject_blocked_public_acl(entry, grants)
     return grants
 
 
-async def _put_bucket(context: Context, asked: PutBucketAcl) -> None:
-    named = asked.named
-    entry = await find_bucket(context, named)
-    grants = await _grants(context, entry, asked.new, entry.record.owner, of_bucket=True)
+async def _put_bucket(context: Context, params: PutBucketAclInput) -> None:
+    target = params.target
+    entry = await find_bucket(context, target)
+    grants = await _resolve_update(context, entry, params.new, entry.record.owner, of_bucket=True)
 
     def change(record: BucketRecord) -> BucketRecord:
         if record.ownership == ENFORCED:  # ACLs were disabled concurrently
             raise S3Error(ErrorCode.ACL_NOT_SUPPORTED)
         return msgspec.structs.replace(record, acl=grants)
 
-    await change_bucket(context, named, change)
+    await change_bucket(context, target, change)
 
 
-async def _put_object(context: Context, asked: PutObjectAcl) -> str:
+async def _put_object(context: Context, params: PutObjectAclInput) -> str:
     """Set an object's ACL and return the version ID for the response."""
-    named = asked.named
+    target = params.target
     entry, current = await find_version(
-        context, named.bucket, named.key, named.principal, named.version, changing="PUT"
+        context, target.bucket, target.key, target.principal, target.version, changing="PUT"
     )
     owner = current.record.owner
-    grants = await _grants(context, entry, asked.new, owner, of_bucket=False)
+    grants = await _resolve_update(context, entry, params.new, owner, of_bucket=False)
 
     def change(record: ObjectRecord) -> ObjectRecord:
         if record.owner != owner:  # another account overwrote the object
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return msgspec.structs.replace(record, acl=grants)
 
-    entry, record = await change_object(context, named, change, cause=asked.cause)
-    return told_version(entry, record, named.version)
+    entry, record = await change_object(context, target, change, cause=params.cause)
+    return requested_version_id(entry, record, target.version)
 
 
-async def _get_bucket(context: Context, asked: BucketNamed) -> list[str]:
-    entry = await find_bucket(context, asked)
-    return await _shown(context, entry, entry.record.owner, entry.record.acl, asked.principal)
+async def _get_bucket(context: Context, params: BucketTarget) -> list[str]:
+    entry = await find_bucket(context, params)
+    return await _render_acl(context, entry, entry.record.owner, entry.record.acl, params.principal)
 
 
-async def _get_object(context: Context, asked: ObjectNamed) -> ObjectAcl:
+async def _get_object(context: Context, params: ObjectTarget) -> GetObjectAclResult:
     entry, current = await find_version(
-        context, asked.bucket, asked.key, asked.principal, asked.version
+        context, params.bucket, params.key, params.principal, params.version
     )
     record = current.record
-    return ObjectAcl(
-        await _shown(context, entry, record.owner, record.acl, asked.principal),
-        told_version(entry, record, asked.version),
+    return GetObjectAclResult(
+        await _render_acl(context, entry, record.owner, record.acl, params.principal),
+        requested_version_id(entry, record, params.version),
     )
 
 
-async def _shown(
+async def _render_acl(
     context: Context,
     entry: BucketEntry,
     owner: str,
@@ -180,26 +185,28 @@ async def _shown(
     """Render an ACL. With ACLs disabled, it shows only the bucket owner's full control."""
     if entry.record.ownership == ENFORCED:
         owner, grants = entry.record.owner, None
-    named = {grantee for grantee, _ in acl.effective(grants, owner)} - acl.GROUPS.keys()
-    return acl_elements(owner, grants, await people(context, named | {owner}, principal))
+    grantees = {grantee for grantee, _ in acl.effective(grants, owner)} - acl.GROUPS.keys()
+    return acl_elements(
+        owner, grants, await look_up_accounts(context, grantees | {owner}, principal)
+    )
 
 
 def _encode_acl(children: list[str]) -> S3Response:
     return xml_response("AccessControlPolicy", children)
 
 
-def _encode_object_acl(found: ObjectAcl) -> S3Response:
-    response = _encode_acl(found.children)
-    response.headers.extend(version_headers(found.told_version))
+def _encode_object_acl(result: GetObjectAclResult) -> S3Response:
+    response = _encode_acl(result.children)
+    response.headers.extend(version_headers(result.version_id))
     return response
 
 
-def _encode_done(_: None) -> S3Response:
+def _encode_put_bucket(_: None) -> S3Response:
     return S3Response(200)
 
 
-def _encode_object_done(told: str) -> S3Response:
-    return S3Response(200, headers=version_headers(told))
+def _encode_put_object(version_id: str) -> S3Response:
+    return S3Response(200, headers=version_headers(version_id))
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -207,7 +214,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketAcl",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("acl",)),
         permission="s3:GetBucketAcl",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get_bucket,
         encode=_encode_acl,
     ),
@@ -217,14 +224,14 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:PutBucketAcl",
         decode=_decode_put_bucket,
         handle=_put_bucket,
-        encode=_encode_done,
+        encode=_encode_put_bucket,
         document_limit_bytes=ACCESS_DOCUMENT_LIMIT_BYTES,
     ),
     Operation(
         name="GetObjectAcl",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("acl",)),
         permission="s3:GetObjectAcl",
-        decode=object_named,
+        decode=decode_object_target,
         handle=_get_object,
         encode=_encode_object_acl,
     ),
@@ -234,7 +241,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         permission="s3:PutObjectAcl",
         decode=_decode_put_object,
         handle=_put_object,
-        encode=_encode_object_done,
+        encode=_encode_put_object,
         document_limit_bytes=ACCESS_DOCUMENT_LIMIT_BYTES,
     ),
 )

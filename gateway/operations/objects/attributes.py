@@ -14,12 +14,12 @@ from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.manifest import shown_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    demand_key_to_read,
-    encryption_asked,
+    RequestedEncryption,
+    check_read_key,
+    parse_encryption_headers,
 )
-from gateway.operations.objects.headers import checksum_elements, http_date, version_argument
-from gateway.operations.objects.versions import find_version, shown_version, version_headers
+from gateway.operations.objects.headers import checksum_elements, http_date, parse_version_parameter
+from gateway.operations.objects.versions import find_version, response_version_id, version_headers
 from gateway.s3.checksums import ChecksumAlgorithm, encode_base64
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
 from gateway.s3.headers import parse_digits
@@ -31,7 +31,7 @@ _ATTRIBUTES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "Obj
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class GetAttributesInput:
     """Input of GetObjectAttributes. At most `parts_max` parts after `marker` are returned."""
 
     bucket: str
@@ -41,20 +41,20 @@ class Ask:
     marker: int
     parts_max: int
     version: bytes | None
-    encryption: EncryptionAsked | None
+    encryption: RequestedEncryption | None
 
 
 @dataclass(frozen=True, slots=True)
-class Attributes:
+class GetAttributesResult:
     """The object found by GetObjectAttributes, and the input that selects its attributes."""
 
-    asked: Ask
+    params: GetAttributesInput
     record: ObjectRecord
     parts: Sequence[PartRef]
     version: str
 
 
-def _decode(request: S3Request) -> Ask:
+def _decode(request: S3Request) -> GetAttributesInput:
     assert request.bucket is not None
     assert request.key is not None
     header = "x-amz-object-attributes"
@@ -69,27 +69,27 @@ def _decode(request: S3Request) -> Ask:
         )
     if not attributes <= _ATTRIBUTES:
         raise invalid_argument(header, text, "Invalid attribute name specified.")
-    return Ask(
+    return GetAttributesInput(
         request.bucket,
         request.key,
         get_principal(request),
         attributes,
-        _number(request, "x-amz-part-number-marker", 0),
-        _parts_max(request),
-        version_argument(request),
-        encryption_asked(request),
+        _parse_integer(request, "x-amz-part-number-marker", 0),
+        _parse_max_parts(request),
+        parse_version_parameter(request),
+        parse_encryption_headers(request),
     )
 
 
-def _parts_max(request: S3Request) -> int:
+def _parse_max_parts(request: S3Request) -> int:
     """Parse x-amz-max-parts. As in S3, an invalid value is ignored."""
     try:
-        return min(_number(request, "x-amz-max-parts", PARTS_DEFAULT), PARTS_DEFAULT)
+        return min(_parse_integer(request, "x-amz-max-parts", PARTS_DEFAULT), PARTS_DEFAULT)
     except S3Error:
         return PARTS_DEFAULT
 
 
-def _number(request: S3Request, header: str, default: int) -> int:
+def _parse_integer(request: S3Request, header: str, default: int) -> int:
     text = request.headers.get(header)
     if text is None:
         return default
@@ -99,53 +99,55 @@ def _number(request: S3Request, header: str, default: int) -> int:
     return number
 
 
-async def _handle(context: Context, asked: Ask) -> Attributes:
+async def _handle(context: Context, params: GetAttributesInput) -> GetAttributesResult:
     entry, current = await find_version(
-        context, asked.bucket, asked.key, asked.principal, asked.version
+        context, params.bucket, params.key, params.principal, params.version
     )
-    admission = get_authorizer(asked.principal)
-    if admission is not None:
-        version_id = None if asked.version is None else version_text(asked.version)
-        reader = admission.for_key(asked.key, "s3:GetObject", version_id)
+    authorizer = get_authorizer(params.principal)
+    if authorizer is not None:
+        version_id = None if params.version is None else version_text(params.version)
+        reader = authorizer.for_key(params.key, "s3:GetObject", version_id)
         admit_to_object(entry, current, reader)
     encryption = current.record.encryption
-    if encryption or asked.encryption is not None:
-        demand_key_to_read(context, encryption, asked.encryption)
+    if encryption or params.encryption is not None:
+        check_read_key(context, encryption, params.encryption)
     parts: Sequence[PartRef] = ()
-    if "ObjectParts" in asked.attributes:
+    if "ObjectParts" in params.attributes:
         parts = await shown_parts(current.record, context.objects)
-    return Attributes(asked, current.record, parts, shown_version(entry, current.record))
+    return GetAttributesResult(
+        params, current.record, parts, response_version_id(entry, current.record)
+    )
 
 
-def _encode(found: Attributes) -> S3Response:
-    record, wanted = found.record, found.asked.attributes
+def _encode(result: GetAttributesResult) -> S3Response:
+    record, requested = result.record, result.params.attributes
     children: list[str] = []
-    if "ETag" in wanted:
+    if "ETag" in requested:
         children.append(element("ETag", etag_text(record)))
-    if "Checksum" in wanted and record.checksum is not None:
+    if "Checksum" in requested and record.checksum is not None:
         # In this response only, S3 omits the part count from a composite checksum.
         checksum = msgspec.structs.replace(record.checksum, parts=0)
         children.append(f"<Checksum>{checksum_elements(checksum)}</Checksum>")
-    if found.parts:
-        children.append(_parts(found))
-    if "StorageClass" in wanted:
+    if result.parts:
+        children.append(_parts_element(result))
+    if "StorageClass" in requested:
         children.append(element("StorageClass", record.storage_class or "STANDARD"))
-    if "ObjectSize" in wanted:
+    if "ObjectSize" in requested:
         children.append(element("ObjectSize", str(record.size_bytes)))
     headers = [
         ("Last-Modified", http_date(record.modified_ms // 1000)),
         ("Content-Type", "application/xml"),
-        *version_headers(found.version),
+        *version_headers(result.version),
     ]
     return S3Response(200, headers, document("GetObjectAttributesResponse", children))
 
 
-def _parts(found: Attributes) -> str:
-    asked = found.asked
-    after = [part for part in found.parts if part.number > asked.marker]
-    page = after[: asked.parts_max]
+def _parts_element(result: GetAttributesResult) -> str:
+    params = result.params
+    after = [part for part in result.parts if part.number > params.marker]
+    page = after[: params.parts_max]
     last = page[-1].number if page else 0
-    checksum = found.record.checksum
+    checksum = result.record.checksum
     name = None if checksum is None else ChecksumAlgorithm(checksum.algorithm).element
     rows = []
     for part in page:
@@ -158,10 +160,10 @@ def _parts(found: Attributes) -> str:
         )
     return (
         f"<ObjectParts>{boolean_element('IsTruncated', len(after) > len(page))}"
-        f"<MaxParts>{asked.parts_max}</MaxParts>"
+        f"<MaxParts>{params.parts_max}</MaxParts>"
         f"<NextPartNumberMarker>{last}</NextPartNumberMarker>{''.join(rows)}"
-        f"<PartNumberMarker>{asked.marker}</PartNumberMarker>"
-        f"<PartsCount>{len(found.parts)}</PartsCount></ObjectParts>"
+        f"<PartNumberMarker>{params.marker}</PartNumberMarker>"
+        f"<PartsCount>{len(result.parts)}</PartsCount></ObjectParts>"
     )
 
 

@@ -7,8 +7,8 @@ from typing import NamedTuple
 from gateway.context import Context
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.objects.hashing import INLINE_SIZE_BYTES_MAX
-from gateway.operations.objects.encryption import keeps_md5
-from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, full_object
+from gateway.operations.objects.encryption import has_md5_etag
+from gateway.operations.objects.put_object import OBJECT_SIZE_BYTES_MAX, checksum_record
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.message import Buffer
@@ -34,54 +34,58 @@ async def copy_digests(
     of them (API Reference, "Object"; User Guide, "Checking object integrity"). A multipart object
     over 5 GiB, which S3 cannot copy, keeps its ETag.
     """
-    found, known = source.checksum, (source.etag, source.etag_parts)
-    joins = source.etag_parts > 0 and source.size_bytes <= OBJECT_SIZE_BYTES_MAX
-    wants_md5 = joins and keeps_md5(source.encryption)
-    if joins and not wants_md5:
-        known = (context.randomness.token(16), 0)
+    checksum, etag_fields = source.checksum, (source.etag, source.etag_parts)
+    merges_parts = source.etag_parts > 0 and source.size_bytes <= OBJECT_SIZE_BYTES_MAX
+    needs_md5 = merges_parts and has_md5_etag(source.encryption)
+    if merges_parts and not needs_md5:
+        etag_fields = (context.randomness.token(16), 0)
     if algorithm is None:
         algorithm = (
-            ChecksumAlgorithm.CRC64NVME if found is None else ChecksumAlgorithm(found.algorithm)
+            ChecksumAlgorithm.CRC64NVME
+            if checksum is None
+            else ChecksumAlgorithm(checksum.algorithm)
         )
-        is_told = found is None or not joins or found.type == ChecksumType.FULL_OBJECT
+        can_reuse_checksum = (
+            checksum is None or not merges_parts or checksum.type == ChecksumType.FULL_OBJECT
+        )
     else:
-        is_told = (
-            found is not None
-            and found.algorithm == algorithm.text
-            and (not joins or found.type == ChecksumType.FULL_OBJECT)
+        can_reuse_checksum = (
+            checksum is not None
+            and checksum.algorithm == algorithm.text
+            and (not merges_parts or checksum.type == ChecksumType.FULL_OBJECT)
         )
-    if is_told and not wants_md5:
-        return CopyDigests(*known, found)
-    digests = Digests(algorithm, md5=wants_md5)
-    await _read(context, source, source_key, digests)
-    if wants_md5:
-        known = (digests.md5, 0)
-    return CopyDigests(*known, full_object(digests))
+    if can_reuse_checksum and not needs_md5:
+        return CopyDigests(*etag_fields, checksum)
+    digests = Digests(algorithm, md5=needs_md5)
+    await _hash_source(context, source, source_key, digests)
+    if needs_md5:
+        etag_fields = (digests.md5, 0)
+    return CopyDigests(*etag_fields, checksum_record(digests))
 
 
-async def _read(
+async def _hash_source(
     context: Context, source: ObjectRecord, source_key: bytes | None, digests: Digests
 ) -> None:
     stream = await stream_range(context, source, 0, source.size_bytes, source_key)
     loop = asyncio.get_running_loop()
     async for group in stream.chunks():
         if sum(map(len, group)) <= INLINE_SIZE_BYTES_MAX:
-            _feed_md5(digests, group)
-            _feed_rest(digests, group)
+            _update_md5(digests, group)
+            _update_rest(digests, group)
         else:  # wait for both threads, since requesting the next group may reuse the buffers
             halves = (
-                loop.run_in_executor(None, _feed_md5, digests, group),
-                loop.run_in_executor(None, _feed_rest, digests, group),
+                loop.run_in_executor(None, _update_md5, digests, group),
+                loop.run_in_executor(None, _update_rest, digests, group),
             )
             for half in halves:
                 await half
 
 
-def _feed_md5(digests: Digests, group: Sequence[Buffer]) -> None:
+def _update_md5(digests: Digests, group: Sequence[Buffer]) -> None:
     for buffer in group:
         digests.update_md5(memoryview(buffer))
 
 
-def _feed_rest(digests: Digests, group: Sequence[Buffer]) -> None:
+def _update_rest(digests: Digests, group: Sequence[Buffer]) -> None:
     for buffer in group:
         digests.update_rest(memoryview(buffer))

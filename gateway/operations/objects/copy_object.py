@@ -37,43 +37,48 @@ from gateway.operation import (
     change_cause,
     get_principal,
 )
-from gateway.operations.acl_grants import AclAsked, access_of_new, acl_asked
-from gateway.operations.keepalive_responses import Announce, Headers, encode_in_time, in_time
+from gateway.operations.acl_grants import RequestedAcl, new_object_ownership, parse_acl_headers
+from gateway.operations.keepalive_responses import (
+    AnnounceHeaders,
+    Headers,
+    encode_with_keepalive,
+    with_keepalive,
+)
 from gateway.operations.objects.copy_digests import copy_digests
 from gateway.operations.objects.copy_encryption import (
-    NewCopy,
-    Transfer,
-    judge_transfer,
-    store_again,
+    CopyDestination,
+    CopyPlan,
+    plan_copy,
+    rewrite_copy,
 )
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    encryption_asked,
+    RequestedEncryption,
+    effective_encryption_rule,
     encryption_headers,
-    rule_of,
+    parse_encryption_headers,
 )
-from gateway.operations.objects.expiration import expiration_headers, expiration_of
+from gateway.operations.objects.expiration import expiration_headers, format_expiration
 from gateway.operations.objects.headers import (
     WEBSITE_REDIRECT,
     ObjectHeaders,
     checksum_elements,
-    named_version,
     object_headers,
+    parse_version_id,
     quoted_etag,
     read_conditions,
     redirect_header,
     write_conditions,
 )
-from gateway.operations.objects.lock_headers import asked_lock, lock_of_version
-from gateway.operations.objects.put_object import demand_write
+from gateway.operations.objects.lock_headers import parse_lock_headers, resolve_version_lock
+from gateway.operations.objects.put_object import check_write_conditions
 from gateway.operations.objects.tag_headers import copy_tags
 from gateway.operations.objects.versions import (
     find_version,
-    made_version,
-    shown_version,
+    response_version_id,
     version_headers,
+    written_version_id,
 )
-from gateway.operations.storage_class import STORAGE_CLASS, class_asked, kept_in
+from gateway.operations.storage_class import STORAGE_CLASS, parse_storage_class, resolve_storage
 from gateway.s3.addressing import decode_escapes, is_bucket_name
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, parse_algorithm
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
@@ -83,7 +88,7 @@ from gateway.s3.xml import element, xml_response
 
 COPY_SOURCE = "x-amz-copy-source"
 SOURCE_VERSION = "x-amz-copy-source-version-id"
-_RACES_MAX = 5
+_ATTEMPTS_MAX = 5
 _DIRECTIVES = frozenset({"COPY", "REPLACE"})
 
 
@@ -101,7 +106,7 @@ class CopySource:
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class CopyObjectInput:
     """Input of CopyObject. If `headers` or `tags` is None, the source's values are copied."""
 
     bucket: str
@@ -114,8 +119,8 @@ class Copy:
     conditions: WriteConditions | None
     tags: Tags | None
     lock: Lock
-    acl: AclAsked | None
-    encryption: EncryptionAsked | None
+    acl: RequestedAcl | None
+    encryption: RequestedEncryption | None
     redirect: tuple[tuple[str, str], ...] = ()
     """The copy's website redirect header. The source's redirect is not copied."""
     storage_class: str = ""
@@ -124,12 +129,12 @@ class Copy:
     """True if the object is copied onto itself and the request changes nothing."""
 
 
-def copy_source(headers: Mapping[str, str]) -> CopySource:
+def parse_copy_source(headers: Mapping[str, str]) -> CopySource:
     """Parse x-amz-copy-source and its conditional headers. Raises InvalidArgument."""
     text = headers[COPY_SOURCE]
-    path, asks, query = text.partition("?")
+    path, has_query, query = text.partition("?")
     # S3 decodes `+` as a space here, and clients send both `+` and %20.
-    bucket, _, key = _decoded(path.replace("+", " "), text).removeprefix("/").partition("/")
+    bucket, _, key = _decode_source(path.replace("+", " "), text).removeprefix("/").partition("/")
     if bucket.startswith("arn:"):
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, details={"Header": COPY_SOURCE})
     if not is_bucket_name(bucket):  # often a URL passed by mistake
@@ -137,17 +142,17 @@ def copy_source(headers: Mapping[str, str]) -> CopySource:
     if not key:
         raise invalid_argument(COPY_SOURCE, text, "Invalid copy source object key")
     name, _, version = query.partition("=")
-    if asks and (name != "versionId" or "&" in version):  # a "?" in the key is sent as %3F
+    if has_query and (name != "versionId" or "&" in version):  # a "?" in the key is sent as %3F
         raise invalid_argument(COPY_SOURCE, text, "Unsupported copy source parameter.")
     return CopySource(
         bucket,
         key,
         read_conditions(headers, "x-amz-copy-source-"),
-        named_version(_decoded(version, text)) if asks else None,
+        parse_version_id(_decode_source(version, text)) if has_query else None,
     )
 
 
-def _decoded(text: str, whole: str) -> str:
+def _decode_source(text: str, whole: str) -> str:
     try:
         # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         return decode_escapes(text.encode("latin-1"))
@@ -163,10 +168,10 @@ async def find_source(
     Raises NoSuchBucket, NoSuchKey, NoSuchVersion, NotBucketOwner, AccessDenied, PreconditionFailed,
     or InvalidRequest for a delete marker.
     """
-    admission = get_authorizer(principal)
-    if admission is not None:
+    authorizer = get_authorizer(principal)
+    if authorizer is not None:
         version_id = None if source.version is None else version_text(source.version)
-        principal = admission.for_source(source.bucket, source.key, version_id)
+        principal = authorizer.for_source(source.bucket, source.key, version_id)
     try:
         entry, current = await find_version(
             context, source.bucket, source.key, principal, source.version
@@ -182,15 +187,15 @@ async def find_source(
     if source.conditions is not None:
         record = current.record
         conditions = source.conditions.at(context.clock.now_ms())
-        judgement = judge_copy_source(
+        outcome = judge_copy_source(
             conditions, etag=etag_text(record), modified_ms=record.modified_ms
         )
-        if judgement.verdict is not Verdict.PROCEED:
-            raise PreconditionFailed(judgement.header)
+        if outcome.verdict is not Verdict.PROCEED:
+            raise PreconditionFailed(outcome.header)
     return entry, current
 
 
-def _decode(request: S3Request) -> Copy:
+def _decode(request: S3Request) -> CopyObjectInput:
     assert request.bucket is not None
     assert request.key is not None
     headers = request.headers
@@ -198,17 +203,17 @@ def _decode(request: S3Request) -> Copy:
         raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
     if "range" in headers:
         raise invalid_argument("Range", headers["range"], "RANGE is not supported in Copy!")
-    source = copy_source(headers)
+    source = parse_copy_source(headers)
     directive = headers.get("x-amz-metadata-directive", "COPY")
     if directive not in _DIRECTIVES:
         raise invalid_argument("x-amz-metadata-directive", directive, "Unknown metadata directive.")
     replaces = directive == "REPLACE"
-    itself = (source.bucket, source.key) == (request.bucket, request.key)
-    encryption = encryption_asked(request)
+    is_self_copy = (source.bucket, source.key) == (request.bucket, request.key)
+    encryption = parse_encryption_headers(request)
     redirect = redirect_header(headers)
     changes = encryption is not None or redirect or STORAGE_CLASS in headers
     name = headers.get("x-amz-checksum-algorithm")
-    return Copy(
+    return CopyObjectInput(
         request.bucket,
         request.key,
         get_principal(request),
@@ -218,16 +223,16 @@ def _decode(request: S3Request) -> Copy:
         None if name is None else parse_algorithm(name),
         write_conditions(headers),
         copy_tags(request),
-        asked_lock(headers),
-        acl_asked(headers, request.query),
+        parse_lock_headers(headers),
+        parse_acl_headers(headers, request.query),
         encryption,
         redirect,
-        class_asked(headers),
-        unchanged=itself and not replaces and source.version is None and not changes,
+        parse_storage_class(headers),
+        unchanged=is_self_copy and not replaces and source.version is None and not changes,
     )
 
 
-class Copied(NamedTuple):
+class CopyObjectResult(NamedTuple):
     """Result of CopyObject: the new record, both version IDs and the expiration header."""
 
     record: ObjectRecord
@@ -236,29 +241,33 @@ class Copied(NamedTuple):
     expiration: str
 
 
-async def _handle(context: Context, copy: Copy, announce: Announce) -> Copied:
-    for _ in range(_RACES_MAX):
+async def _handle(
+    context: Context, copy: CopyObjectInput, announce: AnnounceHeaders
+) -> CopyObjectResult:
+    for _ in range(_ATTEMPTS_MAX):
         entry, previous = await context.metadata.lookup(copy.bucket, copy.key, copy.principal)
-        _demand_change(context, copy, entry)
-        there, source = await find_source(context, copy.source, copy.principal)
+        _reject_unchanged_copy(context, copy, entry)
+        source_bucket, source = await find_source(context, copy.source, copy.principal)
         if copy.tags is None and source.record.tags:
-            _demand_tags(copy, there, source, entry)
-        demand_write(copy.conditions, copy.key, previous)
-        kept = kept_in(context, entry, copy.storage_class)
-        transfer = await judge_transfer(context, copy.encryption, source.record, entry, kept)
-        record = await _record(context, copy, source, entry, previous, transfer, kept)
-        announce(_headers(_copied(copy, entry, source, record)))
+            _authorize_tag_copy(copy, source_bucket, source, entry)
+        check_write_conditions(copy.conditions, copy.key, previous)
+        storage = resolve_storage(context, entry, copy.storage_class)
+        plan = await plan_copy(context, copy.encryption, source.record, entry, storage)
+        record = await _build_record(context, copy, source, entry, previous, plan, storage)
+        announce(_headers(_build_result(copy, entry, source, record)))
         try:
-            if transfer.rewrites:
-                committed = await store_again(
+            if plan.rewrites:
+                committed = await rewrite_copy(
                     context,
-                    NewCopy(entry, copy.key, previous, record, copy.conditions, kept, copy.cause),
+                    CopyDestination(
+                        entry, copy.key, previous, record, copy.conditions, storage, copy.cause
+                    ),
                     source.record,
-                    transfer,
+                    plan,
                 )
             else:
                 digests = await copy_digests(
-                    context, copy.algorithm, source.record, transfer.source_key
+                    context, copy.algorithm, source.record, plan.source_key
                 )
                 record = msgspec.structs.replace(record, **digests._asdict())
                 # The data may not have been read, so check that its shards exist before committing.
@@ -276,39 +285,43 @@ async def _handle(context: Context, copy: Copy, announce: Announce) -> Copied:
         except (RelianceBroken, BlobDamaged) as error:
             # Retry if the source was replaced or deleted concurrently. Otherwise its data is
             # unreadable.
-            _, again = await find_source(context, copy.source, copy.principal)
-            if isinstance(error, BlobDamaged) and again.mod_revision == source.mod_revision:
+            _, reread = await find_source(context, copy.source, copy.principal)
+            if isinstance(error, BlobDamaged) and reread.mod_revision == source.mod_revision:
                 raise
             continue
-        return _copied(copy, entry, source, committed)
+        return _build_result(copy, entry, source, committed)
     raise S3Error(ErrorCode.OPERATION_ABORTED)
 
 
-def _copied(copy: Copy, entry: BucketEntry, source: ObjectEntry, record: ObjectRecord) -> Copied:
-    return Copied(
+def _build_result(
+    copy: CopyObjectInput, entry: BucketEntry, source: ObjectEntry, record: ObjectRecord
+) -> CopyObjectResult:
+    return CopyObjectResult(
         record,
         # Unlike PutObject, CopyObject reports the null version in a suspended bucket.
-        shown_version(entry, record),
-        made_version(source.record),  # S3 omits a null source version
-        expiration_of(entry, copy.key, record) if entry.lifecycle else "",
+        response_version_id(entry, record),
+        written_version_id(source.record),  # S3 omits a null source version
+        format_expiration(entry, copy.key, record) if entry.lifecycle else "",
     )
 
 
-def _demand_tags(copy: Copy, there: BucketEntry, source: ObjectEntry, entry: BucketEntry) -> None:
+def _authorize_tag_copy(
+    copy: CopyObjectInput, source_bucket: BucketEntry, source: ObjectEntry, entry: BucketEntry
+) -> None:
     """Raise AccessDenied unless the caller may copy the source object's tags."""
-    admission, by_version = get_authorizer(copy.principal), copy.source.version is not None
-    if admission is not None and not admission.may_copy_tags(
-        there, source, entry, by_version=by_version
+    authorizer, by_version = get_authorizer(copy.principal), copy.source.version is not None
+    if authorizer is not None and not authorizer.may_copy_tags(
+        source_bucket, source, entry, by_version=by_version
     ):
         raise access_denied()
 
 
-def _demand_change(context: Context, copy: Copy, entry: BucketEntry) -> None:
+def _reject_unchanged_copy(context: Context, copy: CopyObjectInput, entry: BucketEntry) -> None:
     """Raise InvalidRequest for a copy onto itself that changes nothing.
 
     Such a copy is allowed if the bucket has default encryption, as a way to encrypt older objects.
     """
-    rule = rule_of(context, entry.record.encryption)
+    rule = effective_encryption_rule(context, entry.record.encryption)
     if copy.unchanged and (rule is None or not rule.algorithm):
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
@@ -318,53 +331,55 @@ def _demand_change(context: Context, copy: Copy, entry: BucketEntry) -> None:
         )
 
 
-async def _record(
+async def _build_record(
     context: Context,
-    copy: Copy,
+    copy: CopyObjectInput,
     source: ObjectEntry,
     entry: BucketEntry,
     previous: ObjectEntry | None,
-    transfer: Transfer,
-    kept: Kept,
+    plan: CopyPlan,
+    storage: Kept,
 ) -> ObjectRecord:
-    """The destination's record: the source's data, the asked-for headers. What is computed from the
-    bytes is still the source's; of an asked-for checksum there is the algorithm."""
-    found = source.record
+    """Build the copy's record from the source's data and the requested headers.
+
+    The ETag and checksum are still the source's. A requested checksum has only its algorithm set.
+    """
+    source_record = source.record
     stamp = context.metadata.versions.stamp(entry, previous)
-    lock = lock_of_version(entry.record, copy.lock, context.clock)
-    access = await access_of_new(context, entry, copy.principal, copy.acl)
+    lock = resolve_version_lock(entry.record, copy.lock, context.clock)
+    ownership = await new_object_ownership(context, entry, copy.principal, copy.acl)
     headers = (
         ObjectHeaders(
-            found.content_type,
-            (*(h for h in found.headers if h[0] != WEBSITE_REDIRECT), *copy.redirect),
-            found.metadata,
+            source_record.content_type,
+            (*(h for h in source_record.headers if h[0] != WEBSITE_REDIRECT), *copy.redirect),
+            source_record.metadata,
         )
         if copy.headers is None
         else copy.headers
     )
-    checksum = found.checksum
+    checksum = source_record.checksum
     if copy.algorithm is not None:
         checksum = Checksum(algorithm=copy.algorithm.text, type=ChecksumType.FULL_OBJECT, value=b"")
     return msgspec.structs.replace(
-        found,
-        owner=access.owner,
-        acl=access.grants,
+        source_record,
+        owner=ownership.owner,
+        acl=ownership.grants,
         modified_ms=context.clock.now_ms(),
         commit_id=context.randomness.token(8),
         group_owner=group_owner_of_copy(
             source.record_key,
-            found,
+            source_record,
             entry.object_key(copy.key),
             None if previous is None else previous.record,
         ),
         checksum=checksum,
-        encryption=transfer.encryption(found),
+        encryption=plan.encryption(source_record),
         content_type=headers.content_type,
         headers=headers.headers,
         metadata=headers.metadata,
-        storage_class=kept.storage_class,
-        scheme=kept.named,
-        tags=found.tags if copy.tags is None else copy.tags,
+        storage_class=storage.storage_class,
+        scheme=storage.named,
+        tags=source_record.tags if copy.tags is None else copy.tags,
         version_id=stamp.version_id,
         order=stamp.order,
         retention=lock.retention,
@@ -375,7 +390,7 @@ async def _record(
     )
 
 
-def _encode(copied: Copied) -> S3Response:
+def _encode(copied: CopyObjectResult) -> S3Response:
     record = copied.record
     response = xml_response(
         "CopyObjectResult",
@@ -389,7 +404,7 @@ def _encode(copied: Copied) -> S3Response:
     return response
 
 
-def _headers(copied: Copied) -> Headers:
+def _headers(copied: CopyObjectResult) -> Headers:
     headers = version_headers(copied.version)
     if copied.record.encryption:
         headers += encryption_headers(copied.record.encryption, created=True)
@@ -405,7 +420,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         match=RouteMatch("PUT", ResourceKind.OBJECT, headers=(COPY_SOURCE,)),
         permission="s3:PutObject",
         decode=_decode,
-        handle=in_time(_handle),
-        encode=encode_in_time(_encode),
+        handle=with_keepalive(_handle),
+        encode=encode_with_keepalive(_encode),
     ),
 )

@@ -22,7 +22,7 @@ from gateway.operation import (
     get_principal,
 )
 from gateway.operations.error_map import to_s3_error
-from gateway.operations.objects.headers import named_version, version_argument
+from gateway.operations.objects.headers import parse_version_id, parse_version_parameter
 from gateway.operations.objects.lock_headers import bypasses_governance
 from gateway.operations.objects.versions import DELETE_MARKER, version_headers
 from gateway.s3.addressing import check_key_length
@@ -39,16 +39,16 @@ from gateway.s3.unrepresentable import replace_forbidden_characters
 from gateway.s3.xml import escape, xml_response
 from placement.errors import PlacementError
 
-REMOVED = "ObjectRemoved"
+REMOVED_EVENT = "ObjectRemoved"
 _PERMISSION = "s3:DeleteObject"
 _BYPASS_PERMISSION = "s3:BypassGovernanceRetention"
-_OF_REPLICAS = (_PERMISSION, "s3:ReplicateDelete")
+_REPLICA_ACTIONS = (_PERMISSION, "s3:ReplicateDelete")
 _CONCURRENT_DELETES = 32
 _IF_SIZE = "x-amz-if-match-size"
 _IF_MODIFIED = "x-amz-if-match-last-modified-time"
 
 
-class Wanted(NamedTuple):
+class DeleteItem(NamedTuple):
     """One key or version to delete.
 
     `version` is None if unspecified and b"" for the null version. `bypass` is true if the request
@@ -62,17 +62,17 @@ class Wanted(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Delete:
+class DeleteObjectInput:
     """Input of DeleteObject."""
 
     bucket: str
     principal: Principal
     cause: Cause
-    wanted: Wanted
+    item: DeleteItem
 
 
 @dataclass(frozen=True, slots=True)
-class DeleteMany:
+class DeleteObjectsInput:
     """Input of DeleteObjects."""
 
     bucket: str
@@ -83,40 +83,42 @@ class DeleteMany:
     bypass: bool
 
 
-class Removed(NamedTuple):
+class DeleteResult(NamedTuple):
     """The result of deleting one key or version.
 
     `version` is the requested version ID or that of the new delete marker, or "" if there is none.
-    `marker` is true if a delete marker was created or removed. `was_there` is true if an existing
+    `marker` is true if a delete marker was created or removed. `existed` is true if an existing
     version was removed.
     """
 
     version: str = ""
     marker: bool = False
-    was_there: bool = False
+    existed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
-class DeletedMany:
+class DeleteObjectsResult:
     """Result of DeleteObjects: a result or an error for each key in the request."""
 
-    asked: DeleteMany
-    outcomes: tuple[Removed | S3Error, ...]
+    params: DeleteObjectsInput
+    outcomes: tuple[DeleteResult | S3Error, ...]
 
 
-def _decode_one(request: S3Request) -> Delete:
+def _decode_one(request: S3Request) -> DeleteObjectInput:
     assert request.bucket is not None
     assert request.key is not None
-    wanted = Wanted(
+    item = DeleteItem(
         request.key,
-        version_argument(request),
-        _conditions(request.headers),
+        parse_version_parameter(request),
+        _parse_conditions(request.headers),
         bypasses_governance(request.headers),
     )
-    return Delete(request.bucket, get_principal(request), change_cause(request, REMOVED), wanted)
+    return DeleteObjectInput(
+        request.bucket, get_principal(request), change_cause(request, REMOVED_EVENT), item
+    )
 
 
-def _conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
+def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
     match = headers.get("if-match")
     size, modified = headers.get(_IF_SIZE), headers.get(_IF_MODIFIED)
     if match is None and size is None and modified is None:
@@ -134,80 +136,78 @@ def _conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
     )
 
 
-async def _delete_one(context: Context, delete: Delete) -> Removed:
-    wanted, cause = delete.wanted, delete.cause
-    entry, current = await context.metadata.lookup(delete.bucket, wanted.key, delete.principal)
-    if wanted.version is not None:
-        _demand_bypass(entry, delete.principal, wanted)
-        removed = await _delete_version(
-            context, entry, wanted, current, cause._replace(replica=None)
-        )
-        if cause.replica is None or removed.was_there or not entry.record.versioning:
-            return removed
+async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteResult:
+    item, cause = delete.item, delete.cause
+    entry, current = await context.metadata.lookup(delete.bucket, item.key, delete.principal)
+    if item.version is not None:
+        _authorize_bypass(entry, delete.principal, item)
+        result = await _delete_version(context, entry, item, current, cause._replace(replica=None))
+        if cause.replica is None or result.existed or not entry.record.versioning:
+            return result
         # MinIO sends the same request to create a delete marker as to remove one.
         if not all(
-            is_action_allowed(delete.principal, entry, each, wanted.key) for each in _OF_REPLICAS
+            is_action_allowed(delete.principal, entry, each, item.key) for each in _REPLICA_ACTIONS
         ):
             raise S3Error(ErrorCode.ACCESS_DENIED)
     deleted = await context.metadata.commits.delete(
         entry,
-        entry.object_key(wanted.key),
+        entry.object_key(item.key),
         previous=current,
-        conditions=wanted.conditions,
+        conditions=item.conditions,
         cause=cause,
     )
-    return _with_marker(deleted)
+    return _result_of_delete(deleted)
 
 
-def _with_marker(deleted: Deleted) -> Removed:
+def _result_of_delete(deleted: Deleted) -> DeleteResult:
     if deleted.marker is None:
-        return Removed()
-    return Removed(version_text(deleted.marker.version_id), marker=True)
+        return DeleteResult()
+    return DeleteResult(version_text(deleted.marker.version_id), marker=True)
 
 
 async def _delete_version(
     context: Context,
     entry: BucketEntry,
-    wanted: Wanted,
+    item: DeleteItem,
     current: ObjectEntry | None,
     cause: Cause,
-) -> Removed:
+) -> DeleteResult:
     """Delete one version, succeeding if it does not exist.
 
     `current` is used only in buckets that have never had versioning.
     """
-    assert wanted.version is not None
-    text = version_text(wanted.version)
+    assert item.version is not None
+    text = version_text(item.version)
     if entry.record.versioning:
-        ended = await context.metadata.versions.delete_version(
+        deleted = await context.metadata.versions.delete_version(
             entry,
-            wanted.key,
-            wanted.version,
-            conditions=wanted.conditions,
-            bypass_governance=wanted.bypass,
+            item.key,
+            item.version,
+            conditions=item.conditions,
+            bypass_governance=item.bypass,
             cause=cause,
         )
-        if ended is not None:
-            return Removed(text, marker=ended.record.delete_marker, was_there=True)
-    elif not wanted.version and current is not None:  # only the null version can exist
+        if deleted is not None:
+            return DeleteResult(text, marker=deleted.record.delete_marker, existed=True)
+    elif not item.version and current is not None:  # only the null version can exist
         await context.metadata.commits.delete(
             entry,
             current.record_key,
             previous=current,
-            conditions=wanted.conditions,
+            conditions=item.conditions,
             cause=cause,
         )
-    return Removed(text)
+    return DeleteResult(text)
 
 
-def _encode_one(removed: Removed) -> S3Response:
-    headers = version_headers(removed.version)
-    if removed.marker:
+def _encode_one(result: DeleteResult) -> S3Response:
+    headers = version_headers(result.version)
+    if result.marker:
         headers.append((DELETE_MARKER, "true"))
     return S3Response(204, headers)
 
 
-def _decode_many(request: S3Request) -> DeleteMany:
+def _decode_many(request: S3Request) -> DeleteObjectsInput:
     assert request.bucket is not None
     assert isinstance(request.body, Payload)
     if not request.body.has_integrity:
@@ -216,65 +216,65 @@ def _decode_many(request: S3Request) -> DeleteMany:
             "Missing required header for this request: Content-MD5 OR x-amz-checksum-*",
         )
     parsed = parse_delete(request.document)
-    return DeleteMany(
+    return DeleteObjectsInput(
         request.bucket,
         get_principal(request),
-        change_cause(request, REMOVED),
+        change_cause(request, REMOVED_EVENT),
         parsed.objects,
         parsed.quiet,
         bypasses_governance(request.headers),
     )
 
 
-async def _delete_many(context: Context, delete: DeleteMany) -> DeletedMany:
+async def _delete_many(context: Context, delete: DeleteObjectsInput) -> DeleteObjectsResult:
     entry = await context.metadata.bucket(delete.bucket, delete.principal)
-    outcomes: list[Removed | S3Error] = [Removed()] * len(delete.objects)
-    wanted: list[tuple[int, Wanted]] = []
+    outcomes: list[DeleteResult | S3Error] = [DeleteResult()] * len(delete.objects)
+    items: list[tuple[int, DeleteItem]] = []
     for position, each in enumerate(delete.objects):
         try:
-            one = _wanted(each, bypass=delete.bypass)
-            await _demand(context, entry, delete.principal, one)
-            wanted.append((position, one))
+            item = _parse_item(each, bypass=delete.bypass)
+            await _authorize_item(context, entry, delete.principal, item)
+            items.append((position, item))
         except S3Error as error:
             outcomes[position] = error
     if entry.record.versioning:
-        await _delete_versions(context, entry, wanted, outcomes, delete.cause)
+        await _delete_versioned(context, entry, items, outcomes, delete.cause)
     else:
-        await _delete_plain(context, entry, wanted, outcomes, delete.cause)
-    return DeletedMany(delete, tuple(outcomes))
+        await _delete_unversioned(context, entry, items, outcomes, delete.cause)
+    return DeleteObjectsResult(delete, tuple(outcomes))
 
 
-async def _demand(
-    context: Context, entry: BucketEntry, principal: Principal, wanted: Wanted
+async def _authorize_item(
+    context: Context, entry: BucketEntry, principal: Principal, item: DeleteItem
 ) -> None:
     """Raise AccessDenied unless the caller may delete this key of a DeleteObjects request."""
-    admission = get_authorizer(principal)
-    if admission is None:
+    authorizer = get_authorizer(principal)
+    if authorizer is None:
         return
-    version_id = None if wanted.version is None else version_text(wanted.version)
+    version_id = None if item.version is None else version_text(item.version)
     # Look up the object, because the ACL check depends on its owner.
     await context.metadata.lookup(
-        entry.name, wanted.key, admission.for_key(wanted.key, _PERMISSION, version_id)
+        entry.name, item.key, authorizer.for_key(item.key, _PERMISSION, version_id)
     )
-    _demand_bypass(entry, principal, wanted)
+    _authorize_bypass(entry, principal, item)
 
 
-def _demand_bypass(entry: BucketEntry, principal: Principal, wanted: Wanted) -> None:
+def _authorize_bypass(entry: BucketEntry, principal: Principal, item: DeleteItem) -> None:
     """Raise AccessDenied if the delete bypasses governance retention without permission."""
-    if wanted.bypass and not is_action_allowed(principal, entry, _BYPASS_PERMISSION, wanted.key):
+    if item.bypass and not is_action_allowed(principal, entry, _BYPASS_PERMISSION, item.key):
         raise S3Error(ErrorCode.ACCESS_DENIED)
 
 
-async def _delete_plain(
+async def _delete_unversioned(
     context: Context,
     entry: BucketEntry,
-    wanted: Sequence[tuple[int, Wanted]],
-    outcomes: list[Removed | S3Error],
+    items: Sequence[tuple[int, DeleteItem]],
+    outcomes: list[DeleteResult | S3Error],
     cause: Cause,
 ) -> None:
     """Delete keys from an unversioned bucket, a hundred per transaction."""
     # No version but the null version exists, so deleting any other succeeds trivially.
-    present = [(position, each) for position, each in wanted if not each.version]
+    present = [(position, each) for position, each in items if not each.version]
     deletions = [Deletion(entry.object_key(each.key), each.conditions) for _, each in present]
     results: Sequence[MetadataError | None] = ()
     if deletions:
@@ -284,60 +284,60 @@ async def _delete_plain(
             outcomes[position] = to_s3_error(result) or S3Error(ErrorCode.INTERNAL_ERROR)
 
 
-async def _delete_versions(
+async def _delete_versioned(
     context: Context,
     entry: BucketEntry,
-    wanted: Sequence[tuple[int, Wanted]],
-    outcomes: list[Removed | S3Error],
+    items: Sequence[tuple[int, DeleteItem]],
+    outcomes: list[DeleteResult | S3Error],
     cause: Cause,
 ) -> None:
     """Delete from a versioned bucket with one commit each, in request order for each key."""
-    by_key: dict[str, list[tuple[int, Wanted]]] = {}
-    for position, each in wanted:
+    by_key: dict[str, list[tuple[int, DeleteItem]]] = {}
+    for position, each in items:
         by_key.setdefault(each.key, []).append((position, each))
     keys = list(by_key.values())
 
     async def work() -> None:
         while keys:
             for position, each in keys.pop():
-                outcomes[position] = await _delete_wanted(context, entry, each, cause)
+                outcomes[position] = await _delete_item(context, entry, each, cause)
 
     async with asyncio.TaskGroup() as group:
         for _ in range(min(len(keys), _CONCURRENT_DELETES)):
             group.create_task(work())
 
 
-async def _delete_wanted(
-    context: Context, entry: BucketEntry, wanted: Wanted, cause: Cause
-) -> Removed | S3Error:
+async def _delete_item(
+    context: Context, entry: BucketEntry, item: DeleteItem, cause: Cause
+) -> DeleteResult | S3Error:
     try:
-        if wanted.version is not None:
-            return await _delete_version(context, entry, wanted, None, cause)
-        return _with_marker(
+        if item.version is not None:
+            return await _delete_version(context, entry, item, None, cause)
+        return _result_of_delete(
             await context.metadata.versions.delete(
-                entry, wanted.key, conditions=wanted.conditions, cause=cause
+                entry, item.key, conditions=item.conditions, cause=cause
             )
         )
     except (MetadataError, PlacementError) as error:
         return to_s3_error(error) or S3Error(ErrorCode.INTERNAL_ERROR)
 
 
-def _wanted(asked: ObjectIdentifier, *, bypass: bool) -> Wanted:
-    check_key_length(asked.key)
-    if version_asked(asked.version_id) is VersionAsked.MALFORMED:
+def _parse_item(identifier: ObjectIdentifier, *, bypass: bool) -> DeleteItem:
+    check_key_length(identifier.key)
+    if version_asked(identifier.version_id) is VersionAsked.MALFORMED:
         raise S3Error(ErrorCode.NO_SUCH_VERSION)
-    version = named_version(asked.version_id)
-    if asked.etag is None and asked.size is None and asked.last_modified is None:
-        return Wanted(asked.key, version, None, bypass)
+    version = parse_version_id(identifier.version_id)
+    if identifier.etag is None and identifier.size is None and identifier.last_modified is None:
+        return DeleteItem(identifier.key, version, None, bypass)
     conditions = DeleteConditions(
-        if_match=None if asked.etag is None else parse_etags(asked.etag),
-        if_match_size_bytes=_size(asked.size),
-        if_match_last_modified=_seconds(asked.last_modified),
+        if_match=None if identifier.etag is None else parse_etags(identifier.etag),
+        if_match_size_bytes=_parse_size(identifier.size),
+        if_match_last_modified=_parse_time(identifier.last_modified),
     )
-    return Wanted(asked.key, version, conditions, bypass)
+    return DeleteItem(identifier.key, version, conditions, bypass)
 
 
-def _size(text: str | None) -> int | None:
+def _parse_size(text: str | None) -> int | None:
     if text is None:
         return None
     size_bytes = parse_digits(text.strip(), 19)
@@ -346,7 +346,7 @@ def _size(text: str | None) -> int | None:
     return size_bytes
 
 
-def _seconds(text: str | None) -> int | None:
+def _parse_time(text: str | None) -> int | None:
     if text is None:
         return None
     milliseconds = parse_iso8601(text)
@@ -358,16 +358,16 @@ def _seconds(text: str | None) -> int | None:
     return seconds
 
 
-def _logged(each: ObjectIdentifier, outcome: Removed | S3Error) -> ObjectAccess:
+def _access_log_record(each: ObjectIdentifier, outcome: DeleteResult | S3Error) -> ObjectAccess:
     if isinstance(outcome, S3Error):
         code = outcome.code
         return ObjectAccess(each.key, each.version_id or "", code.status, code.code)
     return ObjectAccess(each.key, each.version_id or "", 204)
 
 
-def _encode_many(deleted: DeletedMany) -> S3Response:
+def _encode_many(deleted: DeleteObjectsResult) -> S3Response:
     parts: list[str] = []
-    for each, outcome in zip(deleted.asked.objects, deleted.outcomes, strict=True):
+    for each, outcome in zip(deleted.params.objects, deleted.outcomes, strict=True):
         key, version = escape(replace_forbidden_characters(each.key)), ""
         if each.version_id is not None:
             version = f"<VersionId>{escape(each.version_id)}</VersionId>"
@@ -376,7 +376,7 @@ def _encode_many(deleted: DeletedMany) -> S3Response:
                 f"<Error><Key>{key}</Key>{version}<Code>{outcome.code.code}</Code>"
                 f"<Message>{escape(outcome.message)}</Message></Error>"
             )
-        elif not deleted.asked.quiet:
+        elif not deleted.params.quiet:
             marker = ""
             if outcome.marker:
                 marker = (
@@ -385,7 +385,7 @@ def _encode_many(deleted: DeletedMany) -> S3Response:
                 )
             parts.append(f"<Deleted><Key>{key}</Key>{version}{marker}</Deleted>")
     response = xml_response("DeleteResult", parts)
-    response.deletes = list(map(_logged, deleted.asked.objects, deleted.outcomes))
+    response.deletes = list(map(_access_log_record, deleted.params.objects, deleted.outcomes))
     return response
 
 

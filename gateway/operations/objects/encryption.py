@@ -53,10 +53,10 @@ from gateway.objects.manifest import parts_of
 from gateway.operations.objects.headers import Headers
 from gateway.s3.message import ResponseStream, S3Request
 
-_KEEPING_MD5 = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
+_MD5_ETAG_KINDS = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
 
 
-class EncryptionAsked(NamedTuple):
+class RequestedEncryption(NamedTuple):
     """A request's encryption headers and connection details, validated only after authorization."""
 
     headers: Mapping[str, str]
@@ -64,7 +64,7 @@ class EncryptionAsked(NamedTuple):
     remote: str
 
 
-class Sealed(NamedTuple):
+class ObjectEncryptionKey(NamedTuple):
     """The data key of a new object, with its envelope in decoded and encoded form."""
 
     envelope: EncryptionEnvelope
@@ -75,9 +75,9 @@ class Sealed(NamedTuple):
         return f"Sealed({self.envelope.kind!r}, …)"
 
     @property
-    def keeps_md5(self) -> bool:
+    def has_md5_etag(self) -> bool:
         """Whether the object's ETag is the MD5 of its plaintext (SSE-S3 and encryption at rest)."""
-        return self.envelope.kind in _KEEPING_MD5
+        return self.envelope.kind in _MD5_ETAG_KINDS
 
     @property
     def cipher(self) -> BlobCipher:
@@ -85,59 +85,66 @@ class Sealed(NamedTuple):
         return BlobCipher(self.data_key, b"")
 
 
-def plain_size_of(ref: BlobRef, sealed: Sealed | None) -> int:
+def plaintext_size(ref: BlobRef, encryption_key: ObjectEncryptionKey | None) -> int:
     """Return the plaintext size of an object that is stored as this single blob."""
-    return ref.size_bytes if sealed is None else plain_size(ref.size_bytes)
+    return ref.size_bytes if encryption_key is None else plain_size(ref.size_bytes)
 
 
-def encryption_asked(
+def parse_encryption_headers(
     request: S3Request, headers: Mapping[str, str] | None = None
-) -> EncryptionAsked | None:
+) -> RequestedEncryption | None:
     """Collect the encryption headers from the request and its query, or return None if none.
 
     PostObject passes the form's fields as `headers`.
     """
-    found = request.headers if headers is None else headers
+    values = request.headers if headers is None else headers
     if request.query and any(name.lower() in HEADERS for name in request.query):
         presigned = {name.lower(): value for name, value in request.query.items()}
-        found = {**presigned, **found}
-    if HEADERS.isdisjoint(found):
+        values = {**presigned, **values}
+    if HEADERS.isdisjoint(values):
         return None
-    asked = {name: found[name] for name in HEADERS if name in found}
-    return EncryptionAsked(asked, request.secure, request.remote)
+    selected = {name: values[name] for name in HEADERS if name in values}
+    return RequestedEncryption(selected, request.secure, request.remote)
 
 
 # Writing
 
 
-async def new_encryption(
-    context: Context, asked: EncryptionAsked | None, entry: BucketEntry
-) -> Sealed | None:
+async def new_encryption_key(
+    context: Context, requested: RequestedEncryption | None, entry: BucketEntry
+) -> ObjectEncryptionKey | None:
     """Create a data key if the request, the bucket or the store calls for encryption.
 
     Return None otherwise. Raises an encryption or key service error.
     """
-    wanted = wanted_by(context, asked, entry)
-    return None if wanted is None else await seal(context, wanted)
+    settings = resolve_encryption(context, requested, entry)
+    return None if settings is None else await generate_encryption_key(context, settings)
 
 
-def wanted_by(context: Context, asked: EncryptionAsked | None, entry: BucketEntry) -> Wanted | None:
+def resolve_encryption(
+    context: Context, requested: RequestedEncryption | None, entry: BucketEntry
+) -> Wanted | None:
     """Return the encryption that applies to a new object, or None. Invalid headers are rejected."""
-    rule, ports = rule_of(context, entry.record.encryption), context.encryption
-    wanted = None
-    if asked is not None:
-        if ports is None:
-            raise _not_offered()
-        _demand_confidential(ports, asked)
-    if asked is not None or rule is not None:
-        headers = {} if asked is None else asked.headers
-        wanted = wanted_encryption(headers, None if rule is None else _default(rule))
-    if wanted is None and ports is not None and ports.at_rest:
+    rule, key_services = (
+        effective_encryption_rule(context, entry.record.encryption),
+        context.encryption,
+    )
+    settings = None
+    if requested is not None:
+        if key_services is None:
+            raise _no_keys_error()
+        _require_secure_transport(key_services, requested)
+    if requested is not None or rule is not None:
+        headers = {} if requested is None else requested.headers
+        settings = wanted_encryption(headers, None if rule is None else _to_default(rule))
+    if settings is None and key_services is not None and key_services.at_rest:
         return Wanted(Kind.AT_REST)
-    return wanted
+    return settings
 
 
-def rule_of(context: Context, rule: BucketEncryption | None) -> BucketEncryption | None:
+def effective_encryption_rule(
+    context: Context, rule: BucketEncryption | None
+) -> BucketEncryption | None:
     """Return the bucket's encryption rule, using the store's default if it has no algorithm."""
     default = context.default_encryption
     if not default or (rule is not None and rule.algorithm):
@@ -145,135 +152,143 @@ def rule_of(context: Context, rule: BucketEncryption | None) -> BucketEncryption
     return BucketEncryption(algorithm=default, blocked=() if rule is None else rule.blocked)
 
 
-def _default(rule: BucketEncryption) -> Default:
+def _to_default(rule: BucketEncryption) -> Default:
     return Default(rule.algorithm, rule.key_id, rule.bucket_key, rule.blocked)
 
 
-def _demand_confidential(ports: Encryption, asked: EncryptionAsked) -> None:
+def _require_secure_transport(key_services: Encryption, requested: RequestedEncryption) -> None:
     demand_confidential(
-        asked.headers,
-        secure=asked.secure,
-        remote=asked.remote,
-        over_http=ports.customer_keys_over_http,
+        requested.headers,
+        secure=requested.secure,
+        remote=requested.remote,
+        over_http=key_services.customer_keys_over_http,
     )
 
 
-async def seal(context: Context, wanted: Wanted) -> Sealed:
+async def generate_encryption_key(context: Context, settings: Wanted) -> ObjectEncryptionKey:
     """Generate a data key and wrap it in an envelope of the given kind of encryption."""
-    ports = context.encryption
-    if ports is None:
-        raise _not_offered()
-    key_md5, key_id = "", wanted.key_id
-    if wanted.customer is not None:
-        made = new_customer_data_key(wanted.customer.key, context.randomness)
-        key_md5 = wanted.customer.md5
-    elif wanted.kind is Kind.SSE_KMS:
-        made = await ports.kms.new_data_key(key_id, wanted.context.encode())
+    key_services = context.encryption
+    if key_services is None:
+        raise _no_keys_error()
+    key_md5, key_id = "", settings.key_id
+    if settings.customer is not None:
+        generated = new_customer_data_key(settings.customer.key, context.randomness)
+        key_md5 = settings.customer.md5
+    elif settings.kind is Kind.SSE_KMS:
+        generated = await key_services.kms.new_data_key(key_id, settings.context.encode())
     else:
         key_id = STORE_KEY
-        made = await ports.store_keys.new_data_key(key_id, b"")
+        generated = await key_services.store_keys.new_data_key(key_id, b"")
     envelope = EncryptionEnvelope(
-        kind=wanted.kind.value,
-        wrapped_key=made.wrapped,
+        kind=settings.kind.value,
+        wrapped_key=generated.wrapped,
         key_id=key_id,
         key_md5=key_md5,
-        context=wanted.context,
-        bucket_key=wanted.bucket_key,
+        context=settings.context,
+        bucket_key=settings.bucket_key,
     )
-    return Sealed(envelope, encode(envelope), made.key)
+    return ObjectEncryptionKey(envelope, encode(envelope), generated.key)
 
 
-def _not_offered() -> EncryptionRefused:
+def _no_keys_error() -> EncryptionRefused:
     return EncryptionRefused(Refusal.NOT_OFFERED, "This server has no encryption keys configured.")
 
 
 # Reading
 
 
-def envelope_of(encoded: bytes) -> EncryptionEnvelope | None:
+def decode_envelope(encoded: bytes) -> EncryptionEnvelope | None:
     """Decode a record's encryption envelope, or return None if the data is not encrypted."""
     return decode(EncryptionEnvelope, encoded) if encoded else None
 
 
-def keeps_md5(encoded: bytes) -> bool:
+def has_md5_etag(encoded: bytes) -> bool:
     """Return whether an object with this encoded envelope has its plaintext's MD5 as its ETag.
 
     S3 guarantees this for SSE-S3 and unencrypted objects (User Guide, "Checking object integrity").
     Other ETags are opaque.
     """
-    envelope = envelope_of(encoded)
-    return envelope is None or envelope.kind in _KEEPING_MD5
+    envelope = decode_envelope(encoded)
+    return envelope is None or envelope.kind in _MD5_ETAG_KINDS
 
 
-def hidden_etag(data_key: bytes, checksum: bytes, size_bytes: int) -> bytes:
+def opaque_part_etag(data_key: bytes, checksum: bytes, size_bytes: int) -> bytes:
     """Return an ETag for an encrypted part that reveals nothing about its content.
 
     It is deterministic within an upload, so a client that sent a part twice can use the first ETag.
     """
-    told = b"ostraka etag v1\x00" + size_bytes.to_bytes(8, "big") + checksum
-    return hmac.digest(data_key, told, "sha256")[:16]
+    message = b"ostraka etag v1\x00" + size_bytes.to_bytes(8, "big") + checksum
+    return hmac.digest(data_key, message, "sha256")[:16]
 
 
-async def key_to_read(
-    context: Context, encoded: bytes, asked: EncryptionAsked | None
+async def read_data_key(
+    context: Context, encoded: bytes, requested: RequestedEncryption | None
 ) -> bytes | None:
     """Return the data key for reading an object, or None if it is not encrypted.
 
     The request is rejected if an SSE-C key is missing, wrong or not applicable.
     """
-    return await open_key(context, envelope_of(encoded), _reading(context, asked))
+    return await unwrap_data_key(
+        context, decode_envelope(encoded), _customer_key_for_read(context, requested)
+    )
 
 
-def demand_key_to_read(context: Context, encoded: bytes, asked: EncryptionAsked | None) -> None:
+def check_read_key(context: Context, encoded: bytes, requested: RequestedEncryption | None) -> None:
     """Validate a read's SSE-C key without unwrapping the data key, as HeadObject needs."""
-    envelope = envelope_of(encoded)
+    envelope = decode_envelope(encoded)
     kind, key_md5 = (None, "") if envelope is None else (envelope.kind, envelope.key_md5)
-    demand_fitting_key(kind, key_md5, _reading(context, asked))
+    demand_fitting_key(kind, key_md5, _customer_key_for_read(context, requested))
 
 
-def _reading(context: Context, asked: EncryptionAsked | None) -> CustomerKey | None:
-    if asked is None:
+def _customer_key_for_read(
+    context: Context, requested: RequestedEncryption | None
+) -> CustomerKey | None:
+    if requested is None:
         return None
-    refuse_on_read(asked.headers)
-    return _customer(context, asked, "x-amz-")
+    refuse_on_read(requested.headers)
+    return _parse_customer_key(context, requested, "x-amz-")
 
 
-async def source_key(
-    context: Context, encoded: bytes, asked: EncryptionAsked | None
+async def source_data_key(
+    context: Context, encoded: bytes, requested: RequestedEncryption | None
 ) -> bytes | None:
     """Return the data key for reading the source of a copy, or None if it is not encrypted."""
-    customer = None if asked is None else _customer(context, asked, SOURCE)
-    return await open_key(context, envelope_of(encoded), customer)
+    customer = None if requested is None else _parse_customer_key(context, requested, SOURCE)
+    return await unwrap_data_key(context, decode_envelope(encoded), customer)
 
 
-def _customer(context: Context, asked: EncryptionAsked, prefix: str) -> CustomerKey | None:
+def _parse_customer_key(
+    context: Context, requested: RequestedEncryption, prefix: str
+) -> CustomerKey | None:
     if context.encryption is None:
-        raise _not_offered()
-    _demand_confidential(context.encryption, asked)
-    return customer_key(asked.headers, prefix)
+        raise _no_keys_error()
+    _require_secure_transport(context.encryption, requested)
+    return customer_key(requested.headers, prefix)
 
 
-def demand_completion_key(
-    context: Context, encoded: bytes, asked: EncryptionAsked | None, *, checksummed: bool
+def check_completion_key(
+    context: Context, encoded: bytes, requested: RequestedEncryption | None, *, checksummed: bool
 ) -> None:
     """Validate the SSE-C key of a CompleteMultipartUpload request.
 
     The key is required if the upload was created with a checksum, and optional otherwise (S3 API
     Reference, CompleteMultipartUpload).
     """
-    if asked is None and not checksummed:
+    if requested is None and not checksummed:
         return
-    envelope = envelope_of(encoded)
+    envelope = decode_envelope(encoded)
     kind, key_md5 = ("", "") if envelope is None else (envelope.kind, envelope.key_md5)
-    demand_part_key(kind, key_md5, part_customer(context, asked))
+    demand_part_key(kind, key_md5, part_customer_key(context, requested))
 
 
-def part_customer(context: Context, asked: EncryptionAsked | None) -> CustomerKey | None:
+def part_customer_key(
+    context: Context, requested: RequestedEncryption | None
+) -> CustomerKey | None:
     """Return the SSE-C key sent with a multipart request, if any."""
-    return None if asked is None else _customer(context, asked, "x-amz-")
+    return None if requested is None else _parse_customer_key(context, requested, "x-amz-")
 
 
-async def open_key(
+async def unwrap_data_key(
     context: Context, envelope: EncryptionEnvelope | None, customer: CustomerKey | None
 ) -> bytes | None:
     """Validate the SSE-C key and unwrap the envelope's data key. Return None if unencrypted."""
@@ -281,21 +296,21 @@ async def open_key(
         demand_fitting_key(None, "", customer)
         return None
     demand_fitting_key(envelope.kind, envelope.key_md5, customer)
-    ports = context.encryption
-    if ports is None:
-        raise _not_offered()
+    key_services = context.encryption
+    if key_services is None:
+        raise _no_keys_error()
     if customer is not None:
         try:
             return unwrap_customer_data_key(customer.key, envelope.wrapped_key)
         except KeyUnusable:
             raise wrong_key() from None
-    keys = ports.kms if envelope.kind == Kind.SSE_KMS.value else ports.store_keys
+    keys = key_services.kms if envelope.kind == Kind.SSE_KMS.value else key_services.store_keys
     return await keys.unwrap_data_key(
         envelope.key_id, envelope.wrapped_key, envelope.context.encode()
     )
 
 
-async def read_opened(
+async def read_decrypted(
     context: Context, record: ObjectRecord, data_key: bytes, offset: int, length: int
 ) -> bytes | ResponseStream:
     """Read and decrypt a range of an encrypted object.
@@ -326,7 +341,7 @@ def encryption_headers(encoded: bytes, *, created: bool = False) -> Headers:
 
     With `created`, which is for the response to a write, the KMS context is included.
     """
-    envelope = envelope_of(encoded)
+    envelope = decode_envelope(encoded)
     if envelope is None or envelope.kind == Kind.AT_REST.value:
         return []
     if envelope.kind == Kind.SSE_C.value:

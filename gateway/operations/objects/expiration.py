@@ -14,10 +14,10 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.headers import Headers, http_date
 
-_PRINTED: Final = string.digits + string.ascii_letters + string.punctuation + " "
+_PRINTABLE: Final = string.digits + string.ascii_letters + string.punctuation + " "
 
 
-def expiration_of(entry: BucketEntry, key: str, record: ObjectRecord) -> str:
+def format_expiration(entry: BucketEntry, key: str, record: ObjectRecord) -> str:
     """Return the x-amz-expiration value for a current object, or "" if no rule expires it.
 
     Call this only if the bucket has lifecycle rules.
@@ -40,12 +40,12 @@ def expiration_headers(expiration: str) -> Headers:
     return [("x-amz-expiration", expiration)] if expiration else []
 
 
-def abort_headers(entry: BucketEntry, key: str, begun_ms: int) -> Headers:
+def abort_headers(entry: BucketEntry, key: str, initiated_ms: int) -> Headers:
     """Return the x-amz-abort-* headers of an upload, or none if no lifecycle rule aborts it."""
-    due = upload_due(entry.lifecycle, key, begun_ms=begun_ms)
+    due = upload_due(entry.lifecycle, key, begun_ms=initiated_ms)
     if due is None:
         return []
     return [
         ("x-amz-abort-date", http_date(due.at_ms // 1000)),
-        ("x-amz-abort-rule-id", quote(due.rule_id, safe=_PRINTED)),
+        ("x-amz-abort-rule-id", quote(due.rule_id, safe=_PRINTABLE)),
     ]

@@ -32,7 +32,7 @@ from gateway.s3.xml import element
 
 Headers = list[tuple[str, str]]
 
-_NAMES = {
+_CANONICAL_NAMES = {
     "cache-control": "Cache-Control",
     "content-disposition": "Content-Disposition",
     "content-encoding": "Content-Encoding",
@@ -96,15 +96,17 @@ def write_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
     for name in DATE_CONDITIONS:
         if name in headers:
             raise not_implemented_header(name)
-    return tag_conditions(headers)
+    return etag_conditions(headers)
 
 
-def tag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
+def etag_conditions(headers: Mapping[str, str]) -> WriteConditions | None:
     """Parse the If-Match and If-None-Match headers, or return None if both are absent."""
     match, none_match = headers.get("if-match"), headers.get("if-none-match")
     if match is None and none_match is None:
         return None
-    return WriteConditions(_etags(match), _etags(none_match, weak=True))
+    return WriteConditions(
+        _parse_optional_etags(match), _parse_optional_etags(none_match, weak=True)
+    )
 
 
 def read_conditions(headers: Mapping[str, str], prefix: str = "") -> ReadConditions | None:
@@ -122,26 +124,26 @@ def read_conditions(headers: Mapping[str, str], prefix: str = "") -> ReadConditi
     if match is None and none_match is None and since is None and unmodified is None:
         return None
     return ReadConditions(
-        if_match=_etags(match),
-        if_none_match=_etags(none_match, weak=True),
+        if_match=_parse_optional_etags(match),
+        if_none_match=_parse_optional_etags(none_match, weak=True),
         if_modified_since=None if since is None else parse_http_date(since),
         if_unmodified_since=None if unmodified is None else parse_http_date(unmodified),
     )
 
 
-def _etags(text: str | None, *, weak: bool = False) -> ETags | None:
+def _parse_optional_etags(text: str | None, *, weak: bool = False) -> ETags | None:
     return None if text is None else parse_etags(text, weak=weak)
 
 
-def version_argument(request: S3Request) -> bytes | None:
+def parse_version_parameter(request: S3Request) -> bytes | None:
     """Parse the `versionId` parameter: None if absent, b"" for the null version.
 
     Raises InvalidArgument if it is malformed.
     """
-    return named_version(request.query.get("versionId"))
+    return parse_version_id(request.query.get("versionId"))
 
 
-def named_version(text: str | None) -> bytes | None:
+def parse_version_id(text: str | None) -> bytes | None:
     """Parse a version ID: None if absent, b"" for the null version. Raises InvalidArgument."""
     match version_asked(text):
         case VersionAsked.CURRENT:
@@ -153,7 +155,7 @@ def named_version(text: str | None) -> bytes | None:
             raise invalid_argument("versionId", text or "", "Invalid version id specified")
 
 
-def read_part_number(text: str) -> int:
+def parse_part_number(text: str) -> int:
     """Parse the partNumber parameter. Raises InvalidArgument unless it is from 1 to 10,000."""
     number = parse_digits(text, 9)
     if number is None or not 1 <= number <= PART_NUMBER_MAX:
@@ -169,7 +171,7 @@ def quoted_etag(record: ObjectRecord) -> str:
     return f'"{etag_text(record)}"'
 
 
-_IN_304: Final = ("cache-control", "expires")
+_CACHING_HEADERS: Final = ("cache-control", "expires")
 
 
 def not_modified_headers(
@@ -179,22 +181,24 @@ def not_modified_headers(
 
     `overrides` holds the `response-*` parameters by lowercase header name.
     """
-    caching = {name: value for name, value in record.headers if name in _IN_304}
+    caching = {name: value for name, value in record.headers if name in _CACHING_HEADERS}
     if overrides:
-        caching |= {name: value for name, value in overrides.items() if name in _IN_304}
+        caching |= {name: value for name, value in overrides.items() if name in _CACHING_HEADERS}
     return [
         ("Last-Modified", http_date(record.modified_ms // 1000)),
         ("ETag", quoted_etag(record)),
-        *((_NAMES[name], value) for name, value in caching.items()),
+        *((_CANONICAL_NAMES[name], value) for name, value in caching.items()),
     ]
 
 
-def describing_headers(record: ObjectRecord, overrides: Mapping[str, str] | None = None) -> Headers:
+def object_response_headers(
+    record: ObjectRecord, overrides: Mapping[str, str] | None = None
+) -> Headers:
     """Return an object's validators, content headers and user metadata for GET and HEAD.
 
     `overrides` holds the `response-*` parameters by lowercase header name.
     """
-    answer = [
+    headers = [
         ("Last-Modified", http_date(record.modified_ms // 1000)),
         ("ETag", quoted_etag(record)),
         ("Accept-Ranges", "bytes"),
@@ -203,19 +207,19 @@ def describing_headers(record: ObjectRecord, overrides: Mapping[str, str] | None
         content = {"content-type": record.content_type or DEFAULT_CONTENT_TYPE}
         content.update(record.headers)
         content.update(overrides)
-        answer += ((_NAMES.get(name, name), value) for name, value in content.items())
+        headers += ((_CANONICAL_NAMES.get(name, name), value) for name, value in content.items())
     else:
-        answer.append(("Content-Type", record.content_type or DEFAULT_CONTENT_TYPE))
+        headers.append(("Content-Type", record.content_type or DEFAULT_CONTENT_TYPE))
         if record.headers:
-            answer += ((_NAMES.get(name, name), value) for name, value in record.headers)
+            headers += ((_CANONICAL_NAMES.get(name, name), value) for name, value in record.headers)
     if record.storage_class:  # S3 omits the header for STANDARD
-        answer.append(("x-amz-storage-class", record.storage_class))
+        headers.append(("x-amz-storage-class", record.storage_class))
     if record.metadata:
-        answer += (
+        headers += (
             (METADATA_PREFIX + name, value if value.isascii() else encode_rfc2047(value))
             for name, value in record.metadata
         )
-    return answer
+    return headers
 
 
 def checksum_headers(checksum: Checksum | None) -> Headers:

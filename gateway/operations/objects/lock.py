@@ -17,15 +17,19 @@ from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
     change_bucket,
+    decode_bucket_target,
     find_bucket,
     required_document,
 )
-from gateway.operations.objects.lock_headers import bypasses_governance, demand_future, hold_text
+from gateway.operations.objects.lock_headers import (
+    bypasses_governance,
+    format_legal_hold,
+    require_future_date,
+)
 from gateway.operations.objects.metadata_update import change_object
-from gateway.operations.objects.versions import ObjectNamed, find_version, object_named
+from gateway.operations.objects.versions import ObjectTarget, decode_object_target, find_version
 from gateway.s3.documents.lock import parse_legal_hold, parse_lock, parse_retention
 from gateway.s3.documents.requests import SETTINGS_DOCUMENT_LIMIT_BYTES
 from gateway.s3.errors import ErrorCode, S3Error
@@ -37,38 +41,38 @@ from gateway.s3.xml import element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class Configure:
+class PutLockConfigurationInput:
     """Input of PutObjectLockConfiguration. `default` is the default retention, if any."""
 
-    named: BucketNamed
+    target: BucketTarget
     default: DefaultRetention | None
 
 
-def _decode_configure(request: S3Request) -> Configure:
+def _decode_configuration(request: S3Request) -> PutLockConfigurationInput:
     rule = parse_lock(required_document(request))
     if rule is not None and rule[1] < 1:
         raise S3Error(ErrorCode.INVALID_RETENTION_PERIOD)
     if rule is not None and rule[1] > PERIOD_MAX[rule[2]]:
         raise S3Error(ErrorCode.INVALID_RETENTION_PERIOD, "Default retention period too large.")
-    return Configure(bucket_named(request), rule)
+    return PutLockConfigurationInput(decode_bucket_target(request), rule)
 
 
-async def _configure(context: Context, asked: Configure) -> None:
+async def _put_configuration(context: Context, params: PutLockConfigurationInput) -> None:
     def change(record: BucketRecord) -> BucketRecord:
         if record.versioning != ENABLED:
             raise S3Error(
                 ErrorCode.INVALID_BUCKET_STATE,
                 "Versioning must be 'Enabled' on the bucket to apply a Object Lock configuration",
             )
-        return msgspec.structs.replace(record, object_lock=True, lock_default=asked.default)
+        return msgspec.structs.replace(record, object_lock=True, lock_default=params.default)
 
-    await change_bucket(context, asked.named, change)
+    await change_bucket(context, params.target, change)
 
 
-async def _configuration(context: Context, asked: BucketNamed) -> BucketEntry:
-    entry = await find_bucket(context, asked)
+async def _get_configuration(context: Context, params: BucketTarget) -> BucketEntry:
+    entry = await find_bucket(context, params)
     if not entry.record.object_lock:
-        raise S3Error(ErrorCode.NO_SUCH_OBJECT_LOCK, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_OBJECT_LOCK, details={"BucketName": params.bucket})
     return entry
 
 
@@ -87,81 +91,81 @@ def _encode_configuration(entry: BucketEntry) -> S3Response:
 
 
 @dataclass(frozen=True, slots=True)
-class SetRetention:
+class PutRetentionInput:
     """Input of PutObjectRetention. A `retention` of None removes the retention."""
 
-    named: ObjectNamed
+    target: ObjectTarget
     retention: Retention | None
     bypass: bool
 
 
 @dataclass(frozen=True, slots=True)
-class SetHold:
+class PutLegalHoldInput:
     """Input of PutObjectLegalHold."""
 
-    named: ObjectNamed
+    target: ObjectTarget
     hold: bool
 
 
-def _decode_retention(request: S3Request) -> SetRetention:
-    return SetRetention(
-        object_named(request),
+def _decode_retention(request: S3Request) -> PutRetentionInput:
+    return PutRetentionInput(
+        decode_object_target(request),
         parse_retention(request.document),
         bypasses_governance(request.headers),
     )
 
 
-async def _set_retention(context: Context, asked: SetRetention) -> None:
-    named = asked.named
-    entry = await _demand_lock(context, named)
-    bypass = asked.bypass and is_action_allowed(
-        named.principal, entry, "s3:BypassGovernanceRetention", named.key
+async def _set_retention(context: Context, params: PutRetentionInput) -> None:
+    target = params.target
+    entry = await _require_object_lock(context, target)
+    bypass = params.bypass and is_action_allowed(
+        target.principal, entry, "s3:BypassGovernanceRetention", target.key
     )
     now_ms = context.clock.now_ms()
-    if asked.retention is not None:
-        demand_future(asked.retention[1], now_ms)
+    if params.retention is not None:
+        require_future_date(params.retention[1], now_ms)
 
     def change(record: ObjectRecord) -> ObjectRecord:
         if not may_change_retention(
-            record.retention, asked.retention, now_ms=now_ms, bypass=bypass
+            record.retention, params.retention, now_ms=now_ms, bypass=bypass
         ):
             raise S3Error(
                 ErrorCode.ACCESS_DENIED, "Access Denied because object protected by object lock."
             )
-        return msgspec.structs.replace(record, retention=asked.retention)
+        return msgspec.structs.replace(record, retention=params.retention)
 
-    await change_object(context, named, change)
+    await change_object(context, target, change)
 
 
-async def _set_hold(context: Context, asked: SetHold) -> None:
-    await _demand_lock(context, asked.named)
+async def _set_hold(context: Context, params: PutLegalHoldInput) -> None:
+    await _require_object_lock(context, params.target)
     await change_object(
         context,
-        asked.named,
+        params.target,
         lambda record: msgspec.structs.replace(
-            record, legal_hold=asked.hold, hold_lifted=not asked.hold
+            record, legal_hold=params.hold, hold_lifted=not params.hold
         ),
     )
 
 
-async def _find(context: Context, named: ObjectNamed) -> ObjectRecord:
-    return (await _locking_version(context, named))[1].record
+async def _find_record(context: Context, target: ObjectTarget) -> ObjectRecord:
+    return (await _find_lockable_version(context, target))[1].record
 
 
-async def _demand_lock(context: Context, named: ObjectNamed) -> BucketEntry:
+async def _require_object_lock(context: Context, target: ObjectTarget) -> BucketEntry:
     """Check that the version can be modified and that its bucket has Object Lock enabled."""
-    return (await _locking_version(context, named, changing="PUT"))[0]
+    return (await _find_lockable_version(context, target, changing="PUT"))[0]
 
 
-async def _locking_version(
-    context: Context, named: ObjectNamed, *, changing: str = ""
+async def _find_lockable_version(
+    context: Context, target: ObjectTarget, *, changing: str = ""
 ) -> tuple[BucketEntry, ObjectEntry]:
-    entry, found = await find_version(
-        context, named.bucket, named.key, named.principal, named.version, changing=changing
+    entry, current = await find_version(
+        context, target.bucket, target.key, target.principal, target.version, changing=changing
     )
     if not entry.record.object_lock:
         raise S3Error(ErrorCode.INVALID_REQUEST, "Bucket is missing Object Lock Configuration")
-    return entry, found
+    return entry, current
 
 
 def _encode_retention(record: ObjectRecord) -> S3Response:
@@ -177,7 +181,7 @@ def _encode_retention(record: ObjectRecord) -> S3Response:
 def _encode_hold(record: ObjectRecord) -> S3Response:
     if record.hold is None:
         raise S3Error(ErrorCode.NO_SUCH_VERSION_LOCK)
-    return xml_response("LegalHold", [element("Status", hold_text(record.hold))])
+    return xml_response("LegalHold", [element("Status", format_legal_hold(record.hold))])
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (
@@ -185,8 +189,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="PutObjectLockConfiguration",
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("object-lock",)),
         permission="s3:PutBucketObjectLockConfiguration",
-        decode=_decode_configure,
-        handle=_configure,
+        decode=_decode_configuration,
+        handle=_put_configuration,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
     ),
@@ -194,8 +198,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectLockConfiguration",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("object-lock",)),
         permission="s3:GetBucketObjectLockConfiguration",
-        decode=bucket_named,
-        handle=_configuration,
+        decode=decode_bucket_target,
+        handle=_get_configuration,
         encode=_encode_configuration,
     ),
     Operation(
@@ -212,15 +216,17 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectRetention",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("retention",)),
         permission="s3:GetObjectRetention",
-        decode=object_named,
-        handle=_find,
+        decode=decode_object_target,
+        handle=_find_record,
         encode=_encode_retention,
     ),
     Operation(
         name="PutObjectLegalHold",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("legal-hold",)),
         permission="s3:PutObjectLegalHold",
-        decode=lambda request: SetHold(object_named(request), parse_legal_hold(request.document)),
+        decode=lambda request: PutLegalHoldInput(
+            decode_object_target(request), parse_legal_hold(request.document)
+        ),
         handle=_set_hold,
         encode=lambda _: S3Response(200),
         document_limit_bytes=SETTINGS_DOCUMENT_LIMIT_BYTES,
@@ -230,8 +236,8 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectLegalHold",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("legal-hold",)),
         permission="s3:GetObjectLegalHold",
-        decode=object_named,
-        handle=_find,
+        decode=decode_object_target,
+        handle=_find_record,
         encode=_encode_hold,
     ),
 )

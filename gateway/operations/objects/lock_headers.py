@@ -15,7 +15,7 @@ HOLD = "x-amz-object-lock-legal-hold"
 BYPASS = "x-amz-bypass-governance-retention"
 
 
-def asked_lock(headers: Mapping[str, str]) -> Lock:
+def parse_lock_headers(headers: Mapping[str, str]) -> Lock:
     """Parse the Object Lock headers of a write. Raises InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD)
     if mode is None and until is None and hold is None:
@@ -41,44 +41,44 @@ def asked_lock(headers: Mapping[str, str]) -> Lock:
     return Lock(retention, None if hold is None else hold == "ON")
 
 
-def lock_of_version(bucket: BucketRecord, asked: Lock, clock: Clock) -> Lock:
+def resolve_version_lock(bucket: BucketRecord, requested: Lock, clock: Clock) -> Lock:
     """Return the lock for a new version: the requested lock, or else the bucket's default.
 
     Raises InvalidRequest if the bucket does not have Object Lock, and InvalidArgument if the
     retain-until date is not in the future.
     """
     if not bucket.object_lock:
-        if asked.retention is not None or asked.is_held:
+        if requested.retention is not None or requested.is_held:
             raise S3Error(ErrorCode.INVALID_REQUEST, "Bucket is missing ObjectLockConfiguration")
         return UNLOCKED
     now_ms = clock.now_ms()
-    if asked.retention is None:
-        return Lock(default_retention(bucket.lock_default, now_ms), asked.legal_hold)
-    demand_future(asked.retention[1], now_ms)
-    return asked
+    if requested.retention is None:
+        return Lock(default_retention(bucket.lock_default, now_ms), requested.legal_hold)
+    require_future_date(requested.retention[1], now_ms)
+    return requested
 
 
-def demand_checksum(lock: Lock, what: str, *, is_there: bool) -> None:
+def require_checksum_if_locked(lock: Lock, operation_name: str, *, has_checksum: bool) -> None:
     """Raise InvalidRequest if data that will be locked was sent without a checksum.
 
-    A version corrupted in transit could not be replaced. `what` is the operation's name for the
+    A version corrupted in transit could not be replaced. `operation_name` is the operation's name for the
     error message.
     """
-    if not is_there and lock != UNLOCKED:
+    if not has_checksum and lock != UNLOCKED:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
-            f"Content-MD5 OR x-amz-checksum- HTTP header is required for {what} requests with Object "
+            f"Content-MD5 OR x-amz-checksum- HTTP header is required for {operation_name} requests with Object "
             "Lock parameters",
         )
 
 
-def lock_of_upload(bucket: BucketRecord, upload: UploadRecord, now_ms: int) -> Lock:
+def resolve_upload_lock(bucket: BucketRecord, upload: UploadRecord, now_ms: int) -> Lock:
     """Return the lock for a completed upload: the one it was created with, or else the default."""
     retention = upload.retention or default_retention(bucket.lock_default, now_ms)
     return Lock(retention, upload.hold)
 
 
-def demand_future(until_ms: int, now_ms: int) -> None:
+def require_future_date(until_ms: int, now_ms: int) -> None:
     """Raise InvalidArgument unless the retain-until date is in the future."""
     if until_ms <= now_ms:
         raise invalid_argument(
@@ -93,11 +93,11 @@ def lock_headers(record: ObjectRecord) -> Headers:
         mode, until_ms = record.retention
         headers += [(MODE, mode), (UNTIL, format_iso8601(until_ms))]
     if record.hold is not None:
-        headers.append((HOLD, hold_text(record.hold)))
+        headers.append((HOLD, format_legal_hold(record.hold)))
     return headers
 
 
-def hold_text(hold: bool) -> str:
+def format_legal_hold(hold: bool) -> str:
     return "ON" if hold else "OFF"
 
 

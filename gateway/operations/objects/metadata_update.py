@@ -8,15 +8,15 @@ from gateway.context import Context
 from gateway.domain.notifications import Cause
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
-from gateway.operations.objects.versions import ObjectNamed, find_version
+from gateway.operations.objects.versions import ObjectTarget, find_version
 from gateway.s3.errors import ErrorCode, S3Error
 
-_RACES_MAX = 20
+_ATTEMPTS_MAX = 20
 
 
 async def change_object(
     context: Context,
-    named: ObjectNamed,
+    target: ObjectTarget,
     change: Callable[[ObjectRecord], ObjectRecord],
     *,
     method: str = "PUT",
@@ -30,9 +30,9 @@ async def change_object(
     Raises NoSuchBucket, NotBucketOwner, OperationAborted, OutcomeUnknown, or an error from
     `find_version`.
     """
-    for _ in range(_RACES_MAX):
+    for _ in range(_ATTEMPTS_MAX):
         entry, current = await find_version(
-            context, named.bucket, named.key, named.principal, named.version, changing=method
+            context, target.bucket, target.key, target.principal, target.version, changing=method
         )
         record = msgspec.structs.replace(
             change(current.record), commit_id=context.randomness.token(8)

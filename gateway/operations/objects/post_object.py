@@ -12,11 +12,11 @@ from gateway.context import Context
 from gateway.domain.tags import OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.objects.encrypted import stage_encrypted_to_end
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
-from gateway.operations.acl_grants import access_of_new, acl_asked
+from gateway.operations.acl_grants import new_object_ownership, parse_acl_headers
 from gateway.operations.objects.encryption import (
-    encryption_asked,
     encryption_headers,
-    new_encryption,
+    new_encryption_key,
+    parse_encryption_headers,
 )
 from gateway.operations.objects.expiration import expiration_headers
 from gateway.operations.objects.headers import (
@@ -25,18 +25,22 @@ from gateway.operations.objects.headers import (
     quoted_etag,
     write_conditions,
 )
-from gateway.operations.objects.lock_headers import asked_lock, demand_checksum, lock_of_version
+from gateway.operations.objects.lock_headers import (
+    parse_lock_headers,
+    require_checksum_if_locked,
+    resolve_version_lock,
+)
 from gateway.operations.objects.put_object import (
     OBJECT_SIZE_BYTES_MAX,
-    Published,
-    Upload,
-    demand_write,
-    payload_of,
-    publish_upload,
+    CommittedObject,
+    ObjectWrite,
+    check_write_conditions,
+    commit_object,
+    get_payload,
 )
 from gateway.operations.objects.tag_headers import TAGGING
 from gateway.operations.objects.versions import version_headers
-from gateway.operations.storage_class import class_asked, kept_in
+from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.addressing import check_key_length, object_url
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
 from gateway.s3.documents.requests import parse_tagging
@@ -72,11 +76,11 @@ _HEADER_FIELDS: Final = frozenset(
 _HEADER_NAMES: Final = {"acl": "x-amz-acl"}
 """Maps a form field to its header where the names differ."""
 _STATUSES: Final = {"200": 200, "201": 201}
-_NANOSECONDS_A_SECOND: Final = 1_000_000_000
+_NANOSECONDS_PER_SECOND: Final = 1_000_000_000
 
 
 @dataclass(frozen=True, slots=True)
-class Post:
+class PostObjectInput:
     """Input of PostObject. The form has not been read yet."""
 
     request: S3Request
@@ -86,10 +90,10 @@ class Post:
 
 
 @dataclass(frozen=True, slots=True)
-class Posted:
+class PostObjectResult:
     """Result of PostObject: the new object, and the status or redirect that the form requested."""
 
-    published: Published
+    published: CommittedObject
     bucket: str
     key: str
     location: str
@@ -97,7 +101,7 @@ class Posted:
     redirect: str
 
 
-def _decode(request: S3Request) -> Post:
+def _decode(request: S3Request) -> PostObjectInput:
     assert request.bucket is not None
     content_type = request.headers.get("content-type", "")
     if not is_form(content_type):
@@ -105,10 +109,12 @@ def _decode(request: S3Request) -> Post:
             ErrorCode.PRECONDITION_FAILED,
             details={"Condition": "Bucket POST must be of the enclosure-type multipart/form-data"},
         )
-    return Post(request, request.bucket, payload_of(request), parse_boundary(content_type))
+    return PostObjectInput(
+        request, request.bucket, get_payload(request), parse_boundary(content_type)
+    )
 
 
-async def _handle(context: Context, post: Post) -> Posted:
+async def _handle(context: Context, post: PostObjectInput) -> PostObjectResult:
     request = post.request
     parser, file = await read_form(post.payload, post.boundary)
     fields = form_fields(parser.fields, parser.file_name)
@@ -120,40 +126,42 @@ async def _handle(context: Context, post: Post) -> Posted:
         now_ms = context.clock.now_ms()
         policy.check({**fields, BUCKET_FIELD: post.bucket}, now_ms)
         size_range = policy.size_range
-    key = _key(fields)
+    key = _parse_key(fields)
     request.key = key
-    headers, tags = header_fields(fields), _tags(fields)
+    headers, tags = header_fields(fields), _parse_tags(fields)
     # Policies must see the form's fields. Discard real headers and parameters about the object.
-    request.headers = {**_of_request(request.headers), **headers}
-    request.query = _of_request(request.query)
+    request.headers = {**_without_object_fields(request.headers), **headers}
+    request.query = _without_object_fields(request.query)
     if tags:
         request.headers[TAGGING] = urlencode(tags)
     if (signed_at := fields.get("x-amz-date")) is not None:
         request.headers["x-amz-date"] = signed_at
     request.principal = principal = attach_authorizer(context, request, principal, PUT_OBJECT)
     reject_unsupported_headers(_NAME, headers, {})
-    least, most = size_range or (0, OBJECT_SIZE_BYTES_MAX)
-    file.bounds = (least, min(most, OBJECT_SIZE_BYTES_MAX))
+    minimum, maximum = size_range or (0, OBJECT_SIZE_BYTES_MAX)
+    file.bounds = (minimum, min(maximum, OBJECT_SIZE_BYTES_MAX))
 
     entry, previous = await context.metadata.lookup(post.bucket, key, principal)
-    upload = Upload(
+    upload = ObjectWrite(
         entry,
         previous,
         key,
         change_cause(request, "ObjectCreated:Post"),
-        await access_of_new(context, entry, principal, acl_asked(headers)),
+        await new_object_ownership(context, entry, principal, parse_acl_headers(headers)),
         object_headers(headers),
         write_conditions(headers),
         tags,
-        lock_of_version(entry.record, asked_lock(headers), context.clock),
-        sealed=await new_encryption(context, encryption_asked(request, headers), entry),
-        kept=kept_in(context, entry, class_asked(headers)),
+        resolve_version_lock(entry.record, parse_lock_headers(headers), context.clock),
+        encryption_key=await new_encryption_key(
+            context, parse_encryption_headers(request, headers), entry
+        ),
+        storage=resolve_storage(context, entry, parse_storage_class(headers)),
     )
-    demand_write(upload.conditions, key, previous)
-    is_checked = declared_md5(headers) is not None or declared_checksum(headers) is not None
-    demand_checksum(upload.lock, "Put Object", is_there=is_checked)
+    check_write_conditions(upload.conditions, key, previous)
+    has_checksum = declared_md5(headers) is not None or declared_checksum(headers) is not None
+    require_checksum_if_locked(upload.lock, "Put Object", has_checksum=has_checksum)
     published = await _store(context, upload, file, headers)
-    return Posted(
+    return PostObjectResult(
         published,
         post.bucket,
         key,
@@ -171,7 +179,7 @@ def form_fields(fields: Sequence[tuple[str, bytes]], file_name: str | None) -> d
     InvalidArgument if a field is not UTF-8.
     """
     name = _FILE_NAME if file_name is None else re.split(r"[/\\]", file_name)[-1]
-    found: dict[str, str] = {}
+    decoded: dict[str, str] = {}
     for field, value in fields:
         try:
             text = value.decode("utf-8")
@@ -179,21 +187,21 @@ def form_fields(fields: Sequence[tuple[str, bytes]], file_name: str | None) -> d
             raise invalid_argument(field, "", "A form field must be UTF-8 text.") from None
         if field not in AUTHENTICATION_FIELDS:
             text = text.replace(_FILE_NAME, name)
-        found[field] = f"{found[field]},{text}" if field in found else text
-    return found
+        decoded[field] = f"{decoded[field]},{text}" if field in decoded else text
+    return decoded
 
 
-def _tells_of_object(name: str) -> bool:
+def _describes_object(name: str) -> bool:
     """Return whether a header or form field describes the object being created."""
     return name.startswith("x-amz-") or name in _HEADER_FIELDS
 
 
-def _of_request(told: Mapping[str, str]) -> dict[str, str]:
+def _without_object_fields(values: Mapping[str, str]) -> dict[str, str]:
     """Return the headers or query parameters that do not describe the object."""
     return {
         name: text
-        for name, text in told.items()
-        if name.lower() == EXPECTED_OWNER or not _tells_of_object(name.lower())
+        for name, text in values.items()
+        if name.lower() == EXPECTED_OWNER or not _describes_object(name.lower())
     }
 
 
@@ -205,7 +213,7 @@ def header_fields(fields: Mapping[str, str]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for field, text in fields.items():
         name = _HEADER_NAMES.get(field, field)
-        if field in AUTHENTICATION_FIELDS or not _tells_of_object(name):
+        if field in AUTHENTICATION_FIELDS or not _describes_object(name):
             continue
         if not is_header_name(name):
             raise invalid_argument(field, text, "The field name is not a valid header name.")
@@ -225,11 +233,11 @@ async def _authenticate(
         return ANONYMOUS, None
     token = form_session_token(fields, claim.access_key)
     principal, secret = await look_up_identity(context.metadata, claim.access_key, token)
-    claim.verify(secret, context.clock.now_ns() / _NANOSECONDS_A_SECOND)
+    claim.verify(secret, context.clock.now_ns() / _NANOSECONDS_PER_SECOND)
     return principal, claim.policy
 
 
-def _key(fields: Mapping[str, str]) -> str:
+def _parse_key(fields: Mapping[str, str]) -> str:
     key = fields.get("key")
     if key is None:
         raise missing_field("key")
@@ -239,7 +247,7 @@ def _key(fields: Mapping[str, str]) -> str:
     return key
 
 
-def _tags(fields: Mapping[str, str]) -> Tags:
+def _parse_tags(fields: Mapping[str, str]) -> Tags:
     """Parse the form's `tagging` field, which holds a Tagging document."""
     text = fields.get("tagging")
     if not text:
@@ -248,18 +256,20 @@ def _tags(fields: Mapping[str, str]) -> Tags:
 
 
 async def _store(
-    context: Context, upload: Upload, file: FormFile, headers: Mapping[str, str]
-) -> Published:
+    context: Context, upload: ObjectWrite, file: FormFile, headers: Mapping[str, str]
+) -> CommittedObject:
     """Receive the form's file, verify its checksums and commit it as the object."""
     md5 = declared_md5(headers)
     checksum = declared_checksum(headers)
     algorithm = ChecksumAlgorithm.CRC64NVME if checksum is None else checksum[0]
-    sealed = upload.sealed
-    digests = Digests(algorithm, md5=sealed is None or sealed.keeps_md5 or md5 is not None)
+    encryption_key = upload.encryption_key
+    digests = Digests(
+        algorithm, md5=encryption_key is None or encryption_key.has_md5_etag or md5 is not None
+    )
     size_bytes_max = min(file.size_bytes, file.bounds[1])
-    if sealed is None:
+    if encryption_key is None:
         staged = await context.objects.stage_to_end(
-            file, size_bytes_max, digests, scheme=upload.kept.scheme
+            file, size_bytes_max, digests, scheme=upload.storage.scheme
         )
     else:
         staged = await stage_encrypted_to_end(
@@ -267,8 +277,8 @@ async def _store(
             file,
             size_bytes_max,
             digests,
-            sealed.cipher,
-            scheme=upload.kept.scheme,
+            encryption_key.cipher,
+            scheme=upload.storage.scheme,
         )
     try:
         if md5 is not None:
@@ -280,7 +290,7 @@ async def _store(
     except S3Error:
         await context.objects.discard(staged)
         raise
-    return await publish_upload(context, upload, staged, digests)
+    return await commit_object(context, upload, staged, digests)
 
 
 def redirect_url(target: str, bucket: str, key: str, etag: str) -> str | None:
@@ -293,36 +303,36 @@ def redirect_url(target: str, bucket: str, key: str, etag: str) -> str | None:
         return None
     if parts.scheme.lower() not in ("http", "https") or not parts.netloc:
         return None
-    told = "&".join(
+    parameters = "&".join(
         f"{name}={quote(value, safe='')}"
         for name, value in (("bucket", bucket), ("key", key), ("etag", etag))
     )
-    query = f"{parts.query}&{told}" if parts.query else told
+    query = f"{parts.query}&{parameters}" if parts.query else parameters
     return parts._replace(query=query).geturl()
 
 
-def _encode(posted: Posted) -> S3Response:
-    record = posted.published.record
+def _encode(result: PostObjectResult) -> S3Response:
+    record = result.published.record
     etag = quoted_etag(record)
     headers = [
         ("ETag", etag),
         *checksum_headers(record.checksum),
-        *version_headers(posted.published.version),
-        *encryption_headers(posted.published.record.encryption, created=True),
-        *expiration_headers(posted.published.expiration),
+        *version_headers(result.published.version),
+        *encryption_headers(result.published.record.encryption, created=True),
+        *expiration_headers(result.published.expiration),
     ]
-    redirect = redirect_url(posted.redirect, posted.bucket, posted.key, etag)
+    redirect = redirect_url(result.redirect, result.bucket, result.key, etag)
     if redirect is not None:
         return S3Response(303, [*headers, ("Location", redirect)])
-    headers.append(("Location", posted.location))
-    if posted.status != 201:
-        return S3Response(posted.status, headers)
+    headers.append(("Location", result.location))
+    if result.status != 201:
+        return S3Response(result.status, headers)
     body = "".join(
         element(name, text)
         for name, text in (
-            ("Location", posted.location),
-            ("Bucket", posted.bucket),
-            ("Key", posted.key),
+            ("Location", result.location),
+            ("Bucket", result.bucket),
+            ("Key", result.key),
             ("ETag", etag),
         )
     )

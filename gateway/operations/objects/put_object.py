@@ -38,21 +38,21 @@ from gateway.operation import (
     get_principal,
 )
 from gateway.operations.acl_grants import (
-    AclAsked,
-    ObjectAccess,
-    access_of_new,
-    acl_asked,
-    own_access,
+    ObjectOwnership,
+    RequestedAcl,
+    default_ownership,
+    new_object_ownership,
+    parse_acl_headers,
 )
 from gateway.operations.objects.encryption import (
-    EncryptionAsked,
-    Sealed,
-    encryption_asked,
+    ObjectEncryptionKey,
+    RequestedEncryption,
     encryption_headers,
-    new_encryption,
-    plain_size_of,
+    new_encryption_key,
+    parse_encryption_headers,
+    plaintext_size,
 )
-from gateway.operations.objects.expiration import expiration_headers, expiration_of
+from gateway.operations.objects.expiration import expiration_headers, format_expiration
 from gateway.operations.objects.headers import (
     ObjectHeaders,
     checksum_headers,
@@ -60,10 +60,14 @@ from gateway.operations.objects.headers import (
     quoted_etag,
     write_conditions,
 )
-from gateway.operations.objects.lock_headers import asked_lock, demand_checksum, lock_of_version
+from gateway.operations.objects.lock_headers import (
+    parse_lock_headers,
+    require_checksum_if_locked,
+    resolve_version_lock,
+)
 from gateway.operations.objects.tag_headers import request_tags
-from gateway.operations.objects.versions import VERSION_ID, made_version
-from gateway.operations.storage_class import class_asked, kept_in
+from gateway.operations.objects.versions import VERSION_ID, written_version_id
+from gateway.operations.storage_class import parse_storage_class, resolve_storage
 from gateway.s3.checksums import (
     ALGORITHM_BY_HEADER,
     ChecksumAlgorithm,
@@ -74,15 +78,15 @@ from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request, S3Response
 from gateway.s3.payload import Payload
 
-PRESUMED_SIZE_BYTES_MAX = 64 << 10
+OPTIMISTIC_SIZE_BYTES_MAX = 64 << 10
 """Maximum size of an optimistic write.
 
 Larger bodies gain little from skipping the metadata read, and lose more if the write is repeated.
 """
 OBJECT_SIZE_BYTES_MAX = 5 << 30
 """Maximum body size of a single PUT. Source: S3 User Guide, "Uploading objects"."""
-CREATED: Final = "ObjectCreated:Put"
-_TELLS_NOTHING: Final = frozenset(
+CREATED_EVENT: Final = "ObjectCreated:Put"
+_BASIC_HEADERS: Final = frozenset(
     {
         *("accept", "accept-encoding", "authorization", "connection", "content-length"),
         *("content-md5", "content-type", "expect", "host", "user-agent"),
@@ -97,7 +101,7 @@ Nearly all requests have only these headers, so the decoder can skip looking for
 """
 
 
-class Put(msgspec.Struct, frozen=True, gc=False):
+class PutObjectInput(msgspec.Struct, frozen=True, gc=False):
     """Input of PutObject."""
 
     bucket: str
@@ -109,12 +113,12 @@ class Put(msgspec.Struct, frozen=True, gc=False):
     conditions: WriteConditions | None
     tags: Tags
     lock: Lock
-    acl: AclAsked | None = None
-    encryption: EncryptionAsked | None = None
+    acl: RequestedAcl | None = None
+    encryption: RequestedEncryption | None = None
     storage_class: str = ""
 
 
-class Upload(msgspec.Struct, frozen=True, gc=False):
+class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     """The destination and attributes of an object that is being written.
 
     `previous` is the object that the key held when the request began. `lock` is the Object Lock
@@ -125,18 +129,18 @@ class Upload(msgspec.Struct, frozen=True, gc=False):
     previous: ObjectEntry | None
     key: str
     cause: Cause
-    access: ObjectAccess
+    access: ObjectOwnership
     headers: ObjectHeaders
     conditions: WriteConditions | None
     tags: Tags
     lock: Lock
-    sealed: Sealed | None = None
-    kept: Kept = Kept()
+    encryption_key: ObjectEncryptionKey | None = None
+    storage: Kept = Kept()
     presumed: bool = False
     """True for an optimistic write, which uses the cached bucket and assumes a new key."""
 
 
-class Published(msgspec.Struct, frozen=True, gc=False):
+class CommittedObject(msgspec.Struct, frozen=True, gc=False):
     """A committed object, with its version ID ("" if unversioned) and its expiration header."""
 
     record: ObjectRecord
@@ -144,7 +148,7 @@ class Published(msgspec.Struct, frozen=True, gc=False):
     expiration: str = ""
 
 
-def demand_size(payload: Payload) -> None:
+def check_object_size(payload: Payload) -> None:
     """Raise EntityTooLarge if the body exceeds 5 GiB."""
     if payload.size_bytes > OBJECT_SIZE_BYTES_MAX:
         raise S3Error(
@@ -156,25 +160,25 @@ def demand_size(payload: Payload) -> None:
         )
 
 
-def payload_of(request: S3Request) -> Payload:
+def get_payload(request: S3Request) -> Payload:
     """Return the `Payload` that the pipeline attached to the request."""
     assert isinstance(request.body, Payload)
     return request.body
 
 
-def _decode(request: S3Request) -> Put:
+def _decode(request: S3Request) -> PutObjectInput:
     assert request.bucket is not None
     assert request.key is not None
-    payload = payload_of(request)
-    demand_size(payload)
+    payload = get_payload(request)
+    check_object_size(payload)
     principal = get_principal(request)
-    cause = change_cause(request, CREATED)
-    if not request.query and request.headers.keys() <= _TELLS_NOTHING:
-        plain = _plain_headers(request.headers.get("content-type", ""))
-        return Put(
-            request.bucket, request.key, principal, cause, payload, plain, None, (), UNLOCKED
+    cause = change_cause(request, CREATED_EVENT)
+    if not request.query and request.headers.keys() <= _BASIC_HEADERS:
+        headers = _basic_object_headers(request.headers.get("content-type", ""))
+        return PutObjectInput(
+            request.bucket, request.key, principal, cause, payload, headers, None, (), UNLOCKED
         )
-    return Put(
+    return PutObjectInput(
         request.bucket,
         request.key,
         principal,
@@ -183,20 +187,20 @@ def _decode(request: S3Request) -> Put:
         object_headers(request.headers),
         write_conditions(request.headers),
         request_tags(request),
-        asked_lock(request.headers),
-        acl_asked(request.headers, request.query),
-        encryption=encryption_asked(request),
-        storage_class=class_asked(request.headers),
+        parse_lock_headers(request.headers),
+        parse_acl_headers(request.headers, request.query),
+        encryption=parse_encryption_headers(request),
+        storage_class=parse_storage_class(request.headers),
     )
 
 
 @lru_cache(maxsize=256)
-def _plain_headers(content_type: str) -> ObjectHeaders:
+def _basic_object_headers(content_type: str) -> ObjectHeaders:
     """Return the headers to store for an object whose request sets only a content type."""
     return object_headers({"content-type": content_type} if content_type else {})
 
 
-def full_object(digests: Digests) -> Checksum | None:
+def checksum_record(digests: Digests) -> Checksum | None:
     """Return the full-object checksum record for the digests, or None without an algorithm."""
     value = digests.checksum
     if digests.algorithm is None or value is None:
@@ -204,20 +208,22 @@ def full_object(digests: Digests) -> Checksum | None:
     return Checksum(algorithm=digests.algorithm.text, type=ChecksumType.FULL_OBJECT, value=value)
 
 
-def demand_write(
+def check_write_conditions(
     conditions: WriteConditions | None, key: str, previous: ObjectEntry | None
 ) -> None:
     """Evaluate a write's conditions early, to fail before the body is received."""
     if conditions is None:
         return
-    judgement = judge_write(conditions, None if previous is None else etag_text(previous.record))
-    if judgement.verdict is Verdict.NO_SUCH_KEY:
+    outcome = judge_write(conditions, None if previous is None else etag_text(previous.record))
+    if outcome.verdict is Verdict.NO_SUCH_KEY:
         raise NoSuchKey(key.encode())
-    if judgement.verdict is not Verdict.PROCEED:
-        raise PreconditionFailed(judgement.header)
+    if outcome.verdict is not Verdict.PROCEED:
+        raise PreconditionFailed(outcome.header)
 
 
-def growth_of_put(entry: BucketEntry, previous: ObjectEntry | None, payload: Payload) -> Amount:
+def estimate_put_usage(
+    entry: BucketEntry, previous: ObjectEntry | None, payload: Payload
+) -> Amount:
     """Estimate the quota usage that a PUT adds to its bucket, before its body is received.
 
     The estimate is zero if the write may replace a null version that has not been read.
@@ -230,33 +236,33 @@ def growth_of_put(entry: BucketEntry, previous: ObjectEntry | None, payload: Pay
     return growth.minus(Amount(previous.record.size_bytes, 1))
 
 
-async def _handle(context: Context, put: Put) -> Published:
-    entry = _presumed_bucket(context, put)
+async def _handle(context: Context, put: PutObjectInput) -> CommittedObject:
+    entry = _bucket_for_optimistic_write(context, put)
     if entry is not None:
-        data = await put.payload.read_all(PRESUMED_SIZE_BYTES_MAX)
+        data = await put.payload.read_all(OPTIMISTIC_SIZE_BYTES_MAX)
         put.payload.put_back(data)
         try:
-            published = await _write(context, put, entry, None, presumed=True)
+            result = await _write(context, put, entry, None, presumed=True)
         except PresumptionBroken:
             context.metadata.newness.saw(entry.bucket_id, new=False)
         except (S3Error, MetadataError, EncryptionRefused, KeyServiceError):
             pass  # the cached bucket may be stale, so retry with a fresh read
         else:
             context.metadata.newness.saw(entry.bucket_id, new=True)
-            return published
+            return result
         put.payload.put_back(data)
     entry, previous = await context.metadata.lookup(put.bucket, put.key, put.principal)
     context.metadata.newness.saw(entry.bucket_id, new=previous is None)
     return await _write(context, put, entry, previous)
 
 
-def _presumed_bucket(context: Context, put: Put) -> BucketEntry | None:
+def _bucket_for_optimistic_write(context: Context, put: PutObjectInput) -> BucketEntry | None:
     """Return the cached bucket if this small PUT can skip its metadata read, otherwise None.
 
     The commit verifies that the bucket is unchanged and the key is new, so decisions based on the
     cache still hold. A request that would be denied takes the normal path, which reports the error.
     """
-    if put.payload.size_bytes > PRESUMED_SIZE_BYTES_MAX:
+    if put.payload.size_bytes > OPTIMISTIC_SIZE_BYTES_MAX:
         return None
     if put.conditions is not None or put.acl is not None or put.lock != UNLOCKED:
         return None
@@ -272,43 +278,43 @@ def _presumed_bucket(context: Context, put: Put) -> BucketEntry | None:
 
 async def _write(
     context: Context,
-    put: Put,
+    put: PutObjectInput,
     entry: BucketEntry,
     previous: ObjectEntry | None,
     *,
     presumed: bool = False,
-) -> Published:
-    demand_write(put.conditions, put.key, previous)
-    kept = kept_in(context, entry, put.storage_class)
+) -> CommittedObject:
+    check_write_conditions(put.conditions, put.key, previous)
+    storage = resolve_storage(context, entry, put.storage_class)
     if context.metadata.quotas.active:
-        context.metadata.quotas.demand(entry, growth_of_put(entry, previous, put.payload))
-    lock = lock_of_version(entry.record, put.lock, context.clock)
+        context.metadata.quotas.demand(entry, estimate_put_usage(entry, previous, put.payload))
+    lock = resolve_version_lock(entry.record, put.lock, context.clock)
     if entry.record.object_lock:
-        demand_checksum(lock, "Put Object", is_there=put.payload.has_integrity)
-    access = own_access(entry, put.principal)
+        require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_integrity)
+    access = default_ownership(entry, put.principal)
     if put.acl is not None:
-        access = await access_of_new(context, entry, put.principal, put.acl)
-    payload, sealed = put.payload, None
+        access = await new_object_ownership(context, entry, put.principal, put.acl)
+    payload, encryption_key = put.payload, None
     if (
         put.encryption is not None
         or entry.record.encryption is not None
         or context.encrypts_everything
     ):
-        sealed = await new_encryption(context, put.encryption, entry)
-    keeps_md5 = sealed is None or sealed.keeps_md5
+        encryption_key = await new_encryption_key(context, put.encryption, entry)
+    keeps_md5 = encryption_key is None or encryption_key.has_md5_etag
     digests = payload.digests(ChecksumAlgorithm.CRC64NVME, md5=keeps_md5)
-    cipher = None if sealed is None else sealed.cipher
+    cipher = None if encryption_key is None else encryption_key.cipher
     staged = await stage_body(
-        context.objects, payload, payload.size_bytes, digests, cipher, scheme=kept.scheme
+        context.objects, payload, payload.size_bytes, digests, cipher, scheme=storage.scheme
     )
     try:
         payload.verify(digests)
     except S3Error:
         await context.objects.discard(staged)
         raise
-    return await publish_upload(
+    return await commit_object(
         context,
-        Upload(
+        ObjectWrite(
             entry,
             previous,
             put.key,
@@ -318,8 +324,8 @@ async def _write(
             put.conditions,
             put.tags,
             lock,
-            sealed,
-            kept,
+            encryption_key,
+            storage,
             presumed,
         ),
         staged,
@@ -327,15 +333,19 @@ async def _write(
     )
 
 
-async def publish_upload(
-    context: Context, upload: Upload, staged: Staged, digests: Digests
-) -> Published:
+async def commit_object(
+    context: Context, upload: ObjectWrite, staged: Staged, digests: Digests
+) -> CommittedObject:
     """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry
     record_key = entry.object_key(upload.key)
-    checksum = full_object(digests)
-    sealed = upload.sealed
-    etag = digests.md5 if sealed is None or sealed.keeps_md5 else context.randomness.token(16)
+    checksum = checksum_record(digests)
+    encryption_key = upload.encryption_key
+    etag = (
+        digests.md5
+        if encryption_key is None or encryption_key.has_md5_etag
+        else context.randomness.token(16)
+    )
     now_ms = context.clock.now_ms()
     commit_id = context.randomness.token(8)
     stamp = context.metadata.versions.stamp(entry, upload.previous)
@@ -344,7 +354,7 @@ async def publish_upload(
         return ObjectRecord(
             owner=upload.access.owner,
             group=ref.blob,
-            size_bytes=plain_size_of(ref, sealed),
+            size_bytes=plaintext_size(ref, encryption_key),
             etag=etag,
             modified_ms=now_ms,
             commit_id=commit_id,
@@ -353,15 +363,15 @@ async def publish_upload(
             content_type=upload.headers.content_type,
             headers=upload.headers.headers,
             metadata=upload.headers.metadata,
-            storage_class=upload.kept.storage_class,
-            scheme=upload.kept.named,
+            storage_class=upload.storage.storage_class,
+            scheme=upload.storage.named,
             tags=upload.tags,
             version_id=stamp.version_id,
             order=stamp.order,
             retention=upload.lock.retention,
             legal_hold=upload.lock.is_held,
             hold_lifted=upload.lock.is_lifted,
-            encryption=b"" if sealed is None else sealed.encoded,
+            encryption=b"" if encryption_key is None else encryption_key.encoded,
             acl=upload.access.grants,
         )
 
@@ -379,19 +389,19 @@ async def publish_upload(
         )
 
     committed = await commit_blob(context.objects, staged, record_key, build, publish, along=True)
-    expiration = expiration_of(entry, upload.key, committed) if entry.lifecycle else ""
-    return Published(committed, made_version(committed), expiration)
+    expiration = format_expiration(entry, upload.key, committed) if entry.lifecycle else ""
+    return CommittedObject(committed, written_version_id(committed), expiration)
 
 
-def _encode(published: Published) -> S3Response:
-    record = published.record
+def _encode(result: CommittedObject) -> S3Response:
+    record = result.record
     headers = [("ETag", quoted_etag(record)), *checksum_headers(record.checksum)]
     if record.encryption:
         headers += encryption_headers(record.encryption, created=True)
-    if published.version:
-        headers.append((VERSION_ID, published.version))
-    if published.expiration:
-        headers += expiration_headers(published.expiration)
+    if result.version:
+        headers.append((VERSION_ID, result.version))
+    if result.expiration:
+        headers += expiration_headers(result.expiration)
     return S3Response(200, headers, b"")
 
 

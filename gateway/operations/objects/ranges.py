@@ -5,7 +5,7 @@ from gateway.domain.storage.ranges import pieces_of
 from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.objects.manifest import parts_of
 from gateway.objects.reader import BlobStream
-from gateway.operations.objects.encryption import read_opened
+from gateway.operations.objects.encryption import read_decrypted
 from gateway.s3.message import ResponseStream
 
 
@@ -25,15 +25,15 @@ async def read_range(
             # A single stripe is read in full before the stream starts.
             return await context.objects.read([(data, offset, length)])
 
-    async def opening() -> bytes | ResponseStream:
+    async def start_read() -> bytes | ResponseStream:
         if data_key is not None:
-            return await read_opened(context, record, data_key, offset, length)
-        return await context.objects.read(await _pieces_within(context, record, offset, length))
+            return await read_decrypted(context, record, data_key, offset, length)
+        return await context.objects.read(await _range_pieces(context, record, offset, length))
 
-    return await context.metadata.long_reads.held(record, opening)
+    return await context.metadata.long_reads.held(record, start_read)
 
 
-async def _pieces_within(
+async def _range_pieces(
     context: Context, record: ObjectRecord, offset: int, length: int
 ) -> list[tuple[BlobRef, int, int]]:
     """Map a range of an unencrypted object to (blob, offset, length) pieces."""
@@ -52,5 +52,5 @@ async def stream_range(
     context: Context, record: ObjectRecord, offset: int, length: int, data_key: bytes | None
 ) -> ResponseStream:
     """Read a range of an object like `read_range`, but always return a stream."""
-    found = await read_range(context, record, data_key, offset, length)
-    return BlobStream.of(found) if isinstance(found, bytes) else found
+    body = await read_range(context, record, data_key, offset, length)
+    return BlobStream.of(body) if isinstance(body, bytes) else body

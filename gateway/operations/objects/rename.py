@@ -30,9 +30,9 @@ from gateway.operation import (
     change_cause,
     get_principal,
 )
-from gateway.operations.objects.headers import DATE_CONDITIONS, read_conditions, tag_conditions
-from gateway.operations.objects.put_object import demand_write
-from gateway.operations.objects.versions import made_version, version_headers
+from gateway.operations.objects.headers import DATE_CONDITIONS, etag_conditions, read_conditions
+from gateway.operations.objects.put_object import check_write_conditions
+from gateway.operations.objects.versions import version_headers, written_version_id
 from gateway.s3.errors import UNEXPECTED_BODY_MESSAGE, ErrorCode, S3Error, invalid_argument
 from gateway.s3.message import Principal, S3Request, S3Response
 
@@ -40,12 +40,12 @@ RENAME_SOURCE: Final = "x-amz-rename-source"
 CLIENT_TOKEN: Final = "x-amz-client-token"  # noqa: S105 - the header's name
 _TOKEN: Final = re.compile(r"[!-~]{1,64}")
 _COMMIT_ID_SIZE_BYTES: Final = 8
-_OF_SOURCE: Final = ("s3:GetObject", "s3:DeleteObject")
+_SOURCE_ACTIONS: Final = ("s3:GetObject", "s3:DeleteObject")
 """Permissions required on the old key. The new key requires s3:PutObject."""
 
 
 @dataclass(frozen=True, slots=True)
-class RenameAsked:
+class RenameObjectInput:
     """Input of RenameObject. `existing` and `since` are conditions on the destination object."""
 
     bucket: str
@@ -59,13 +59,13 @@ class RenameAsked:
     token: str | None
 
 
-def _decode(request: S3Request) -> RenameAsked:
+def _decode(request: S3Request) -> RenameObjectInput:
     assert request.bucket is not None
     assert request.key is not None
     headers = request.headers
     if request.body.size_bytes:
         raise S3Error(ErrorCode.INVALID_REQUEST, UNEXPECTED_BODY_MESSAGE)
-    source = _source(headers.get(RENAME_SOURCE))
+    source = _parse_source(headers.get(RENAME_SOURCE))
     if source == request.key:
         raise S3Error(ErrorCode.INVALID_REQUEST, "An object cannot be renamed to its own key.")
     if source.endswith("/") or request.key.endswith("/"):
@@ -77,21 +77,23 @@ def _decode(request: S3Request) -> RenameAsked:
         raise invalid_argument(
             CLIENT_TOKEN, token, "The client token must be 1 to 64 ASCII characters."
         )
-    dated: dict[str, str] = {name: headers[name] for name in DATE_CONDITIONS if name in headers}
-    return RenameAsked(
+    date_headers: dict[str, str] = {
+        name: headers[name] for name in DATE_CONDITIONS if name in headers
+    }
+    return RenameObjectInput(
         request.bucket,
         source,
         request.key,
         get_principal(request),
         change_cause(request, "ObjectCreated:Copy"),
         read_conditions(headers, f"{RENAME_SOURCE}-"),
-        tag_conditions(headers),
-        read_conditions(dated),
+        etag_conditions(headers),
+        read_conditions(date_headers),
         token,
     )
 
 
-def _source(text: str | None) -> str:
+def _parse_source(text: str | None) -> str:
     """Decode the old key from x-amz-rename-source, ignoring a leading slash."""
     if not text:
         raise invalid_argument(RENAME_SOURCE, text or "", "The rename source must be specified.")
@@ -105,67 +107,77 @@ def _source(text: str | None) -> str:
     return key
 
 
-async def _handle(context: Context, asked: RenameAsked) -> ObjectRecord:
-    entry, _ = await context.metadata.lookup(asked.bucket, asked.key, asked.principal)
+async def _handle(context: Context, params: RenameObjectInput) -> ObjectRecord:
+    entry, _ = await context.metadata.lookup(params.bucket, params.key, params.principal)
     rename = Rename(
-        entry.object_key(asked.source),
-        entry.object_key(asked.key),
-        _commit_id(context, entry, asked),
-        lambda *found: _admit(asked, *found),
-        lambda _, source, existing: _judge(asked, source, existing),
-        asked.cause,
+        entry.object_key(params.source),
+        entry.object_key(params.key),
+        _commit_id(context, entry, params),
+        lambda *entries: _authorize(params, *entries),
+        lambda _, source, existing: _check_conditions(params, source, existing),
+        params.cause,
     )
     return await context.metadata.renames.run(entry, rename)
 
 
-def _commit_id(context: Context, entry: BucketEntry, asked: RenameAsked) -> bytes:
-    if asked.token is None:
+def _commit_id(context: Context, entry: BucketEntry, params: RenameObjectInput) -> bytes:
+    if params.token is None:
         return context.randomness.token(_COMMIT_ID_SIZE_BYTES)
-    said = (entry.bucket_id.hex(), asked.principal.account_id, asked.token, asked.source, asked.key)
-    return sha256(repr(said).encode()).digest()[:_COMMIT_ID_SIZE_BYTES]
+    identity = (
+        entry.bucket_id.hex(),
+        params.principal.account_id,
+        params.token,
+        params.source,
+        params.key,
+    )
+    return sha256(repr(identity).encode()).digest()[:_COMMIT_ID_SIZE_BYTES]
 
 
-def _admit(
-    asked: RenameAsked,
+def _authorize(
+    params: RenameObjectInput,
     entry: BucketEntry,
     source: ObjectEntry | None,
     existing: ObjectEntry | None,
 ) -> None:
     """Raise AccessDenied unless the caller may read and delete the source and write the new key."""
-    admit_to_object(entry, existing, asked.principal)
-    admission = get_authorizer(asked.principal)
-    for action in _OF_SOURCE:
-        principal = asked.principal
-        if admission is not None:
-            principal = admission.for_key(asked.source, action)
+    admit_to_object(entry, existing, params.principal)
+    authorizer = get_authorizer(params.principal)
+    for action in _SOURCE_ACTIONS:
+        principal = params.principal
+        if authorizer is not None:
+            principal = authorizer.for_key(params.source, action)
         admit_to_object(entry, source, principal)
 
 
-def _judge(asked: RenameAsked, source: ObjectEntry | None, existing: ObjectEntry | None) -> None:
+def _check_conditions(
+    params: RenameObjectInput, source: ObjectEntry | None, existing: ObjectEntry | None
+) -> None:
     """Evaluate the conditions on both keys of a rename. Raises NoSuchKey or PreconditionFailed."""
     if source is None:
-        raise NoSuchKey(asked.source.encode())
-    _demand_as_read(asked.source_conditions, source, f"{RENAME_SOURCE}-")
-    demand_write(asked.existing, asked.key, existing)
-    if asked.since is None:
+        raise NoSuchKey(params.source.encode())
+    _check_read_conditions(params.source_conditions, source, f"{RENAME_SOURCE}-")
+    check_write_conditions(params.existing, params.key, existing)
+    if params.since is None:
         return
     if existing is not None:
-        _demand_as_read(asked.since, existing, "")
-    elif asked.since.if_modified_since is not None:
+        _check_read_conditions(params.since, existing, "")
+    elif params.since.if_modified_since is not None:
         raise PreconditionFailed("If-Modified-Since")  # the condition requires an existing object
 
 
-def _demand_as_read(conditions: ReadConditions | None, found: ObjectEntry, prefix: str) -> None:
+def _check_read_conditions(
+    conditions: ReadConditions | None, current: ObjectEntry, prefix: str
+) -> None:
     if conditions is None:
         return
-    record = found.record
-    judgement = judge_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
-    if judgement.verdict is not Verdict.PROCEED:
-        raise PreconditionFailed(f"{prefix}{judgement.header}")
+    record = current.record
+    outcome = judge_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
+    if outcome.verdict is not Verdict.PROCEED:
+        raise PreconditionFailed(f"{prefix}{outcome.header}")
 
 
 def _encode(record: ObjectRecord) -> S3Response:
-    return S3Response(200, version_headers(made_version(record)))
+    return S3Response(200, version_headers(written_version_id(record)))
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (

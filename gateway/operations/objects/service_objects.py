@@ -8,12 +8,16 @@ from gateway.metadata.entries import BucketEntry
 from gateway.objects.bodies import StreamBody
 from gateway.objects.encrypted import stage_body
 from gateway.objects.reader import BlobStream
-from gateway.operations.acl_grants import ObjectAccess
-from gateway.operations.objects.encryption import Sealed, new_encryption, seal
+from gateway.operations.acl_grants import ObjectOwnership
+from gateway.operations.objects.encryption import (
+    ObjectEncryptionKey,
+    generate_encryption_key,
+    new_encryption_key,
+)
 from gateway.operations.objects.headers import object_headers
-from gateway.operations.objects.lock_headers import lock_of_version
-from gateway.operations.objects.put_object import CREATED, Upload, publish_upload
-from gateway.operations.storage_class import kept_in
+from gateway.operations.objects.lock_headers import resolve_version_lock
+from gateway.operations.objects.put_object import CREATED_EVENT, ObjectWrite, commit_object
+from gateway.operations.storage_class import resolve_storage
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
 
 
@@ -30,26 +34,32 @@ async def put_service_object(
 
     If `encryption` is None, the bucket's default encryption applies.
     """
-    kept = kept_in(context, entry, "")
+    storage = resolve_storage(context, entry, "")
     if encryption is not None:
-        sealed: Sealed | None = await seal(context, encryption)
+        encryption_key: ObjectEncryptionKey | None = await generate_encryption_key(
+            context, encryption
+        )
     else:
-        sealed = await new_encryption(context, None, entry)
-    digests = Digests(ChecksumAlgorithm.CRC64NVME, md5=sealed is None or sealed.keeps_md5)
+        encryption_key = await new_encryption_key(context, None, entry)
+    digests = Digests(
+        ChecksumAlgorithm.CRC64NVME, md5=encryption_key is None or encryption_key.has_md5_etag
+    )
     body = StreamBody(BlobStream.of(data))
-    cipher = None if sealed is None else sealed.cipher
-    staged = await stage_body(context.objects, body, len(data), digests, cipher, scheme=kept.scheme)
-    upload = Upload(
+    cipher = None if encryption_key is None else encryption_key.cipher
+    staged = await stage_body(
+        context.objects, body, len(data), digests, cipher, scheme=storage.scheme
+    )
+    upload = ObjectWrite(
         entry,
         None,
         key,
-        Cause(CREATED, SERVICE, SERVICE),
-        ObjectAccess(entry.record.owner, None),
+        Cause(CREATED_EVENT, SERVICE, SERVICE),
+        ObjectOwnership(entry.record.owner, None),
         object_headers({"content-type": content_type}),
         None,
         (),
-        lock_of_version(entry.record, UNLOCKED, context.clock),
-        sealed,
-        kept,
+        resolve_version_lock(entry.record, UNLOCKED, context.clock),
+        encryption_key,
+        storage,
     )
-    await publish_upload(context, upload, staged, digests)
+    await commit_object(context, upload, staged, digests)

@@ -16,36 +16,36 @@ _BROKEN_ESCAPE: Final = re.compile("%(?![0-9A-Fa-f]{2})")
 def request_tags(request: S3Request) -> Tags:
     """Parse and validate the tags in the x-amz-tagging header."""
     text = request.get_header(TAGGING)
-    return check_tags(_parsed(text), count_max=OBJECT_TAGS_MAX) if text else ()
+    return check_tags(_parse_tags(text), count_max=OBJECT_TAGS_MAX) if text else ()
 
 
-def _parsed(text: str) -> Tags:
+def _parse_tags(text: str) -> Tags:
     """Parse percent-encoded `key=value&key=value` tags.
 
     Empty entries are skipped, because some clients leave a trailing `&`.
     """
-    found: list[tuple[str, str]] = []
+    tags: list[tuple[str, str]] = []
     for pair in text.split("&"):
         if not pair:
             continue
         key, _, value = pair.partition("=")
-        found.append((_decoded(key, text), _decoded(value, text)))
-    if len({key for key, _ in found}) < len(found):
-        raise _misspelt(text)
-    return tuple(found)
+        tags.append((_decode_component(key, text), _decode_component(value, text)))
+    if len({key for key, _ in tags}) < len(tags):
+        raise _malformed_tagging(text)
+    return tuple(tags)
 
 
-def _decoded(text: str, whole: str) -> str:
+def _decode_component(text: str, whole: str) -> str:
     if _BROKEN_ESCAPE.search(text) is not None:
-        raise _misspelt(whole)
+        raise _malformed_tagging(whole)
     try:
         # Headers are decoded as latin-1, so first recover any unescaped UTF-8.
         return unquote_plus(text.encode("latin-1").decode("utf-8"), errors="strict")
     except UnicodeError:
-        raise _misspelt(whole) from None
+        raise _malformed_tagging(whole) from None
 
 
-def _misspelt(text: str) -> S3Error:
+def _malformed_tagging(text: str) -> S3Error:
     return invalid_argument(
         TAGGING,
         text,

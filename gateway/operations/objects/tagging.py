@@ -10,18 +10,18 @@ from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags, check_ta
 from gateway.metadata.records import ObjectRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.bucket_settings import (
-    BucketNamed,
-    bucket_named,
+    BucketTarget,
+    decode_bucket_target,
     find_bucket,
-    set_in_bucket,
+    set_bucket_fields,
 )
 from gateway.operations.objects.metadata_update import change_object
 from gateway.operations.objects.versions import (
     VERSION_ID,
-    ObjectNamed,
+    ObjectTarget,
+    decode_object_target,
     find_version,
-    object_named,
-    told_version,
+    requested_version_id,
 )
 from gateway.s3.documents.requests import TAGGING_DOCUMENT_LIMIT_BYTES, parse_tagging
 from gateway.s3.errors import ErrorCode, S3Error
@@ -30,72 +30,82 @@ from gateway.s3.xml import element, xml_response
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectTags:
+class ObjectTaggingInput:
     """Input of the object tagging operations. `tags` is the new tag set of a put."""
 
-    named: ObjectNamed
+    target: ObjectTarget
     cause: Cause
     tags: Tags = ()
 
 
 @dataclass(frozen=True, slots=True)
-class BucketTags:
+class BucketTaggingInput:
     """Input of PutBucketTagging and DeleteBucketTagging."""
 
-    named: BucketNamed
+    target: BucketTarget
     tags: Tags
 
 
 @dataclass(frozen=True, slots=True)
-class Tagged:
+class ObjectTaggingResult:
     """Result of an object tagging operation: the tags and the version ID for the response."""
 
     tags: Tags
-    shown_version: str
+    version_id: str
 
 
-def _object(request: S3Request, tags: Tags = ()) -> ObjectTags:
-    return ObjectTags(object_named(request), change_cause(request, "ObjectTagging"), tags)
+def _decode_object(request: S3Request, tags: Tags = ()) -> ObjectTaggingInput:
+    return ObjectTaggingInput(
+        decode_object_target(request), change_cause(request, "ObjectTagging"), tags
+    )
 
 
-def _put_object(request: S3Request) -> ObjectTags:
-    return _object(request, check_tags(parse_tagging(request.document), count_max=OBJECT_TAGS_MAX))
+def _decode_put_object(request: S3Request) -> ObjectTaggingInput:
+    return _decode_object(
+        request, check_tags(parse_tagging(request.document), count_max=OBJECT_TAGS_MAX)
+    )
 
 
-async def _set_object(context: Context, asked: ObjectTags) -> Tagged:
-    return await _change_object(context, asked, "PUT")
+async def _set_object(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
+    return await _change_object(context, params, "PUT")
 
 
-async def _delete_object(context: Context, asked: ObjectTags) -> Tagged:
-    return await _change_object(context, asked, "DELETE")
+async def _delete_object(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
+    return await _change_object(context, params, "DELETE")
 
 
-async def _change_object(context: Context, asked: ObjectTags, method: str) -> Tagged:
+async def _change_object(
+    context: Context, params: ObjectTaggingInput, method: str
+) -> ObjectTaggingResult:
     def change(record: ObjectRecord) -> ObjectRecord:
-        return msgspec.structs.replace(record, tags=asked.tags)
+        return msgspec.structs.replace(record, tags=params.tags)
 
     entry, record = await change_object(
         context,
-        asked.named,
+        params.target,
         change,
         method=method,
-        cause=asked.cause._replace(event=f"{asked.cause.event}:{method.title()}"),
+        cause=params.cause._replace(event=f"{params.cause.event}:{method.title()}"),
     )
-    return Tagged(asked.tags, told_version(entry, record, asked.named.version))
+    return ObjectTaggingResult(
+        params.tags, requested_version_id(entry, record, params.target.version)
+    )
 
 
-async def _get_object(context: Context, asked: ObjectTags) -> Tagged:
+async def _get_object(context: Context, params: ObjectTaggingInput) -> ObjectTaggingResult:
     # Unlike other reads, S3 answers this one with 405 if the current version is a delete marker.
-    named = asked.named
+    target = params.target
     entry, current = await find_version(
-        context, named.bucket, named.key, named.principal, named.version, changing="GET"
+        context, target.bucket, target.key, target.principal, target.version, changing="GET"
     )
-    return Tagged(current.record.tags, told_version(entry, current.record, named.version))
+    return ObjectTaggingResult(
+        current.record.tags, requested_version_id(entry, current.record, target.version)
+    )
 
 
-def _answer(response: S3Response, tagged: Tagged) -> S3Response:
-    if tagged.shown_version:
-        response.headers.append((VERSION_ID, tagged.shown_version))
+def _with_version_header(response: S3Response, result: ObjectTaggingResult) -> S3Response:
+    if result.version_id:
+        response.headers.append((VERSION_ID, result.version_id))
     return response
 
 
@@ -104,20 +114,20 @@ def _encode_tags(tags: Tags) -> S3Response:
     return xml_response("Tagging", ["<TagSet>", *lines, "</TagSet>"])
 
 
-def _put_bucket(request: S3Request) -> BucketTags:
+def _decode_put_bucket(request: S3Request) -> BucketTaggingInput:
     tags = check_tags(parse_tagging(request.document), count_max=BUCKET_TAGS_MAX)
-    return BucketTags(bucket_named(request), tags)
+    return BucketTaggingInput(decode_bucket_target(request), tags)
 
 
-async def _set_bucket(context: Context, asked: BucketTags) -> None:
+async def _set_bucket(context: Context, params: BucketTaggingInput) -> None:
     """Replace the bucket's tags. DeleteBucketTagging passes an empty set."""
-    await set_in_bucket(context, asked.named, tags=asked.tags)
+    await set_bucket_fields(context, params.target, tags=params.tags)
 
 
-async def _get_bucket(context: Context, asked: BucketNamed) -> Tags:
-    entry = await find_bucket(context, asked)
+async def _get_bucket(context: Context, params: BucketTarget) -> Tags:
+    entry = await find_bucket(context, params)
     if not entry.record.tags:
-        raise S3Error(ErrorCode.NO_SUCH_TAG_SET, details={"BucketName": asked.bucket})
+        raise S3Error(ErrorCode.NO_SUCH_TAG_SET, details={"BucketName": params.bucket})
     return entry.record.tags
 
 
@@ -126,9 +136,9 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="PutObjectTagging",
         match=RouteMatch("PUT", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:PutObjectTagging",
-        decode=_put_object,
+        decode=_decode_put_object,
         handle=_set_object,
-        encode=lambda tagged: _answer(S3Response(200), tagged),
+        encode=lambda result: _with_version_header(S3Response(200), result),
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
         authorize_after_body=True,
     ),
@@ -136,23 +146,23 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetObjectTagging",
         match=RouteMatch("GET", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:GetObjectTagging",
-        decode=_object,
+        decode=_decode_object,
         handle=_get_object,
-        encode=lambda tagged: _answer(_encode_tags(tagged.tags), tagged),
+        encode=lambda result: _with_version_header(_encode_tags(result.tags), result),
     ),
     Operation(
         name="DeleteObjectTagging",
         match=RouteMatch("DELETE", ResourceKind.OBJECT, ("tagging",)),
         permission="s3:DeleteObjectTagging",
-        decode=_object,
+        decode=_decode_object,
         handle=_delete_object,
-        encode=lambda tagged: _answer(S3Response(204), tagged),
+        encode=lambda result: _with_version_header(S3Response(204), result),
     ),
     Operation(
         name="PutBucketTagging",
         match=RouteMatch("PUT", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:PutBucketTagging",
-        decode=_put_bucket,
+        decode=_decode_put_bucket,
         handle=_set_bucket,
         encode=lambda _: S3Response(204),
         document_limit_bytes=TAGGING_DOCUMENT_LIMIT_BYTES,
@@ -161,7 +171,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="GetBucketTagging",
         match=RouteMatch("GET", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:GetBucketTagging",
-        decode=bucket_named,
+        decode=decode_bucket_target,
         handle=_get_bucket,
         encode=_encode_tags,
     ),
@@ -169,7 +179,7 @@ OPERATIONS: tuple[AnyOperation, ...] = (
         name="DeleteBucketTagging",
         match=RouteMatch("DELETE", ResourceKind.BUCKET, ("tagging",)),
         permission="s3:PutBucketTagging",
-        decode=lambda request: BucketTags(bucket_named(request), ()),
+        decode=lambda request: BucketTaggingInput(decode_bucket_target(request), ()),
         handle=_set_bucket,
         encode=lambda _: S3Response(204),
     ),

@@ -14,7 +14,7 @@ from gateway.metadata.errors import NoSuchKey
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.unreadable import demand_readable
 from gateway.operation import get_principal
-from gateway.operations.objects.headers import Headers, http_date, version_argument
+from gateway.operations.objects.headers import Headers, http_date, parse_version_parameter
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request
 
@@ -23,7 +23,7 @@ DELETE_MARKER = "x-amz-delete-marker"
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectNamed:
+class ObjectTarget:
     """The object that a request addresses, and the caller. `version` is None for the current
     one.
     """
@@ -34,14 +34,14 @@ class ObjectNamed:
     version: bytes | None
 
 
-def object_named(request: S3Request) -> ObjectNamed:
+def decode_object_target(request: S3Request) -> ObjectTarget:
     """Decode the request's object, version and caller. Raises InvalidArgument for a bad version
     ID.
     """
     assert request.bucket is not None
     assert request.key is not None
-    return ObjectNamed(
-        request.bucket, request.key, get_principal(request), version_argument(request)
+    return ObjectTarget(
+        request.bucket, request.key, get_principal(request), parse_version_parameter(request)
     )
 
 
@@ -63,19 +63,19 @@ async def find_version(
     if version is None:
         entry, current = await context.metadata.lookup(bucket, key, principal)
         if current is None:
-            raise await missing(context, entry, key, changing=changing)
+            raise await missing_object_error(context, entry, key, changing=changing)
         demand_readable(current)
         return entry, current
-    entry, found = await context.metadata.versions.lookup(bucket, key, principal, version)
-    if found is None:
+    entry, version_entry = await context.metadata.versions.lookup(bucket, key, principal, version)
+    if version_entry is None:
         raise no_such_version(key, version)
-    demand_readable(found)
-    if found.record.delete_marker:
-        raise _not_allowed(found.record, changing or "GET")
-    return entry, found
+    demand_readable(version_entry)
+    if version_entry.record.delete_marker:
+        raise _not_allowed(version_entry.record, changing or "GET")
+    return entry, version_entry
 
 
-async def missing(
+async def missing_object_error(
     context: Context, entry: BucketEntry, key: str, *, changing: str = ""
 ) -> Exception:
     """Return the error for a key with no current object, noting a delete marker if there is one."""
@@ -116,24 +116,24 @@ def marker_headers(marker: ObjectRecord) -> Headers:
     return [(DELETE_MARKER, "true"), (VERSION_ID, version_text(marker.version_id))]
 
 
-def shown_version(entry: BucketEntry, record: ObjectRecord) -> str:
+def response_version_id(entry: BucketEntry, record: ObjectRecord) -> str:
     """Return the version ID for a response, or "" if the bucket has never had versioning."""
     return version_text(record.version_id) if entry.record.versioning else ""
 
 
-def told_version(entry: BucketEntry, record: ObjectRecord, asked: bytes | None) -> str:
+def requested_version_id(entry: BucketEntry, record: ObjectRecord, requested: bytes | None) -> str:
     """Return the version ID for a response, or "" for none.
 
     If the client requested the null version, "null" is returned even in an unversioned bucket.
     """
-    return shown_version(entry, record) or ("" if asked is None else NULL_VERSION)
+    return response_version_id(entry, record) or ("" if requested is None else NULL_VERSION)
 
 
-def made_version(record: ObjectRecord) -> str:
+def written_version_id(record: ObjectRecord) -> str:
     """Return the version ID for the response to a write. As in S3, the null version yields ""."""
     return version_text(record.version_id) if record.version_id else ""
 
 
-def version_headers(shown: str) -> Headers:
+def version_headers(version_id: str) -> Headers:
     """Return the x-amz-version-id header, or no headers if the version ID is empty."""
-    return [(VERSION_ID, shown)] if shown else []
+    return [(VERSION_ID, version_id)] if version_id else []

@@ -18,7 +18,7 @@ from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry, etag_text
 from gateway.metadata.records import ObjectRecord
-from gateway.operations.objects.encryption import envelope_of
+from gateway.operations.objects.encryption import decode_envelope
 from gateway.s3.headers import format_iso8601, format_modified
 
 _KEY_SAFE: Final = "/-_.~!*'()"
@@ -44,12 +44,12 @@ class Listed(NamedTuple):
 
 
 def _encryption_status(listed: Listed) -> str:
-    envelope = envelope_of(listed.record.encryption)
+    envelope = decode_envelope(listed.record.encryption)
     return "NOT-SSE" if envelope is None else _ENCRYPTION.get(envelope.kind, "NOT-SSE")
 
 
 def _bucket_key(listed: Listed) -> str:
-    envelope = envelope_of(listed.record.encryption)
+    envelope = decode_envelope(listed.record.encryption)
     if envelope is None or envelope.kind != Kind.SSE_KMS.value:
         return ""
     return "ENABLED" if envelope.bucket_key else "DISABLED"

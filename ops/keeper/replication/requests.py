@@ -19,8 +19,8 @@ from gateway.domain.replication import REPLICA_HEADER, Replica, ReplicationRule,
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED, RANDOM_SIZE_BYTES, new_stamp
 from gateway.metadata.records import Checksum, ObjectRecord
-from gateway.operations.objects.encryption import envelope_of
-from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL, hold_text
+from gateway.operations.objects.encryption import decode_envelope
+from gateway.operations.objects.lock_headers import HOLD, MODE, UNTIL, format_legal_hold
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from gateway.s3.xml import document, element
 
@@ -77,8 +77,8 @@ def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, 
         headers[MODE] = record.retention[0]
         headers[UNTIL] = format_iso8601(record.retention[1])
     if record.legal_hold:
-        headers[HOLD] = hold_text(hold=True)
-    envelope = envelope_of(record.encryption)
+        headers[HOLD] = format_legal_hold(hold=True)
+    envelope = decode_envelope(record.encryption)
     if envelope is not None and envelope.kind == Kind.SSE_S3.value:
         headers["x-amz-server-side-encryption"] = Kind.SSE_S3.value
     return headers
@@ -195,4 +195,4 @@ def retention(kept: Retention | None) -> bytes:
 
 def legal_hold(record: ObjectRecord) -> bytes:
     """The body of PutObjectLegalHold."""
-    return document("LegalHold", (element("Status", hold_text(hold=record.legal_hold)),))
+    return document("LegalHold", (element("Status", format_legal_hold(hold=record.legal_hold)),))

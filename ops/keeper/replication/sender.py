@@ -16,7 +16,7 @@ from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import ObjectRecord, PartRef
 from gateway.objects.manifest import parts_of
-from gateway.operations.objects.encryption import source_key
+from gateway.operations.objects.encryption import source_data_key
 from gateway.operations.objects.lock_headers import BYPASS
 from gateway.operations.objects.ranges import stream_range
 from gateway.s3.elements import name_of, parse_document
@@ -262,7 +262,7 @@ class ReplicaSender:
         offset: int,
         size_bytes: int,
     ) -> RemoteResponse:
-        data_key = await source_key(self._context, record.encryption, None)
+        data_key = await source_data_key(self._context, record.encryption, None)
         stream = await stream_range(self._context, record, offset, size_bytes, data_key)
 
         async def pieces() -> AsyncIterator[Buffer]:

@@ -93,7 +93,7 @@ def refused_completions_stay(world: World) -> None:
 @rule("a completion that was cut off is resumed by its token", "uploads")
 def cut_off_completions_block(world: World) -> None:
     """Whoever finds an upload being completed leaves it to him who began."""
-    find = gateway.operations.multipart.complete._find
+    find = gateway.operations.multipart.complete._find_upload
 
     async def wary(*arguments: Any) -> Any:
         bucket, upload, current = await find(*arguments)
@@ -101,4 +101,4 @@ def cut_off_completions_block(world: World) -> None:
             raise S3Error(ErrorCode.OPERATION_ABORTED)
         return bucket, upload, current
 
-    gateway.operations.multipart.complete._find = wary
+    gateway.operations.multipart.complete._find_upload = wary

@@ -12,7 +12,7 @@ from gateway.kms.ring import STORE_KEY, KeyRing
 from gateway.metadata.errors import SealBroken
 from gateway.metadata.records import EncryptionEnvelope, KmsKeyRecord, decode
 from gateway.metadata.sealing import SealingKey
-from gateway.operations.objects.copy_encryption import shares_blobs
+from gateway.operations.objects.copy_encryption import has_same_encryption
 from placement.metastore.interface import KeyValue, Range
 from placement.metastore.memory import MemoryMetastore
 from placement.runtime.clock import SystemClock, SystemRandomness
@@ -233,4 +233,4 @@ def test_which_copies_share_their_sources_bytes(
         wrapped = new_customer_data_key(CUSTOMER.key, SystemRandomness()).wrapped
         key_id = "a" if source is Kind.SSE_KMS else ""
         envelope = EncryptionEnvelope(kind=source.value, wrapped_key=wrapped, key_id=key_id)
-    assert shares_blobs(envelope, wanted) is shares
+    assert has_same_encryption(envelope, wanted) is shares

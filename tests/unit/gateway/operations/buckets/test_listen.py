@@ -11,7 +11,7 @@ from gateway.domain.identity.iam import USER
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
 from gateway.operations.buckets import listen
-from gateway.operations.buckets.listen import BUCKET_SECONDS, EventStream, Listen
+from gateway.operations.buckets.listen import RECHECK_SECONDS, EventStream, ListenInput
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
@@ -54,13 +54,13 @@ def test_a_stream_ends_with_the_key_or_the_permission(
         action = "s3:ListenNotification" if bucket is None else "s3:ListenBucketNotification"
         principal = attach_authorizer(context, request, identity.principal, action)
         entry = None if bucket is None else await metadata.bucket(bucket, principal)
-        stream = EventStream(context, Listen(principal, bucket, frozenset(), "", "", 0), entry)
+        stream = EventStream(context, ListenInput(principal, bucket, frozenset(), "", "", 0), entry)
         groups = stream.chunks()
         for _ in range(3):
-            rig.clock.seconds += BUCKET_SECONDS
+            rig.clock.seconds += RECHECK_SECONDS
             await anext(groups)
         await revoke(rig, key)
-        rig.clock.seconds += BUCKET_SECONDS
+        rig.clock.seconds += RECHECK_SECONDS
         async with asyncio.timeout(10):
             assert len([group async for group in groups]) <= 1
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from gateway.domain.website import Website, document_key, folder_location, location_of, routed
 from gateway.metadata.buckets.website import pack_website, stored_website
-from gateway.operations.buckets.website import website_fields, website_of
+from gateway.operations.buckets.website import build_website, website_fields
 from gateway.s3.documents.website import parse_website, website_elements
 from gateway.s3.errors import S3Error
 
@@ -26,7 +26,7 @@ EVERYTHING = (
 
 def _read(inside: str) -> Website:
     document = f"<WebsiteConfiguration>{inside}</WebsiteConfiguration>"
-    return website_of(parse_website(document.encode()))
+    return build_website(parse_website(document.encode()))
 
 
 @pytest.mark.parametrize(

@@ -646,7 +646,7 @@ def test_the_record_in_the_envelope_is_the_committed_one(run: Run) -> None:
     ],
 )
 def test_copy_sources(text: str, key: str, version: bytes | None) -> None:
-    source = copy_object.copy_source({"x-amz-copy-source": text})
+    source = copy_object.parse_copy_source({"x-amz-copy-source": text})
     assert (source.bucket, source.key, source.version) == ("abc", key, version)
 
 
@@ -665,5 +665,5 @@ def test_copy_sources(text: str, key: str, version: bytes | None) -> None:
 )
 def test_what_names_no_copy_source_is_refused(text: str, message: str) -> None:
     with pytest.raises(S3Error) as caught:
-        copy_object.copy_source({"x-amz-copy-source": text})
+        copy_object.parse_copy_source({"x-amz-copy-source": text})
     assert (caught.value.code, caught.value.message) == (ErrorCode.INVALID_ARGUMENT, message)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain import acl
-from gateway.operations.acl_grants import AclAsked, acl_asked
+from gateway.operations.acl_grants import RequestedAcl, parse_acl_headers
 from gateway.s3.documents.access import (
     RequestedGrant,
     parse_acl,
@@ -18,10 +18,10 @@ from gateway.s3.errors import ErrorCode, S3Error
 
 HEADERS = [
     ({}, None),
-    ({"x-amz-acl": "public-read"}, AclAsked("public-read")),
+    ({"x-amz-acl": "public-read"}, RequestedAcl("public-read")),
     (
         {"x-amz-grant-read": 'id="a", uri=http://x/'},
-        AclAsked(
+        RequestedAcl(
             None,
             (
                 RequestedGrant("CanonicalUser", "a", "READ"),
@@ -31,7 +31,7 @@ HEADERS = [
     ),
     (
         {"x-amz-grant-full-control": "emailAddress=a@b", "x-amz-grant-write": "id=c"},
-        AclAsked(
+        RequestedAcl(
             None,
             (
                 RequestedGrant("CanonicalUser", "c", "WRITE"),
@@ -48,15 +48,15 @@ HEADERS = [
 
 @pytest.mark.parametrize(("headers", "expected"), HEADERS)
 def test_headers_ask_for_a_list(
-    headers: dict[str, str], expected: AclAsked | ErrorCode | None
+    headers: dict[str, str], expected: RequestedAcl | ErrorCode | None
 ) -> None:
     if isinstance(expected, ErrorCode):
         with pytest.raises(S3Error) as caught:
-            acl_asked(headers)
+            parse_acl_headers(headers)
         assert caught.value.code is expected
     else:
-        assert acl_asked(headers) == expected
-        assert acl_asked({}, headers) == expected
+        assert parse_acl_headers(headers) == expected
+        assert parse_acl_headers({}, headers) == expected
 
 
 def test_canned_lists_are_as_documented() -> None:
@@ -144,4 +144,4 @@ def test_random_documents_are_refused_in_order(inside: str) -> None:
 @given(st.text(alphabet='id=uriemailAddress",  x\n\xe9', max_size=60))
 def test_random_grants_are_refused_in_order(text: str) -> None:
     with contextlib.suppress(S3Error):
-        acl_asked({"x-amz-grant-read": text})
+        parse_acl_headers({"x-amz-grant-read": text})
