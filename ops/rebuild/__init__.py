@@ -1,1 +1,1 @@
-"""Rebuilding the metadata from the drives, when the store of the metadata is lost."""
+"""Rebuilds lost metadata from the drives or from a backup, and migrates metadata to etcd."""

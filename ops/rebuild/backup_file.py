@@ -1,9 +1,9 @@
 """The file of `ostraka admin backup`: metadata and keys of a store, as a tar archive.
 
-backup.json           format version, whose metadata it is and as of when, and its parts
-parts/N               a part as it lies on the drives (`gateway.metadata.snapshots`)
-cluster.key           what opens secrets and encrypted objects
-credentials.json      root's, where the store's folder has them
+backup.json           format version, cluster id, time of the metadata, and list of parts
+parts/N               a snapshot part, as stored on the drives (`gateway.metadata.snapshots`)
+cluster.key           the key that decrypts secrets and encrypted objects
+credentials.json      the root credentials, if the store directory has them
 """
 
 import io
@@ -33,7 +33,7 @@ _SMALL_SIZE_BYTES_MAX: Final = 64 << 20
 
 
 class Part(msgspec.Struct, frozen=True):
-    """One of the metadata; `record` is its `SnapshotPart`, encoded."""
+    """A snapshot part in a backup. `record` is its encoded `SnapshotPart`, in hexadecimal."""
 
     number: int
     part: int
@@ -42,7 +42,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 class About(msgspec.Struct, frozen=True, kw_only=True):
-    """What the archive holds. `as_of_ms` is when the metadata was so, in ms since 1970."""
+    """The content of backup.json. `as_of_ms` is the time of the metadata, in Unix milliseconds."""
 
     cluster_id: str
     incarnation: int
@@ -51,13 +51,15 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
     parts: list[Part]
     format_version: int = FORMAT_VERSION
     machines: dict[str, str] = {}
-    """Addresses by name, of those that `ostraka up` ran: whoever restores asks first whether they live."""
+    """The addresses of the `ostraka up` machines, by name. A restore first checks whether they
+    still run.
+    """
 
 
 def write_backup(
     file: Path, about: About, parts: Iterable[bytes], keys_kept: Mapping[str, bytes]
 ) -> None:
-    """Whole and flushed, or not at all; only its owner may read it. Raises Refused and OSError."""
+    """Write a backup file atomically and durably, with mode 0600. Raises Refused and OSError."""
     new = file.with_name(f"{file.name}.new")
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
     try:
@@ -68,7 +70,9 @@ def write_backup(
                     _add(archive, name, data)
                 for place, (part, data) in enumerate(zip(about.parts, parts, strict=True)):
                     if digest_of(data).hex() != part.digest:
-                        raise Refused(f"part {place} of the metadata came damaged: try again")
+                        raise Refused(
+                            f"part {place} of the metadata was damaged in transfer: try again"
+                        )
                     _add(archive, f"parts/{place}", data)
             raw.flush()
             os.fsync(raw.fileno())
@@ -90,7 +94,7 @@ def _name_of(record: bytes) -> bytes:
 
 
 class BackupFile:
-    """A backup that is there. Methods raise Refused for what is damaged."""
+    """An open backup archive. Its methods raise Refused if the archive is damaged."""
 
     def __init__(self, file: Path) -> None:
         try:
@@ -98,39 +102,44 @@ class BackupFile:
         except OSError as error:
             raise Refused(f"{file} cannot be read: {error.strerror}") from error
         except tarfile.TarError as error:
-            raise Refused(f"{file} is no backup of Ostraka, or is damaged") from error
+            raise Refused(f"{file} is not an Ostraka backup, or is damaged") from error
         try:
             self.about = msgspec.json.decode(self.read(ABOUT_NAME), type=About)
         except msgspec.DecodeError as error:
             self.close()
-            raise Refused(f"{file} is no backup of Ostraka: {error}") from error
+            raise Refused(f"{file} is not an Ostraka backup: {error}") from error
         except Refused:
             self.close()
             raise
         if self.about.format_version > FORMAT_VERSION:
             self.close()
-            raise Refused(f"{file} was written by a newer version of Ostraka")
+            raise Refused(
+                f"{file} was written by a newer version of Ostraka: upgrade to restore it"
+            )
 
     def close(self) -> None:
-        """Let go of the file."""
         self._archive.close()
 
     def names(self) -> list[str]:
-        """Of all that is in it."""
+        """Return the names of all files in the archive."""
         return self._archive.getnames()
 
     def read(self, name: str) -> bytes:
-        """What has that name."""
+        """Return the content of the named file in the archive."""
         try:
             found = self._archive.extractfile(name)
             if found is None or self._archive.getmember(name).size > _SMALL_SIZE_BYTES_MAX:
-                raise Refused(f"{name} in the backup is not what it should be")
+                raise Refused(
+                    f"the backup is damaged: {name} is too large or is not a regular file"
+                )
             return found.read()
         except (KeyError, OSError, EOFError, tarfile.TarError) as error:
-            raise Refused(f"the backup is damaged or cut off: {name} cannot be read") from error
+            raise Refused(f"the backup is damaged or truncated: {name} cannot be read") from error
 
     def changes(self) -> Iterator[list[Change]]:
-        """What to put and delete, in this order: the metadata, and the names of its parts on the drives."""
+        """Yield batches of changes to apply in order: the metadata, then the records of its
+        parts.
+        """
         try:
             for place, part in enumerate(self.about.parts):
                 data = self.read(f"parts/{place}")
@@ -153,8 +162,10 @@ class BackupFile:
         raise Refused("the metadata in the backup has no record of its cluster: use another backup")
 
     def restore(self, metadata: str, cluster_key: bytes, *, keep: bool) -> int:
-        """Write the metadata to that new file, which is removed again unless it is to be kept; how many keys
-        were written."""
+        """Write the metadata to a new SQLite file, and return the number of keys written.
+
+        Without `keep`, the file is deleted again, so that the call only verifies the backup.
+        """
         about = self.about
         draft = MetadataDraft(metadata, bytes.fromhex(about.cluster_id))
         written = 0

@@ -1,7 +1,8 @@
-"""Puts back what only shards tell of, when the metadata of `serve` was written anew from its drives.
+"""Recovers objects that are newer than the metadata that `serve` rebuilt from its drives.
 
-What was stored after the copy of the metadata is committed again, since whoever was told that it is stored
-must find it. So what was deleted in the last half minute may be there again.
+Objects stored after the last metadata snapshot are committed again from their shards, because an
+acknowledged write must not be lost. As a result, objects deleted in the last half minute may
+reappear.
 """
 
 import logging
@@ -20,14 +21,16 @@ log = logging.getLogger("ostraka.rebuild")
 
 
 async def put_back_later(clients: Clients, tell: Tell) -> None:
-    """Commit what only shards tell of, oldest first."""
+    """Commit the objects and parts that exist only as shards, oldest first."""
     found = [item async for item in later_shards(clients, lambda _: None)]
     refused = 0
     async for item, reason in put_all_back(clients, found):
         if reason:
             refused += 1
-            log.warning("%s/%s is not put back: %s", item.bucket, item.key, reason)
-    tell(f"{len(found) - refused} objects and parts are put back, {refused} are left")
+            log.warning("%s/%s was not recovered: %s", item.bucket, item.key, reason)
+    tell(
+        f"{len(found) - refused} objects and parts were recovered, {refused} could not be recovered"
+    )
     now = await present(clients.metastore)
     if now is not None and now.rebuilt is not None:
         settled_record = msgspec.structs.replace(now.rebuilt, behind=False)

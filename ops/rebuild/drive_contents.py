@@ -32,12 +32,12 @@ log = logging.getLogger("ostraka.rebuild")
 
 
 class Unreadable(Exception):
-    """A blob cannot be read from the drives that are there."""
+    """A blob cannot be read from the available drives."""
 
 
 @dataclass(frozen=True, slots=True)
 class Holder:
-    """A shard of a blob and where it is."""
+    """The node, drive and index of one shard of a blob."""
 
     node: str
     drive: DriveId
@@ -46,7 +46,10 @@ class Holder:
 
 @dataclass(slots=True)
 class FoundParts:
-    """Parts of snapshots by blob, with their shards. A few thousand at most, as many as are kept."""
+    """The snapshot parts found on the drives and their shard locations, by blob id.
+
+    Retention limits this to a few thousand parts.
+    """
 
     parts: dict[bytes, SnapshotPart] = field(default_factory=dict)
     holders: dict[bytes, list[Holder]] = field(default_factory=dict)
@@ -68,7 +71,10 @@ class FoundParts:
 async def shards(
     nodes: Mapping[str, NodeInterface], seen: Callable[[int], None]
 ) -> AsyncIterator[tuple[str, ShardInfo, ShardEnvelope]]:
-    """Every shard on every drive that says what it is. `seen` is told how many were looked at."""
+    """Yield (node name, info, envelope) for every shard whose envelope can be decoded.
+
+    `seen` is called with the number of shards in each page.
+    """
     for name in sorted(nodes):
         node = nodes[name]
         for report in await node.reports():
@@ -87,7 +93,7 @@ async def shards(
 async def find_parts(
     nodes: Mapping[str, NodeInterface], cluster_id: bytes, seen: Callable[[int], None]
 ) -> FoundParts:
-    """All parts of this cluster's snapshots, by a look at every shard."""
+    """Find all snapshot parts of the cluster by scanning every shard."""
     collected = _Collected(cluster_id)
     async for node, info, envelope in shards(nodes, seen):
         collected.add(node, info, envelope)
@@ -95,9 +101,11 @@ async def find_parts(
 
 
 async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundParts:
-    """The parts on the drives of a node of this process whose ids tell what they are, and those that they
-    follow: a part names the one before it. Takes no longer with more objects, but for a look at the
-    indexes."""
+    """Find snapshot parts on an in-process node without reading every shard.
+
+    The search starts with the blobs whose id carries the snapshot mark, and follows each part's
+    links to its predecessors. Only the index scan grows with the number of objects.
+    """
     collected = _Collected(cluster_id)
     for report in node.reports():
         if report.condition not in LOST:
@@ -121,18 +129,21 @@ async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundPa
 
 
 class _Collected:
-    """What shards tell of snapshots. Their headers may have been read without a checksum, so where the
-    shards of a part differ in what they tell of it, most of them are believed."""
+    """Collects snapshot parts from shard envelopes.
+
+    Envelopes may have been read without checksum verification, so if the shards of a part disagree,
+    the majority wins.
+    """
 
     def __init__(self, cluster_id: bytes) -> None:
         self._cluster_id = cluster_id
         self._told: dict[bytes, list[SnapshotPart]] = {}
         self._holders: dict[bytes, list[Holder]] = {}
         self.asked: set[bytes] = set()
-        """Parts that were looked for by their ids."""
+        """The blob ids that were already looked up."""
 
     def add(self, node: str, info: ShardInfo, envelope: ShardEnvelope | None) -> None:
-        """A shard of whatever kind."""
+        """Record a shard if it belongs to a snapshot part of this cluster."""
         if envelope is None or not envelope.owner_key.startswith(keys.SNAPSHOT_PARTS):
             return
         try:
@@ -147,7 +158,7 @@ class _Collected:
         self._holders.setdefault(envelope.blob, []).append(holder)
 
     def found(self) -> FoundParts:
-        """So far."""
+        """Return the parts collected so far."""
         parts = {blob: max(parts, key=parts.count) for blob, parts in self._told.items()}
         return FoundParts(parts, self._holders)
 
@@ -163,17 +174,17 @@ def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
 async def read_part(
     part: SnapshotPart, holders: list[Holder], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
-    """A part's bytes, verified. Raises Unreadable."""
+    """Read a snapshot part and verify its digest. Raises Unreadable."""
     data = await read_blob(part.data, holders, nodes)
     if digest_of(data) != part.digest:
-        raise Unreadable(f"part {part.part} of snapshot {part.number} is not as it was written")
+        raise Unreadable(f"part {part.part} of snapshot {part.number} does not match its digest")
     return data
 
 
 async def read_blob(
     ref: BlobRef, holders: list[Holder], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
-    """A blob from any k of its shards whose fragments pass their checksums. Raises Unreadable."""
+    """Read a blob from any k shards whose fragments pass their checksums. Raises Unreadable."""
     geometry = Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
     parts: list[Buffer] = []
     bad: set[Holder] = set()
@@ -199,6 +210,9 @@ async def read_blob(
             else:
                 good[holder.index] = memoryview(body)
         if len(good) < ref.k:
-            raise Unreadable(f"{len(good)} of the {ref.k} shards needed of blob {ref.blob.hex()}")
+            raise Unreadable(
+                f"only {len(good)} of the {ref.k} shards needed for blob {ref.blob.hex()} are "
+                "readable"
+            )
         parts += plain_views(geometry, ref.m, step, good)
     return b"".join(parts)

@@ -1,4 +1,4 @@
-"""Puts the metadata of a backup into a new, empty etcd."""
+"""Restores the metadata of a backup into a new, empty etcd."""
 
 from gateway.metadata import keys
 from gateway.metadata.records import encode
@@ -13,13 +13,18 @@ from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
 
 _SET_APART = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
-"""Written by the restoring itself: without a current map no gateway begins."""
+"""Keys that the restore writes itself. The current map comes last, because gateways wait for it."""
 
 
 async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
-    """How many keys were written. Raises Refused and MetastoreUnavailable."""
+    """Restore a backup into etcd, and return the number of keys written.
+
+    Raises Refused and MetastoreUnavailable.
+    """
     if backup.read(KEY_NAME) != settings.cluster_key:
-        raise Refused("the backup was made with another cluster key: name that one")
+        raise Refused(
+            "the backup was made with another cluster key: pass that key with --cluster-key-file"
+        )
     metastore = await open_cluster_store(settings, SystemClock(), SystemRandomness())
     try:
         return await put_backup(backup, metastore, settings.cluster_key)
@@ -28,7 +33,10 @@ async def restore_cluster(backup: BackupFile, settings: ClusterSettings) -> int:
 
 
 async def put_backup(backup: BackupFile, metastore: Metastore, cluster_key: bytes) -> int:
-    """The same for a store that is open. Nothing is deleted from the drives until an operator confirms."""
+    """Restore a backup into an open metadata store, and return the number of keys written.
+
+    Nothing is deleted from the drives until an operator confirms.
+    """
     about = backup.about
     incarnation = about.incarnation + 1
     await claim_store(

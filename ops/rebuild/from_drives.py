@@ -1,7 +1,7 @@
-"""Writes the metadata of `serve` anew from the copy on its drives.
+"""Rebuilds the metadata file of `serve` from the snapshot on its drives.
 
-A file of its own is filled, which takes some microseconds a key, and takes the place of what is there when it
-is whole.
+The keys go into a draft file, at a few microseconds each. The draft replaces the existing file once
+it is complete.
 """
 
 from collections.abc import Mapping
@@ -24,7 +24,9 @@ TOLD_EVERY = 100
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """What a draft was filled with: up to where it leads, and the cluster map in it."""
+    """The result of filling a draft: the last snapshot part applied, and the draft's cluster
+    map.
+    """
 
     end: SnapshotPart
     map: ClusterMap
@@ -37,15 +39,17 @@ async def fill_draft(
     cluster_key: bytes,
     tell: Tell,
 ) -> Copied:
-    """Put all that the copy holds, as of its last revision. Raises Refused, Unreadable, RecordError and
-    MetastoreUnavailable."""
+    """Apply all parts of the newest snapshot to the draft, at the snapshot's last revision.
+
+    Raises Refused, Unreadable, RecordError and MetastoreUnavailable.
+    """
     plan, found = newest.plan, newest.found
     revision = plan.end.last_revision
     for place, part in enumerate(plan.parts, 1):
         data = await read_part(part, found.holders[part.data.blob], nodes)
         draft.apply(copied(decode_changes(data)), revision)
         if place % TOLD_EVERY == 0:
-            tell(f"{place} of {len(plan.parts)} parts of the metadata are read from the drives")
+            tell(f"read {place} of {len(plan.parts)} metadata parts from the drives")
     draft.apply(part_records(plan, found), revision)
     cluster = draft.get(CLUSTER)
     demand_key(None if cluster is None else cluster.value, cluster_key)
@@ -53,7 +57,7 @@ async def fill_draft(
 
 
 def map_of(draft: MetadataDraft) -> ClusterMap:
-    """The cluster map that a draft holds. Raises Refused when it holds none."""
+    """Return the draft's current cluster map. Raises Refused if it is missing or unreadable."""
     current = draft.get(keys.MAP_CURRENT)
     if current is not None:
         try:

@@ -1,9 +1,9 @@
 """Copies the embedded metadata of `serve` into etcd, to turn one machine into a cluster.
 
-The drives stay as they are. Batches are bounded, and each says with what it puts how far the copy
-is, so a copy that was cut off goes on. At the end every key is compared; only then comes the cluster
-map's `m/current`, without which no gateway or keeper begins. The folder's marker is renamed first, so
-that `serve` cannot write to what is being copied, nor to what was.
+The drives are not changed. Each bounded batch also records the progress, so an interrupted copy can
+resume. At the end every key is compared. Only then is `m/current` written, the cluster map pointer
+that gateways and keepers wait for. DIR's marker is renamed first, so that `serve` cannot write to
+the metadata during or after the copy.
 """
 
 import asyncio
@@ -63,18 +63,20 @@ T = TypeVar("T")
 
 MIGRATION = keys.MIGRATION
 CONNECT_SECONDS = 10.0
-"""For how long etcd may not answer at the beginning."""
+"""How long to wait for etcd at the start."""
 METASTORE_WAIT_SECONDS = 60.0
-"""For how long etcd may be away in the middle."""
+"""How long etcd may be unavailable during the copy."""
 RETRY_SECONDS = 0.5
 TOLD_EVERY = 10_000
 _OTHERS = (CLUSTER, keys.MAP_CURRENT)
-"""Written by the migration itself."""
+"""Keys that the migration writes itself instead of copying them."""
 _FIRST_KEY = b"\x00"
 
 
 class MigrationRecord(Record, frozen=True, kw_only=True):
-    """How far a copy is: up to `cursor`, of the store `cluster_id` as it was at `revision`."""
+    """A migration's progress: the store `cluster_id`, at `revision`, is copied up to key
+    `cursor`.
+    """
 
     cluster_id: bytes
     revision: int
@@ -84,7 +86,7 @@ class MigrationRecord(Record, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where the drives are from now on: failure domains, as `ostraka node` will say them."""
+    """The host and zone of the drives after the migration, as `ostraka node` will report them."""
 
     host: str
     zone: str
@@ -92,7 +94,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Migrated:
-    """What was copied."""
+    """The result of a migration."""
 
     keys: int
     epoch: int
@@ -100,13 +102,13 @@ class Migrated:
     resumed: bool
 
     def shown(self) -> dict[str, object]:
-        """For JSON."""
         return dataclasses.asdict(self) | {"drives": list(self.drives)}
 
 
 async def migrate(path: Path, settings: ClusterSettings, place: Place, tell: Tell) -> Migrated:
-    """Copy the metadata of the `serve` folder into an empty etcd, or go on with it. Raises
-    Refused."""
+    """Copy the metadata of a `serve` directory into an empty etcd, or resume the copy. Raises
+    Refused.
+    """
     clock, randomness = SystemClock(), SystemRandomness()
     directory = _opened(path)
     try:
@@ -131,7 +133,7 @@ async def migrate(path: Path, settings: ClusterSettings, place: Place, tell: Tel
 
 
 async def cancel(path: Path, settings: ClusterSettings) -> None:
-    """Give an unfinished copy up: etcd is emptied, and `serve` may run again. Raises Refused."""
+    """Cancel an unfinished migration: empty etcd, and let `serve` run again. Raises Refused."""
     directory = _opened(path)
     try:
         target = await _reached(settings, SystemClock())
@@ -147,32 +149,34 @@ async def cancel(path: Path, settings: ClusterSettings) -> None:
 
 
 async def _reached(settings: ClusterSettings, clock: Clock) -> EtcdMetastore:
-    """etcd, which must answer soon. Raises Refused, MetastoreDenied."""
+    """Connect to etcd within `CONNECT_SECONDS`. Raises Refused and MetastoreDenied."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
             return await open_cluster_store(settings, clock, SystemRandomness())
     except TimeoutError:
         urls = ", ".join(settings.etcd)
         raise Refused(
-            f"etcd cannot be reached at {urls}: there was no answer in {CONNECT_SECONDS:.0f} s"
+            f"etcd cannot be reached at {urls}: no response within {CONNECT_SECONDS:.0f} s"
         ) from None
 
 
 def _interrupted(error: MetastoreUnavailable) -> Refused:
     if isinstance(error, MetastoreDenied):
         return Refused(str(error))
-    return Refused(f"{error}: run the command again to go on")
+    return Refused(f"{error}: run the command again to resume")
 
 
 async def _take_back(target: Metastore, directory: Directory) -> None:
-    """Empty etcd of what was copied. The cluster's record goes last: it says whose that is."""
+    """Delete the copied keys from etcd. The cluster record goes last, because it identifies the
+    copy.
+    """
     cluster, current = await target.get_many([CLUSTER, keys.MAP_CURRENT])
     if current is not None or directory.stage is Stage.MOVED:
-        raise Refused("the store has moved to the cluster: there is no way back")
+        raise Refused("the store has moved to the cluster: a finished migration cannot be canceled")
     if cluster is None:
         return
     if decode_membership(ClusterRecord, cluster.value).cluster_id != directory.cluster_id:
-        raise Refused("etcd belongs to another cluster")
+        raise Refused("etcd belongs to another cluster: check --etcd")
     await empty(target)
     await target.txn(Txn((), (DeleteRange(CLUSTER),)))
 
@@ -185,7 +189,9 @@ def _opened(path: Path) -> Directory:
 
 
 def _is_behind(directory: Directory, file: Path) -> bool:
-    """Whether the log on the drives may know more: after a crash, or where an older file was put back."""
+    """Return whether the drives' log may be ahead of the metadata file, as after a crash or a
+    restore.
+    """
     own_log = file.with_name(file.name + "-wal")
     if own_log.exists() and own_log.stat().st_size:
         return True
@@ -206,11 +212,12 @@ def _owner(directory: Directory, clock: Clock) -> SqliteOwner:
     if directory.stage is Stage.SERVED:
         survey = survey_directory(directory)
         survey.files.release()
-        for drive in survey.rejected:  # a node would take it for one of the store's own
+        for drive in survey.rejected:  # a node would treat it as one of the store's own drives
             raise Refused(f"drive {drive.path} cannot be used: {rejection_reason(directory.path)}")
         if _is_behind(directory, file):
             raise Refused(
-                f"{directory.path} did not stop in order: start `serve` once, and stop it"
+                f"{directory.path} did not stop cleanly: start `ostraka serve` once, stop it, and "
+                "try again"
             )
     try:
         return SqliteOwner(str(file), clock, cluster_id=directory.cluster_id)
@@ -219,7 +226,7 @@ def _owner(directory: Directory, clock: Clock) -> SqliteOwner:
 
 
 class _Migration:
-    """One run of it."""
+    """One attempt to copy a store's metadata into etcd."""
 
     def __init__(
         self,
@@ -238,7 +245,7 @@ class _Migration:
         self._tell = tell
 
     async def run(self) -> Migrated:
-        """Begin or go on, compare, finish."""
+        """Start or resume the copy, compare both sides, and publish the cluster map."""
         cluster, migration, current = await self._target.get_many(
             [CLUSTER, MIGRATION, keys.MAP_CURRENT]
         )
@@ -246,7 +253,8 @@ class _Migration:
             return await self._moved_already(cluster)
         if self._directory.stage is Stage.MOVED:
             raise Refused(
-                "the store has moved to a cluster, which is not in this etcd: it cannot move to another one"
+                "the store has already moved to a cluster that is not in this etcd: it cannot "
+                "move to another one"
             )
         now, _ = await MapStore(self._source).current()
         if now is None:
@@ -254,21 +262,23 @@ class _Migration:
         state = await self._begin(migration)
         resumed = bool(state.cursor)
         if resumed:
-            self._tell(f"going on after {state.keys} keys")
+            self._tell(f"resuming after {state.keys} keys")
         state = await self._copy(state)
-        self._tell(f"{state.keys} keys are copied: comparing")
+        self._tell(f"{state.keys} keys copied, comparing")
         await self._compare()
         epoch = await self._finish(now)
         self._directory.enter(Stage.MOVED)
         return self._migrated(state.keys, epoch, resumed=resumed)
 
     async def _moved_already(self, cluster: KeyValue | None) -> Migrated:
-        """The copy was finished, and cut off before it could say so. Raises Refused when etcd
-        belongs to somebody else."""
+        """Complete a migration that was interrupted after its last transaction.
+
+        Raises Refused if etcd holds another cluster.
+        """
         record = None if cluster is None else decode_membership(ClusterRecord, cluster.value)
         same = record is not None and record.cluster_id == self._directory.cluster_id
         if not same or self._directory.stage is Stage.SERVED:
-            raise Refused("etcd holds a cluster already: a store moves into an empty one")
+            raise Refused("etcd already holds a cluster: migrate the store into an empty etcd")
         current, _ = await MapStore(self._target).current()
         assert current is not None
         self._directory.enter(Stage.MOVED)
@@ -279,7 +289,9 @@ class _Migration:
         return Migrated(count, epoch, drives, resumed)
 
     async def _begin(self, migration: KeyValue | None) -> MigrationRecord:
-        """Claim the target, and keep `serve` from the source. Raises Refused."""
+        """Claim etcd for this migration, and rename the marker to lock out `serve`. Raises
+        Refused.
+        """
         fresh = MigrationRecord(
             cluster_id=self._directory.cluster_id, revision=self._source.revision
         )
@@ -290,7 +302,7 @@ class _Migration:
             self._directory.enter(Stage.MOVING)
             if found.revision == self._source.revision:
                 return found
-            self._tell("the store was written to since the copy was begun: beginning anew")
+            self._tell("the store has changed since the copy began: starting over")
             await empty(self._target)
         else:
             anything = await self._target.range(
@@ -298,8 +310,8 @@ class _Migration:
             )
             if anything.kvs:
                 raise Refused(
-                    f"etcd is not empty (there is {anything.kvs[0].key!r}): stop nodes, gateways and"
-                    " keepers, and give the store an etcd of its own"
+                    f"etcd is not empty (it has the key {anything.kvs[0].key!r}): stop nodes, "
+                    "gateways and keepers, and give the store an etcd of its own"
                 )
             self._directory.enter(Stage.MOVING)
         done = await self._target.txn(
@@ -309,11 +321,13 @@ class _Migration:
             )
         )
         if not done.succeeded:
-            raise Refused("another migration runs into this etcd")
+            raise Refused("another migration is writing to this etcd: let it finish, or stop it")
         return fresh
 
     async def _cluster(self) -> bytes:
-        """The cluster's record: a new life of the metadata, so that drives refuse the old one."""
+        """Encode the cluster record with the next incarnation, so that drives reject the old
+        metadata.
+        """
         (found,) = await self._source.get_many([CLUSTER])
         assert found is not None
         before = decode_membership(ClusterRecord, found.value)
@@ -321,7 +335,7 @@ class _Migration:
         return encode_membership(cluster_record(before.cluster_id, before.incarnation + 1, key))
 
     async def _copy(self, state: MigrationRecord) -> MigrationRecord:
-        """Batch after batch, each with how far that is. Memory: a batch."""
+        """Copy the remaining keys one batch at a time, recording the progress with each batch."""
         async for batch in self._batches(state.cursor):
             last = batch[-1].key
             puts = tuple(Put(kv.key, kv.value) for kv in batch if _moves(kv))
@@ -336,11 +350,11 @@ class _Migration:
             )
             await self._put(before, state, puts)
             if before.keys // TOLD_EVERY != state.keys // TOLD_EVERY:
-                self._tell(f"{state.keys} keys are copied")
+                self._tell(f"{state.keys} keys copied")
         return state
 
     async def _batches(self, cursor: bytes) -> AsyncIterator[list[KeyValue]]:
-        """The source's keys after that one, in batches for one transaction each."""
+        """Yield the source's keys after `cursor`, in batches that fit into one transaction."""
         start = cursor + b"\x00"
         while True:
             page = await self._source.range(Range(start, EVERYTHING_AFTER, limit=BATCH_KEYS))
@@ -362,7 +376,9 @@ class _Migration:
     async def _put(
         self, before: MigrationRecord, after: MigrationRecord, puts: Sequence[Put]
     ) -> None:
-        """One batch, once: if its answer is lost, what is there says whether it came."""
+        """Write one batch exactly once. If a response is lost, the progress record shows the
+        outcome.
+        """
 
         async def once() -> bool:
             (found,) = await self._target.get_many([MIGRATION])
@@ -370,7 +386,9 @@ class _Migration:
             if standing == after:
                 return True
             if found is None or standing != before:
-                raise Refused("another migration runs into this etcd")
+                raise Refused(
+                    "another migration is writing to this etcd: let it finish, or stop it"
+                )
             done = await self._target.txn(
                 Txn(
                     (unchanged(MIGRATION, found.mod_revision),),
@@ -383,8 +401,9 @@ class _Migration:
             pass
 
     async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """What may be asked again is, while etcd is away for a moment. Raises
-        MetastoreUnavailable."""
+        """Run an idempotent call, retrying while etcd is briefly unavailable. Raises
+        MetastoreUnavailable.
+        """
         deadline = self._clock.monotonic() + METASTORE_WAIT_SECONDS
         while True:
             try:
@@ -397,19 +416,19 @@ class _Migration:
                 await self._clock.sleep(RETRY_SECONDS)
 
     async def _compare(self) -> None:
-        """Every key of both sides. Raises Refused."""
+        """Raise Refused unless every copied key has the same value in the source and in etcd."""
         async for start, end, kvs in self._ranges():
             wanted = [(kv.key, kv.value) for kv in kvs if _moves(kv)]
             found = await self._patiently(partial(self._target.range, Range(start, end)))
             there = [(kv.key, kv.value) for kv in found.kvs if _moves(kv) and kv.key != MIGRATION]
             if wanted != there:
                 raise Refused(
-                    f"the copy differs from the store between {start!r} and {end!r}: cancel it, and"
-                    " begin anew"
+                    f"the copy differs from the store between {start!r} and {end!r}: cancel the "
+                    "migration with --cancel, and start it again"
                 )
 
     async def _ranges(self) -> AsyncIterator[tuple[bytes, bytes, Sequence[KeyValue]]]:
-        """The whole key space in ranges [start, end) with what the source has in each."""
+        """Yield (start, end, source keys) for half-open ranges that cover the whole key space."""
         start = _FIRST_KEY
         while True:
             page = await self._source.range(Range(start, EVERYTHING_AFTER, limit=BATCH_KEYS))
@@ -420,8 +439,10 @@ class _Migration:
             start = end
 
     async def _finish(self, now: ClusterMap) -> int:
-        """The map in which the drives are where they are: the same order, on a host with a name,
-        with the weights of a cluster."""
+        """Publish the cluster's first map, and return its epoch.
+
+        The drives keep their order, and get the new host and zone and a weight based on their size.
+        """
         moved = dataclasses.replace(
             now,
             epoch=Epoch(now.epoch + 1),
@@ -444,25 +465,27 @@ class _Migration:
             )
         )
         if not done.succeeded:
-            raise Refused("somebody else put a cluster map into this etcd")
+            raise Refused("another process wrote a cluster map to this etcd during the migration")
         return new.epoch
 
 
 def _mean_capacity_bytes(directory: Directory) -> float:
-    """Of the drives that are there; 0 when none is."""
+    """Return the mean capacity of the readable drives, or 0 if there are none."""
     files, sizes = RealFiles(), []
     for drive in directory.drives:
         try:
             if read_identity(files, drive.path) is not None:
                 sizes.append(files.space(drive.path).capacity_bytes)
         except (OSError, DriveRejected):
-            continue  # away or broken: the others tell
+            continue  # offline or broken: the other drives give the mean
     return sum(sizes) / len(sizes) if sizes else 0.0
 
 
 def _moves(kv: KeyValue) -> bool:
-    """Whether a key is copied: not what processes say of themselves, nor where duties stand that
-    count in revisions of the store."""
+    """Return whether a key is migrated.
+
+    Process registrations are not, nor are job cursors that refer to revisions of the old store.
+    """
     if kv.lease or kv.key in _OTHERS:
         return False
     return is_copied(kv.key) or kv.key.startswith(keys.SNAPSHOT_PARTS)

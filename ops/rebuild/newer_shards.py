@@ -1,7 +1,7 @@
-"""Recovers objects that were written after the last snapshot and changes, from their shards.
+"""Recovers objects from their shards if they were written after the last metadata snapshot.
 
-Nobody can say of them that their commit ever came, nor that they were not deleted since. So they are
-told apart, and put back only when an operator says so.
+Such an object may never have been committed, or may have been deleted since. These objects are
+therefore listed separately, and recovered only at an operator's request.
 """
 
 import asyncio
@@ -44,11 +44,11 @@ from storage_node.formats.shard import ShardEnvelope, decode_envelope, encode_en
 from storage_node.interface import NodeInterface, ShardInfo
 
 MARGIN_MS = 300_000
-"""Clocks of gateways and keeper may differ by so much: what is older was known, and has ended."""
+"""The allowed clock skew between gateways and the keeper. Older writes are in the snapshot."""
 LOOKS_AT_ONCE = 128
-"""Questions to the metadata, which travel together."""
+"""The number of metadata lookups that are sent together."""
 VERIFIED_AT_ONCE = 8
-"""Blobs whose shards are read."""
+"""The number of blobs whose shards are verified concurrently."""
 PUT_AT_ONCE = 32
 _BUCKETS_A_PAGE = 1000
 
@@ -57,8 +57,10 @@ log = logging.getLogger("ostraka.rebuild")
 
 @dataclass(frozen=True, slots=True)
 class NewerShards:
-    """An object, or a part of an upload, that only its shards tell of. `bucket` is empty when the
-    metadata does not know it: its name is nowhere then."""
+    """An object or upload part that exists only as shards, without a metadata record.
+
+    `bucket` is empty if the metadata does not have the bucket, because shards store only its id.
+    """
 
     kind: str
     bucket: str
@@ -70,7 +72,6 @@ class NewerShards:
     part: int = 0
 
     def shown(self) -> dict[str, Any]:
-        """For JSON."""
         return {
             "kind": self.kind,
             "bucket": self.bucket,
@@ -91,13 +92,13 @@ async def later_shards(
     The default is the time of the rebuilt metadata; Refused is raised if there is none. Memory use
     is about 32 bytes for each result.
 
-    A listing reads headers without their checksums: they tell what to look at. What is yielded was
-    read, and verified.
+    Shard listings return unverified headers, which only select the candidates. The results come
+    from shards that were read and verified.
     """
     if since_ms is None:
         (found,) = await clients.metastore.get_many([keys.REBUILT])
         if found is None:
-            raise Refused("no rebuild waits to be confirmed")
+            raise Refused("no rebuild is waiting for confirmation")
         since_ms = decode(RebuiltRecord, found.value).as_of_ms - MARGIN_MS
     names = await _bucket_names(clients)
     told: set[bytes] = set()
@@ -117,7 +118,9 @@ async def later_shards(
 async def _look_at(
     clients: Clients, listed: ShardEnvelope, since_ms: int, names: dict[bytes, str]
 ) -> NewerShards | None:
-    """What a blob's shards tell, once they are verified. None for one that is in use after all."""
+    """Verify a candidate's shards and describe it. Return None if the blob is not an unused new
+    write.
+    """
     whole, readable = await _verified(clients, BlobId(listed.blob))
     if whole is not None and _header(whole) != _header(listed):
         if not _is_later(whole, since_ms):
@@ -134,8 +137,10 @@ async def _look_at(
 async def _unlike(
     clients: Clients, seen: Callable[[int], None], since_ms: int
 ) -> AsyncIterator[list[ShardEnvelope]]:
-    """What later shards tell, each once, in pages. Where the headers of a blob differ, each is a reason to
-    look."""
+    """Yield pages of the distinct envelopes of shards written since `since_ms`.
+
+    If the envelopes of one blob differ, each variant is yielded.
+    """
     met: set[bytes] = set()
     page: list[ShardEnvelope] = []
     async for _, _, listed in shards(clients.nodes, seen):
@@ -150,7 +155,7 @@ async def _unlike(
 
 
 def _header(envelope: ShardEnvelope) -> bytes:
-    """The same for all shards of a blob."""
+    """Return a digest of the envelope that is the same for all shards of a blob."""
     return digest_of(encode_envelope(msgspec.structs.replace(envelope, index=0)))
 
 
@@ -160,14 +165,17 @@ def _is_later(envelope: ShardEnvelope, since_ms: int) -> bool:
 
 
 async def _is_unused(clients: Clients, envelope: ShardEnvelope) -> bool:
-    """Whether no record uses the blob."""
+    """Return whether no metadata record refers to the envelope's blob."""
     now_ms = clients.clock.now_ms()
     return await usage_of(clients.metastore, envelope, now_ms=now_ms) is Usage.ORPHAN
 
 
 async def _verified(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | None, bool]:
-    """The envelope of the blob's shards that pass their checksums, header and fragments, and whether
-    they are enough to read it by; None when there is none. Reads no more shards than are needed."""
+    """Return the envelope of an intact shard of the blob (or None), and whether k shards are
+    intact.
+
+    Headers and fragments are verified. No more shards are read than necessary.
+    """
     intact: dict[int, ShardEnvelope] = {}
     for name in sorted(clients.nodes):
         node = clients.nodes[name]
@@ -185,7 +193,7 @@ async def _verified(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | Non
 
 
 async def _intact(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
-    """What a shard tells, once its node has read and verified it."""
+    """Have the node verify a shard, and return its envelope, or None if the shard is damaged."""
     shard = info.shard
     try:
         (found,) = await node.stat([(info.drive, shard)], verify=True)
@@ -193,7 +201,7 @@ async def _intact(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
             envelope = decode_envelope(found.envelope)
             if (envelope.blob, envelope.index) == (shard.blob, shard.index):
                 return envelope
-        log.warning("shard %s.%d is not as it was written", shard.blob.hex(), shard.index)
+        log.warning("shard %s.%d is damaged", shard.blob.hex(), shard.index)
     except (PeerUnavailable, ValueError) as error:
         log.warning("shard %s.%d: %s", shard.blob.hex(), shard.index, error)
     return None
@@ -202,7 +210,7 @@ async def _intact(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
 async def put_all_back(
     clients: Clients, items: Sequence[NewerShards]
 ) -> AsyncIterator[tuple[NewerShards, str]]:
-    """Commit what the shards tell, and say of each why that was refused; "" when it is done."""
+    """Recover the items, and yield each with the reason why it failed, or "" on success."""
     for batch in in_turns(items):
         refusals = await asyncio.gather(*(put_back(clients, item) for item in batch))
         for done in zip(batch, refusals, strict=True):
@@ -210,7 +218,10 @@ async def put_all_back(
 
 
 def in_turns(items: Sequence[NewerShards]) -> Iterator[list[NewerShards]]:
-    """Oldest first, and of one key one after the other: so the newest is in its place at last."""
+    """Yield batches of items, oldest first.
+
+    No batch has two items with the same key, so the newest item of a key is committed last.
+    """
     batch: dict[tuple[str, str], NewerShards] = {}
     for item in sorted(items, key=lambda item: item.created_ms):
         if (item.bucket, item.key) in batch or len(batch) == PUT_AT_ONCE:
@@ -222,9 +233,11 @@ def in_turns(items: Sequence[NewerShards]) -> Iterator[list[NewerShards]]:
 
 
 async def put_back(clients: Clients, item: NewerShards) -> str:
-    """Why it was refused; "" when it is done."""
+    """Commit the record of one object or part. Return the reason why that failed, or "" on
+    success.
+    """
     if not item.readable:
-        return "too few of its shards are whole"
+        return "too few of its shards are intact"
     if not item.bucket:
         return "its bucket is not known"
     try:
@@ -242,9 +255,10 @@ async def _put_object_back(clients: Clients, bucket: BucketEntry, item: NewerSha
     owner = await _owner_of(clients, bucket.name)
     bucket, present = await clients.metadata.lookup(bucket.name, item.key, owner)
     if present is not None and present.record.modified_ms > record.modified_ms:
-        return "a newer object is in its place"
+        return "a newer object has the same key"
     assert record.data is not None
-    # The map is not compared: the shards are where they are, and repair brings them home.
+    # Skip the map check: the shards are already stored, and repair moves them to their preferred
+    # drives.
     narrow = _is_narrow(clients, record.scheme, record.data)
     stored = Stored(record.data, (), (), narrow)
     await clients.metadata.commits.commit(
@@ -254,8 +268,9 @@ async def _put_object_back(clients: Clients, bucket: BucketEntry, item: NewerSha
 
 
 async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShards) -> str:
-    """Into its upload, which is begun anew if need be: whoever knows what it was to become can
-    complete it, or abort it."""
+    """Add a part to its upload, recreating the upload if needed so that it can be completed or
+    aborted.
+    """
     part = decode(PartRecord, item.envelope.record)
     upload_key = item.envelope.owner_key
     upload_id = UploadId(item.envelope.group)
@@ -264,9 +279,9 @@ async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShard
         [upload_key, finished_key, keys.object_of_upload(upload_key)]
     )
     if finished is not None:
-        return "its upload is done"
+        return "its upload has ended"
     if object_ is not None and decode(ObjectRecord, object_.value).group == upload_id:
-        return "its upload has become an object without it"
+        return "its upload was completed without it"
     upload = None if found is None else decode(UploadRecord, found.value)
     named = None if upload is None else upload.scheme
     part = msgspec.structs.replace(part, narrow=_is_narrow(clients, named, part.data))
@@ -281,7 +296,7 @@ async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShard
         )
         writes.append(Put(upload_key, encode(begun)))
     elif upload.state != uploads.OPEN:
-        return "its upload is being completed, or is done"
+        return "its upload is being completed or has ended"
     compares = (
         bucket.unchanged,
         unchanged(upload_key, found.mod_revision if found is not None else 0),
@@ -291,11 +306,13 @@ async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShard
         absent(keys.garbage(upload_id)),
     )
     done = await clients.metastore.txn(Txn(compares, tuple(writes)))
-    return "" if done.succeeded else "another part is in its place, or it was given up"
+    return "" if done.succeeded else "another part has the same number, or the part was discarded"
 
 
 def _is_narrow(clients: Clients, named: SchemeOf | None, data: BlobRef) -> bool:
-    """A shard's own record was made before that showed."""
+    """Return whether the blob was written at reduced width, which the record in a shard does not
+    say.
+    """
     blob = StoredAs(Scheme(data.k, data.m, data.stripe_size_bytes), data.size_bytes)
     return is_narrow(named, blob, clients.objects.schemes)
 
@@ -303,7 +320,9 @@ def _is_narrow(clients: Clients, named: SchemeOf | None, data: BlobRef) -> bool:
 def _read(
     envelope: ShardEnvelope, names: dict[bytes, str], *, readable: bool
 ) -> NewerShards | None:
-    """What an envelope tells. None for a table of parts, which says nothing by itself."""
+    """Describe the object or part in an envelope. Return None for other blobs, such as part
+    tables.
+    """
     owner_key = envelope.owner_key
     bucket = names.get(owner_key[2:10], "")
     if owner_key.startswith((keys.OBJECTS, keys.VERSIONS)):
@@ -324,19 +343,19 @@ def _read(
 
 
 async def _bucket_names(clients: Clients) -> dict[bytes, str]:
-    """Of those whose records can be read."""
+    """Return bucket names by bucket id, skipping buckets whose record is damaged."""
     names: dict[bytes, str] = {}
     async for kv in all_under(clients.metastore, keys.BUCKETS, page_keys=_BUCKETS_A_PAGE):
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
             names[BucketId(decode(BucketRecord, kv.value).bucket_id)] = name
         except RecordError as error:
-            log.warning("nothing is put back into bucket %s: %s", name, error)
+            log.warning("objects of bucket %s cannot be recovered: %s", name, error)
     return names
 
 
 async def _owner_of(clients: Clients, bucket: str) -> Principal:
-    """The root of the account that owns the bucket."""
+    """Return the root principal of the account that owns the bucket."""
     (found,) = await clients.metastore.get_many([keys.bucket(bucket)])
     owner = decode(BucketRecord, found.value).owner if found is not None else ""
     return Principal(owner, "", "", "", "")

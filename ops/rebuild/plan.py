@@ -1,7 +1,7 @@
 """Chooses the snapshot parts that give the newest metadata. Pure.
 
-Every part names the one before it, so that parts that were begun and never counted are told apart
-from those that did, and a lost one is noticed. See `gateway.metadata.snapshots`.
+Every part links to its predecessor. This distinguishes committed parts from abandoned ones, and
+reveals lost parts. See `gateway.metadata.snapshots`.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -12,26 +12,31 @@ from gateway.metadata.snapshots import CHANGES, SnapshotPart
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Parts to apply in this order: a snapshot from its first part on, and changes since. With
-    `whole` parts, a prefix of `parts`, the metadata is whole; each further one carries it forward."""
+    """The parts to apply, in order: a snapshot from its first part, then the later changes.
+
+    The first `whole` parts give complete metadata. Each further part makes it more recent.
+    """
 
     parts: tuple[SnapshotPart, ...]
     whole: int
 
     def up_to(self, unreadable: int) -> "Plan | None":
-        """The plan that does without the part at that place and what comes after it; None when
-        nothing whole is left."""
+        """Return the plan cut off before the part at index `unreadable`, or None if that is
+        incomplete.
+        """
         return Plan(self.parts[:unreadable], self.whole) if unreadable >= self.whole else None
 
     @property
     def end(self) -> SnapshotPart:
-        """The part that says how far the plan leads."""
+        """The last part, which determines how recent the restored metadata is."""
         return self.parts[-1]
 
 
 def plans(found: Iterable[SnapshotPart]) -> Iterator[Plan]:
-    """All ways to rebuild from these parts: those that lead farthest first, and of them those that
-    begin at the newest snapshot."""
+    """Yield all plans that these parts allow, best first.
+
+    Plans with the most recent end come first, and among those the plan with the newest snapshot.
+    """
     by_blob = {part.data.blob: part for part in found}
     named = {part.before for part in by_blob.values()}
     tails = [part for blob, part in by_blob.items() if blob not in named]
@@ -48,8 +53,11 @@ def _age(part: SnapshotPart) -> tuple[int, int, int, int]:
 
 
 def _path_to(tail: SnapshotPart, by_blob: Mapping[bytes, SnapshotPart]) -> list[SnapshotPart]:
-    """What leads to this part, oldest first. Where the part before is lost, the changes before it
-    do for a snapshot that began earlier."""
+    """Return the chain of parts that leads to `tail`, oldest first.
+
+    If a predecessor is lost, the chain continues with the previous part of changes, which still
+    serves an earlier snapshot.
+    """
     path: list[SnapshotPart] = []
     part: SnapshotPart | None = tail
     while part is not None and len(path) < len(by_blob):
@@ -60,8 +68,10 @@ def _path_to(tail: SnapshotPart, by_blob: Mapping[bytes, SnapshotPart]) -> list[
 
 
 def _from_snapshot(number: int, path: Sequence[SnapshotPart]) -> Plan | None:
-    """Beginning at that snapshot: all its parts, and the changes in later ones; None if it never
-    became whole, or lacks a part."""
+    """Return the plan that applies snapshot `number` and all later changes in `path`.
+
+    Return None if that snapshot was never completed or lacks a part.
+    """
     own = [part for part in path if part.number == number]
     if [part.part for part in own] != list(range(len(own))):
         return None

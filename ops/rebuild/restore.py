@@ -1,7 +1,7 @@
-"""Restores a key space from snapshot parts, by the newest readable plan.
+"""Restores the metadata from snapshot parts, using the newest readable plan.
 
-It may be begun again at any time: what an earlier attempt put is removed first, and the cluster map's
-`m/current`, without which no gateway begins, comes last.
+A restore can be restarted at any time. It first deletes what an earlier attempt wrote, and it
+writes `m/current`, the cluster map pointer that gateways wait for, last.
 """
 
 import contextlib
@@ -61,13 +61,14 @@ from storage_node.node import Node
 
 BATCH_KEYS = 100
 BATCH_SIZE_BYTES = 512 << 10
-"""Well below etcd's 128 operations and 1.5 MiB a request."""
+"""Batch limits, well below etcd's 128 operations and 1.5 MiB per request."""
 _KEPT_PREFIXES = (DRIVES, LEADERS, MACHINES, NODES, PROGRESS, SERVED)
 _SET_APART = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
 
 HELD: Final = (
-    "nothing is deleted from the drives until you confirm: first bring back what only they know with"
-    " `ostraka admin rebuild later --put-back`, then run `ostraka admin rebuild confirm`"
+    "nothing is deleted from the drives until you confirm: first recover the objects that exist "
+    "only on the drives with `ostraka admin rebuild later --put-back`, then run `ostraka admin "
+    "rebuild confirm`"
 )
 
 log = logging.getLogger("ostraka.rebuild")
@@ -77,7 +78,7 @@ Tell = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whose metadata is rebuilt, and which life of it this will be."""
+    """The cluster whose metadata is rebuilt, and the incarnation that the result will have."""
 
     cluster_id: bytes
     incarnation: int
@@ -86,7 +87,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """What became of it."""
+    """The result of restoring metadata from the drives."""
 
     snapshot: int
     parts: int
@@ -94,11 +95,11 @@ class Restored:
     keys: int
     incarnation: int
     unreadable: int
-    """Parts that could not be read and were done without: a snapshot before was taken, or changes
-    after `as_of_ms` are lost."""
+    """The number of unreadable parts. If nonzero, an older snapshot was used or later changes are
+    lost.
+    """
 
     def shown(self) -> dict[str, int]:
-        """For JSON."""
         return {
             "snapshot": self.snapshot,
             "parts": self.parts,
@@ -110,8 +111,10 @@ class Restored:
 
 
 async def claim_store(metastore: Metastore, identity: Identity) -> None:
-    """Say whose metadata this will be, so that nodes accept it. Raises Refused for a store that
-    holds metadata already."""
+    """Write the cluster record, so that nodes accept the store, and mark the rebuild as running.
+
+    Raises Refused if the store already holds metadata.
+    """
     await demand_empty(metastore)
     record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
     running = RebuiltRecord(running=True, incarnation=identity.incarnation)
@@ -124,8 +127,9 @@ async def claim_store(metastore: Metastore, identity: Identity) -> None:
 
 
 async def demand_empty(metastore: Metastore) -> None:
-    """Raises Refused unless nothing is there, or what a rebuild left unfinished, or metadata that is known
-    to be older than the drives remember."""
+    """Raise Refused unless the store is empty, or holds an unfinished rebuild or outdated
+    metadata.
+    """
     current, rebuilt = await metastore.get_many([keys.MAP_CURRENT, keys.REBUILT])
     if current is None:
         return
@@ -133,12 +137,12 @@ async def demand_empty(metastore: Metastore) -> None:
         held = decode(RebuiltRecord, rebuilt.value)
         if held.running or held.behind:
             return
-    raise Refused("there is metadata already: a rebuild begins with an empty store")
+    raise Refused("the store already has metadata: a rebuild needs an empty metadata store")
 
 
 @dataclass(frozen=True, slots=True)
 class Newest:
-    """The newest metadata on the drives: which parts give it, and how many could not be read."""
+    """The newest readable snapshot on the drives: its plan, and the number of unreadable parts."""
 
     found: FoundParts
     plan: Plan
@@ -148,7 +152,7 @@ class Newest:
 async def restore(
     metastore: Metastore, nodes: Mapping[str, NodeInterface], identity: Identity, tell: Tell
 ) -> Restored:
-    """Find the newest metadata on the drives and put it. Raises Refused."""
+    """Find the newest metadata on the drives and write it to `metastore`. Raises Refused."""
     newest = await find_newest(nodes, identity, tell)
     return await put_newest(metastore, nodes, identity, newest, tell)
 
@@ -161,8 +165,11 @@ async def find_newest_of(
     tell: Tell,
     trusted: Set[DriveId] | None = None,
 ) -> Newest:
-    """The same of a node of this process, without a look at every shard where the parts' ids tell what they
-    are. With `trusted`, only a copy that reached one of those drives counts. Raises Refused."""
+    """Find the newest readable snapshot on an in-process node. Raises Refused.
+
+    All shards are scanned only if the marked parts are not enough. With `trusted`, only a snapshot
+    that reached one of those drives counts.
+    """
     marked = (await find_marked_parts(name, node, cluster_id)).known_to(trusted)
     if marked.parts:
         with contextlib.suppress(Refused):
@@ -172,17 +179,19 @@ async def find_newest_of(
 
 
 async def find_newest(nodes: Mapping[str, NodeInterface], identity: Identity, tell: Tell) -> Newest:
-    """Every part of it was read. Raises Refused."""
+    """Scan all shards for the newest snapshot, and verify that its parts are readable. Raises
+    Refused.
+    """
     counted = 0
 
     def seen(count: int) -> None:
         nonlocal counted
         before, counted = counted, counted + count
         if before // 100_000 != counted // 100_000:
-            tell(f"{counted} shards looked at")
+            tell(f"{counted} shards scanned")
 
     found = await find_parts(nodes, identity.cluster_id, seen)
-    tell(f"{counted} shards looked at, {len(found.parts)} parts of snapshots found")
+    tell(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
     plan, unreadable = await _readable_plan(found, nodes, tell)
     _demand_later_life(found, identity)
     return Newest(found, plan, unreadable)
@@ -197,7 +206,10 @@ async def put_newest(
     *,
     behind: bool = False,
 ) -> Restored:
-    """Put it in the place of whatever is there. `behind`: see `RebuiltRecord`. Raises Refused."""
+    """Replace the content of `metastore` with the snapshot. Raises Refused.
+
+    `behind` is stored in the `RebuiltRecord`.
+    """
     found, plan, unreadable = newest.found, newest.plan, newest.unreadable
     await empty(metastore)
     count, current = await _apply(metastore, plan, found, nodes, identity, tell)
@@ -225,10 +237,13 @@ async def put_newest(
 
 
 async def confirm(metastore: Metastore) -> RebuiltRecord:
-    """Let garbage and sweep go on. Raises Refused when nothing waits for it."""
+    """Lift the deletion hold, so that garbage collection and the sweep resume.
+
+    Raises Refused if there is no hold or the rebuild is unfinished.
+    """
     (found,) = await metastore.get_many([keys.REBUILT])
     if found is None:
-        raise Refused("no rebuild waits to be confirmed")
+        raise Refused("no rebuild is waiting for confirmation")
     record = decode(RebuiltRecord, found.value)
     if record.running:
         raise Refused("the rebuild is not finished: run it again")
@@ -239,8 +254,9 @@ async def confirm(metastore: Metastore) -> RebuiltRecord:
 async def _readable_plan(
     found: FoundParts, nodes: Mapping[str, NodeInterface], tell: Tell
 ) -> tuple[Plan, int]:
-    """The best plan all of whose parts can be read, and how many parts that cannot be read were
-    met on the way."""
+    """Return the best plan whose parts are all readable, and the number of unreadable parts
+    found.
+    """
     bad: set[bytes] = set()
     good: set[bytes] = set()
     for plan in plans(found.parts.values()):
@@ -251,7 +267,7 @@ async def _readable_plan(
                 continue
             try:
                 if blob in bad:
-                    raise Unreadable("as seen before")
+                    raise Unreadable("an earlier read failed")
                 decode_changes(await read_part(part, found.holders[blob], nodes))
                 good.add(blob)
             except (Unreadable, RecordError) as error:
@@ -262,20 +278,22 @@ async def _readable_plan(
                 break
         if usable is not None:
             return usable, len(bad)
-    raise Refused("the drives hold no whole snapshot of the metadata that can be read")
+    raise Refused("the drives hold no complete, readable snapshot of the metadata")
 
 
 def _demand_later_life(found: FoundParts, identity: Identity) -> None:
     newest = max(part.incarnation for part in found.parts.values())
     if newest >= identity.incarnation:
         raise Refused(
-            f"the drives hold a snapshot of incarnation {newest}: this rebuild would be"
-            f" {identity.incarnation}; name a drive that has seen it"
+            f"the drives hold a snapshot of incarnation {newest}, but this rebuild would be "
+            f"incarnation {identity.incarnation}: name a drive that has seen the newer incarnation"
         )
 
 
 async def empty(metastore: Metastore) -> None:
-    """Remove what an earlier attempt put (but for the cluster's own record); what processes say of themselves stays."""
+    """Delete all metadata except the cluster record, the rebuild record and process
+    registrations.
+    """
     start = b"\x00"
     bounds = sorted(
         [(key, key + b"\x00") for key in (CLUSTER, keys.REBUILT)]
@@ -300,7 +318,9 @@ async def _apply(
     identity: Identity,
     tell: Tell,
 ) -> tuple[int, bytes]:
-    """Put everything but what is set apart; how many writes that took, and `m/current`."""
+    """Write all keys except the reserved ones. Return the number of writes and the value of
+    `m/current`.
+    """
     apart: dict[bytes, bytes | None] = {}
     count = 0
     for place, part in enumerate(plan.parts, 1):
@@ -325,8 +345,7 @@ async def _apply(
 
 
 def demand_key(value: bytes | None, cluster_key: bytes) -> None:
-    """The secrets in the snapshot, whose cluster's record is given, must open with the key at hand. Raises
-    Refused."""
+    """Raise Refused unless `cluster_key` is the key of the encoded cluster record `value`."""
     if value is None:
         return
     try:
@@ -334,12 +353,18 @@ def demand_key(value: bytes | None, cluster_key: bytes) -> None:
     except MembershipError as error:
         raise Refused(str(error)) from error
     if not matches_cluster_key(record, cluster_key):
-        raise Refused("the cluster key is not the one that sealed the secrets in the snapshot")
+        raise Refused(
+            "the cluster key is not the one that sealed the secrets in the snapshot: use the "
+            "store's original key"
+        )
 
 
 def part_records(plan: Plan, found: FoundParts) -> list[Change]:
-    """The keys of the parts that were found, so that repair keeps them whole. What was begun and
-    never counted is left to the sweep."""
+    """Return the metadata records of the parts that were found, so that repair maintains their
+    shards.
+
+    Abandoned duplicates of a part get no record, and are left to the sweep.
+    """
     named: dict[bytes, SnapshotPart] = {}
     for part in [*plan.parts, *found.parts.values()]:
         named.setdefault(keys.snapshot_part(part.number, part.part), part)
@@ -347,7 +372,7 @@ def part_records(plan: Plan, found: FoundParts) -> list[Change]:
 
 
 async def put_changes(metastore: Metastore, changes: Sequence[Change]) -> None:
-    """In order, in bounded batches; of a key that comes twice in a batch the last counts."""
+    """Apply changes in order, in bounded batches. The last change of a key in a batch wins."""
     batch: dict[bytes, bytes | None] = {}
     size_bytes = 0
     for key, value in changes:

@@ -1,4 +1,4 @@
-"""A node as its clients see it, before anybody else does; and waiting until nodes know what they hold."""
+"""Serves an in-process node over a private socket, and waits for nodes to load their indexes."""
 
 import asyncio
 import os
@@ -22,9 +22,9 @@ CONNECT_SECONDS = 10.0
 
 @asynccontextmanager
 async def served(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
-    """The node as a client sees it, over a socket that only this process uses."""
+    """Serve the node on a socket that only this process uses, and yield a client for it."""
     descriptor = os.open(run, os.O_RDONLY | os.O_DIRECTORY)
-    # The kernel allows 107 bytes for a Unix socket's path: a deep DIR is reached by /proc.
+    # A Unix socket path is limited to 107 bytes, so reach DIR through /proc.
     path = f"/proc/self/fd/{descriptor}/rebuild.sock"
     server = RpcServer({**serve_node(node)}, name="rebuild")
     try:
@@ -43,8 +43,9 @@ async def served(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
 
 
 async def settled(nodes: Mapping[str, NodeInterface], tell: Tell) -> int:
-    """Wait until every node answers and no drive is still reading its index anew; how many drives can
-    be read then."""
+    """Wait until all nodes respond and no drive is recovering. Return the number of readable
+    drives.
+    """
     said = ""
     while True:
         waits = []

@@ -1,4 +1,4 @@
-"""Where restored metadata goes: the folder of `serve`, or a cluster with a new etcd."""
+"""Rebuilds metadata into the directory of `serve` or into a cluster's new etcd."""
 
 import asyncio
 import os
@@ -39,10 +39,12 @@ POLL_SECONDS = 0.2
 
 
 async def rebuild_directory(path: Path, missing: int, tell: Tell) -> Restored:
-    """Make DIR/metadata of what the drives of a stopped store hold; so many of them may be missing.
-    Raises Refused."""
+    """Rebuild DIR/metadata from the drives of a stopped store. Raises Refused.
+
+    Up to `missing` drives may be unreadable.
+    """
     if not (path / "ostraka.json").exists():
-        raise Refused(f"{path} is no store: there is no ostraka.json")
+        raise Refused(f"{path} is not a store: it has no ostraka.json")
     try:
         directory = open_directory(path, (), SystemRandomness())
     except DirectoryRefused as error:
@@ -76,14 +78,14 @@ async def _rebuild_opened(
         await claim_store(owner, identity)
         config = NodeConfig(
             directory.cluster_id,
-            incarnation,  # the next start raises it: if this fails, the old metadata can be put back
+            incarnation,  # raised by the next start, so the old metadata stays usable if this fails
             tuple(
                 DriveConfig(found.slot, path, may_adopt=False, expected=found.drive)
                 for path, found in drives
             ),
         )
         try:
-            # Metadata that is put back instead needs the log on the drives.
+            # Keep the log on the drives: the old metadata needs it if it is put back.
             node = await Node.open(
                 config,
                 survey.files,
@@ -110,13 +112,13 @@ async def _rebuild_opened(
 
 
 def _without_others(directory: Directory, read: Set[str]) -> Directory:
-    """The next start does not wait for drives that could not be read."""
+    """Mark the drives that were not read as lost, so that the next start does not wait for them."""
     drives = (replace(drive, is_gone=drive.path not in read) for drive in directory.drives)
     return replace(directory, drives=tuple(drives))
 
 
 def _drives_of(directory: Directory, rejected: Set[str]) -> list[tuple[str, DriveIdentity]]:
-    """The drives of a store that are there, and this store's. Raises Refused."""
+    """Return the path and identity of each present drive of this store. Raises Refused."""
     found = []
     for drive in directory.drives:
         if drive.path in rejected:
@@ -128,30 +130,37 @@ def _drives_of(directory: Directory, rejected: Set[str]) -> list[tuple[str, Driv
         if identity is not None and identity.cluster_id == directory.cluster_id:
             found.append((drive.path, identity))
     if not found:
-        raise Refused("none of the store's drives is there")
+        raise Refused("none of the store's drives was found: mount them and try again")
     return found
 
 
 def _demand_all(paths: Sequence[str], read: Set[str], missing: int) -> None:
-    """Refuse to do without more drives than the operator knows to be gone: the newest copy of the
-    metadata may lie on them alone, and an older one looks just as whole. Raises Refused."""
+    """Raise Refused if more than `missing` drives were not read.
+
+    The newest snapshot may be stored only on those drives, and an older snapshot looks just as
+    complete.
+    """
     away = [path for path in paths if path not in read]
     if len(away) > missing:
         raise Refused(
-            f"{len(away)} of the store's {len(paths)} drives cannot be read: {', '.join(away)};"
-            f" bring them back, or say --missing {len(away)} if they are gone for good"
+            f"{len(away)} of the store's {len(paths)} drives cannot be read: {', '.join(away)}; "
+            f"reconnect them, or pass --missing {len(away)} if they are permanently lost"
         )
 
 
 def identity_after(drive: Path, cluster_key: bytes) -> Identity:
-    """That of a life after all that the drive has seen. A node that ran while older metadata began one has
-    not written it into the drive's identity, but beside it. Raises Refused."""
+    """Return a rebuild identity with an incarnation above any that the drive has seen. Raises
+    Refused.
+
+    An incarnation that began while the node was running is in the drive's mark, not in its identity
+    file.
+    """
     try:
         found = read_identity(RealFiles(), str(drive))
     except DriveRejected as error:
         raise Refused(str(error)) from error
     if found is None:
-        raise Refused(f"{drive} is no drive of Ostraka")
+        raise Refused(f"{drive} is not an Ostraka drive")
     remembered = read_newest_mark(RealFiles(), [str(drive)], found.cluster_id)
     seen = max(found.incarnation, 0 if remembered is None else remembered.incarnation)
     return Identity(found.cluster_id, seen + 1, cluster_key)
@@ -189,8 +198,11 @@ async def rebuild_cluster(
 
 
 async def gathered(nodes: Mapping[str, NodeInterface], drives: int, tell: Tell) -> None:
-    """Wait until so many drives can be read. One that its node has and cannot use does not count: the
-    newest copy of the metadata may lie on it alone, and an older one looks just as whole."""
+    """Wait until at least `drives` drives are readable.
+
+    A registered but unusable drive does not count: the newest snapshot may be stored only on that
+    drive, and an older snapshot looks just as complete.
+    """
     said = -1
     while (found := await settled(nodes, tell)) < drives:
         if found != said:
@@ -201,7 +213,9 @@ async def gathered(nodes: Mapping[str, NodeInterface], drives: int, tell: Tell) 
 
 @asynccontextmanager
 async def running(path: Path | None, settings: ClusterSettings | None) -> AsyncIterator[Clients]:
-    """A store that runs: `serve` on this machine, by its folder, or a cluster. Raises Refused."""
+    """Yield clients for the running `serve` in `path`, or for the cluster if `path` is None. Raises
+    Refused.
+    """
     if path is None:
         assert settings is not None
         async with cluster_session(settings) as clients:
@@ -215,12 +229,13 @@ async def running(path: Path | None, settings: ClusterSettings | None) -> AsyncI
 
 
 async def connect_directory(path: Path) -> Clients:
-    """Join the running `serve` of that folder. Raises Refused."""
+    """Connect to the `serve` that is running in the directory `path`. Raises Refused."""
     try:
         directory = load_directory(path)
     except DirectoryRefused as error:
         raise Refused(str(error)) from error
-    # As `serve` does for a deep DIR; the descriptor is this command's as long as it lives.
+    # Reach the sockets through /proc in case DIR's path is long. The descriptor stays open until
+    # exit.
     descriptor = os.open(directory.run, os.O_RDONLY | os.O_DIRECTORY)
     settings = ProcessSettings(
         role="admin",
@@ -231,8 +246,8 @@ async def connect_directory(path: Path) -> Clients:
         drives=drive_entries(directory.drives),
     )
     if not (directory.run / "storage.sock").exists():
-        raise Refused(f"the store in {path} does not run: start it first")
+        raise Refused(f"the store in {path} is not running: start it first")
     try:
         return await connect(settings, buffers=1)
     except (PeerUnavailable, MetastoreUnavailable) as error:
-        raise Refused(f"the store in {path} does not answer: {error}") from error
+        raise Refused(f"the store in {path} does not respond: {error}") from error

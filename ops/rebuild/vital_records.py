@@ -1,8 +1,8 @@
-"""Mends the few records without which `serve` cannot start, from what the folder and the drives tell.
+"""Repairs the few metadata records without which `serve` cannot start.
 
-Whose metadata it is follows from DIR and the drives' identities, the newest cluster map from the maps
-that are there, root's access key from the credentials. A map and root's account are read from the copy
-of the metadata on the drives.
+The cluster record is rebuilt from DIR and the drives' identities, the current map pointer from the
+stored maps, and the root access key from the credentials. A cluster map and the root account are
+read from the metadata snapshot on the drives.
 """
 
 import logging
@@ -43,7 +43,7 @@ from placement.metastore.interface import (
 from storage_node.interface import NodeInterface
 
 ANY_INCARNATION = 1 << 62
-"""Copies of any incarnation are older than this one."""
+"""An incarnation higher than that of any snapshot."""
 
 OpenNodes = Callable[[], AbstractAsyncContextManager[Mapping[str, NodeInterface]]]
 
@@ -53,8 +53,11 @@ log = logging.getLogger("ostraka.rebuild")
 async def mend_vital(
     metastore: Metastore, identity: Identity, access_key: str, open_nodes: OpenNodes, tell: Tell
 ) -> None:
-    """`identity` with the incarnation that the drives have seen. `open_nodes` serves them for a moment, to
-    read the copy. Raises Refused when a record is damaged and nothing tells of it."""
+    """Repair damaged startup records. Raises Refused if a damaged record cannot be recovered.
+
+    `identity` has the incarnation that the drives have seen. `open_nodes` serves the drives
+    temporarily, so that the snapshot can be read.
+    """
     account, key = keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)
     found = await metastore.get_many([CLUSTER, keys.MAP_CURRENT, account, key])
     cluster, current, root, signs = found
@@ -62,7 +65,7 @@ async def mend_vital(
         record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
         await _mend(metastore, cluster, Put(CLUSTER, encode_membership(record)))
     if signs is not None and not _is_readable(AccessKeyRecord, signs):
-        await _mend(metastore, signs, DeleteRange(key))  # made anew from the credentials
+        await _mend(metastore, signs, DeleteRange(key))  # recreated from the credentials
     epoch: Epoch | None = None
     if current is not None:
         if _is_readable(MapCurrent, current):
@@ -76,21 +79,22 @@ async def mend_vital(
         if map_ is not None and not _is_map(map_.value):
             from_copy.append(map_)
     if from_copy:
-        tell("damaged records of the metadata are read from the drives")
+        tell("reading damaged metadata records from the drives")
         async with open_nodes() as nodes:
             told = await _from_copy(nodes, identity, [kv.key for kv in from_copy], tell)
         for kv in from_copy:
             if kv.key not in told:
                 raise Refused(
-                    f"the metadata record {kv.key!r} is damaged: rebuild the metadata from the drives with"
-                    " `ostraka admin rebuild directory DIR`, DIR/metadata moved away"
+                    f"the metadata record {kv.key!r} is damaged: move DIR/metadata away, then "
+                    "rebuild the metadata from the drives with `ostraka admin rebuild directory "
+                    "DIR`"
                 )
             await _mend(metastore, kv, Put(kv.key, told[kv.key]))
 
 
 async def _mend(metastore: Metastore, damaged: KeyValue, write: Operation) -> None:
     await metastore.txn(Txn((unchanged(damaged.key, damaged.mod_revision),), (write,)))
-    log.error("the metadata record %r was damaged and is mended", damaged.key)
+    log.error("the metadata record %r was damaged and has been repaired", damaged.key)
 
 
 async def _newest_epoch(metastore: Metastore) -> Epoch:
@@ -104,7 +108,9 @@ async def _newest_epoch(metastore: Metastore) -> Epoch:
 async def _from_copy(
     nodes: Mapping[str, NodeInterface], identity: Identity, wanted: Sequence[bytes], tell: Tell
 ) -> dict[bytes, bytes]:
-    """Their last values in the copy of the metadata on the drives. Raises Refused."""
+    """Return the latest values of the `wanted` keys in the snapshot on the drives. Raises
+    Refused.
+    """
     await settled(nodes, tell)
     later = Identity(identity.cluster_id, ANY_INCARNATION, identity.cluster_key)
     newest = await find_newest(nodes, later, tell)
@@ -133,7 +139,9 @@ def _is_cluster(value: bytes) -> bool:
 
 
 def _is_map(value: bytes) -> bool:
-    """Also one of a later version: then this program is too old."""
+    """Return whether `value` is an undamaged cluster map. A map in a newer format counts as
+    undamaged.
+    """
     try:
         ClusterMap.decode(value)
     except NewerFormat:

@@ -1,4 +1,4 @@
-"""Metadata and node clients that workers and the keeper share."""
+"""The metadata and node clients that gateway workers and the keeper use."""
 
 import asyncio
 import logging
@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 
 CONNECT_SECONDS = 30.0
 IMPATIENT_SECONDS = 20.0
-"""How long an operator's command waits for etcd."""
+"""How long an administrative command waits for etcd."""
 KEEPER = "keeper"
-"""The role whose work waits for that of clients."""
+"""The process role whose requests have lower priority than client requests."""
 MAP_WAIT_SECONDS = 0.5
 MAP_ATTEMPTS_QUIET = 4
 REACH_SECONDS = 3.0
@@ -54,7 +54,7 @@ LOAD_SECONDS = 5.0
 
 @dataclass(slots=True)
 class Machine:
-    """The storage process of `serve`, as the other processes of the machine reach it."""
+    """The connection from another process of `serve` to its storage process."""
 
     rpc: RpcClient
     node: LocalNodeClient
@@ -62,7 +62,7 @@ class Machine:
 
 @dataclass(slots=True)
 class Member:
-    """The cluster that a process belongs to."""
+    """The record and the live membership view of the cluster that a process belongs to."""
 
     record: ClusterRecord
     view: MembershipView
@@ -70,8 +70,11 @@ class Member:
 
 @dataclass(slots=True, kw_only=True)
 class Clients:
-    """Everything a process needs to serve objects: on one `machine`, or as `member` of a cluster.
-    `nodes` are all that are known, `live_nodes` those that are registered now."""
+    """The clients that a process needs to serve objects.
+
+    `machine` is set under `serve`, and `member` in a cluster. `nodes` holds all known nodes, and
+    `live_nodes` only the currently registered nodes.
+    """
 
     clock: SystemClock
     randomness: SystemRandomness
@@ -85,29 +88,29 @@ class Clients:
     machine: Machine | None = None
     member: Member | None = None
     commits: Callable[[], dict[str, CommitFacts]] = dict
-    """What this process sent to the metadata store itself: nothing, on one machine."""
+    """Returns statistics on the batches that this process sent to etcd. Empty under `serve`."""
     closers: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
-    """What to close after the rest, in this order."""
+    """Callbacks that `close` runs last, in this order."""
 
     @property
     def rpc(self) -> RpcClient:
-        """To the storage process of `serve`."""
-        assert self.machine is not None, "only on one machine"
+        """The RPC connection to the storage process of `serve`."""
+        assert self.machine is not None, "only available under `serve`"
         return self.machine.rpc
 
     @property
     def node(self) -> LocalNodeClient:
-        """The one node of `serve`."""
-        assert self.machine is not None, "only on one machine"
+        """The client of the single storage node of `serve`."""
+        assert self.machine is not None, "only available under `serve`"
         return self.machine.node
 
     @property
     def direct_reads(self) -> Mapping[Any, Any]:
-        """What was read from drives of this host without asking their node, by drive."""
+        """Per-drive statistics on reads that bypassed the node and went to local drives."""
         return {} if self.machine is None else self.machine.node.direct_reads
 
     async def close(self) -> None:
-        """Stop following and release connections."""
+        """Stop the watches and close all connections."""
         await self.objects.close()
         await self.keys.close()
         await self.metadata.close()
@@ -117,7 +120,7 @@ class Clients:
 
 
 async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
-    """Open everything: against the running storage process, or against the cluster."""
+    """Connect to the storage process of `serve` or to the cluster, as `settings` specify."""
     if settings.cluster is not None:
         name = f"{settings.role}-{settings.number}"
         return await connect_cluster(
@@ -160,12 +163,14 @@ async def connect_cluster(
     patient: bool = True,
     background: bool = False,
 ) -> Clients:
-    """Join a cluster as one that holds nothing; `background`: what it asks of nodes waits for
-    clients' requests. If `patient`, waits for etcd and for the first cluster map as long as it takes.
+    """Connect to a cluster as a client that stores no data.
 
-    Raises Refused when the cluster key is another one, or when patience is at an end.
+    With `background`, nodes give this client's requests lower priority. With `patient`, wait
+    indefinitely for etcd and the first cluster map. Raises Refused if the cluster key is wrong or
+    the wait times out.
     """
-    from ops.store.cluster_settings import node_tls, open_cluster  # a single machine needs no gRPC
+    # `serve` does not need to import gRPC
+    from ops.store.cluster_settings import node_tls, open_cluster
 
     clock, randomness = SystemClock(), SystemRandomness()
     try:
@@ -173,7 +178,10 @@ async def connect_cluster(
         async with asyncio.timeout(None if patient else IMPATIENT_SECONDS):
             metastore, record = await open_cluster(settings, clock, randomness)
     except TimeoutError:
-        raise Refused(f"etcd does not answer at {', '.join(settings.etcd)}") from None
+        raise Refused(
+            f"etcd does not respond at {', '.join(settings.etcd)}: check the URLs and that etcd "
+            "is running"
+        ) from None
     except (ConfigError, MembershipError, MetastoreUnavailable) as error:
         raise Refused(str(error)) from error
     if background:
@@ -209,13 +217,13 @@ async def connect_cluster(
 
 
 async def _warn_of_etcd(metastore: "EtcdMetastore") -> None:
-    """One line of a keeper's log where a fault of etcd itself is known."""
+    """Log a warning if the running version of etcd has a known bug."""
     from placement.metastore.etcd import NEEDED, fault_of
 
     try:
         version = (await metastore.status()).version
     except MetastoreUnavailable:
-        return  # the next start asks again
+        return  # checked again at the next start
     if fault := fault_of(version):
         logging.getLogger("ostraka.cluster").warning("etcd %s %s: use %s", version, fault, NEEDED)
 
@@ -228,9 +236,11 @@ def _shared(shared: "Shared") -> dict[str, CommitFacts]:
 
 
 async def _loaded(clients: Clients) -> Clients:
-    """Who writes must know the store's settings and quotas first: it waits for them, however long."""
+    """Wait indefinitely until the store's settings and quotas are loaded, which writes need."""
     while not await clients.metadata.quotas.mirror.loaded(LOAD_SECONDS):
-        logging.getLogger("ostraka.cluster").warning("waiting: the settings cannot be read yet")
+        logging.getLogger("ostraka.cluster").warning(
+            "waiting for the store's settings: they cannot be read from the metadata yet"
+        )
     return clients
 
 
@@ -242,7 +252,9 @@ def dialler(
     *,
     background: bool = False,
 ) -> Callable[[NodeRecord], NodeInterface]:
-    """What makes the client of a node that is registered; those on this host are read by file."""
+    """Return a factory for node clients. Clients of nodes on this host read shard files
+    directly.
+    """
     key, boot_id, name = ClusterKey(cluster_key), read_boot_id(), client_name(name)
 
     def dial(node: NodeRecord) -> NodeInterface:
@@ -257,7 +269,7 @@ def dialler(
 
 
 async def _started(start: Callable[[], Awaitable[None]], *, patient: bool) -> None:
-    """Until the metadata store answers, and holds what is needed."""
+    """Call `start`. If `patient`, retry until the metadata store responds and has the data."""
     attempts = 0
     while True:
         try:
@@ -272,8 +284,10 @@ async def _started(start: Callable[[], Awaitable[None]], *, patient: bool) -> No
 
 
 async def _reach(topology: Topology, view: MembershipView) -> None:
-    """Give the connections to the nodes that are there a moment: who begins to serve before it has
-    any refuses what it could do."""
+    """Wait briefly for connections to the registered nodes.
+
+    A gateway that served before it was connected would fail requests unnecessarily.
+    """
     loop = asyncio.get_running_loop()
     end = loop.time() + REACH_SECONDS
     registered = [d.slot for d in topology.map.drives if d.drive_id in view.drives]
@@ -285,9 +299,9 @@ async def _reach(topology: Topology, view: MembershipView) -> None:
 def _complete(
     cluster_key: bytes, buffers: int, *, joint: PutAndCommitClient | None = None, **parts: Any
 ) -> Clients:
-    """The rest, which is alike everywhere."""
+    """Create the clients that are the same under `serve` and in a cluster."""
     topology, clock, randomness = parts["topology"], parts["clock"], parts["randomness"]
-    # The first use loads the coding library: not while a client waits for its PUT.
+    # Load the erasure coding library here, so that the first PUT does not wait for it.
     if topology.map.scheme.k > 1:
         codec_for(topology.map.scheme.k, topology.map.scheme.m)
     sealing_key = SealingKey(cluster_key)
@@ -302,7 +316,7 @@ def _complete(
 
 
 def context_of(clients: Clients, encryption: EncryptionSettings, region: str = "") -> Context:
-    """What operations on objects are handed in this process."""
+    """Build the context that this process passes to S3 operations."""
     kms: KeyService = clients.keys
     if encryption.vault is not None:
         kms = vault = VaultTransit(

@@ -1,4 +1,4 @@
-"""Connects a process to its cluster: etcd and the cluster key."""
+"""Reads the cluster connection settings, and opens etcd with them."""
 
 import asyncio
 import logging
@@ -30,7 +30,7 @@ log = logging.getLogger("ostraka.cluster")
 
 
 def etcd_options(settings: ClusterSettings) -> EtcdOptions:
-    """Raises ValueError for what cannot work."""
+    """Convert the settings to etcd client options. Raises ValueError if they are invalid."""
     return EtcdOptions(
         endpoints=tuple(settings.etcd),
         endpoints_file=settings.etcd_file,
@@ -46,18 +46,22 @@ def cluster_settings(
     key: Path | None,
     cluster_key_file: Path | None,
 ) -> ClusterSettings:
-    """From the command line, and who signs nodes' certificates from the environment. Raises
-    ConfigError."""
+    """Build validated cluster settings from command-line options. Raises ConfigError.
+
+    The CA for node certificates comes from the environment.
+    """
     urls = [url for text in etcd for url in text.split(",") if url]
     listed = [url.removeprefix("@") for url in urls if url.startswith("@")]
     if listed:
         if len(urls) > 1:
-            raise ConfigError("--etcd names members, or one @FILE that lists them")
+            raise ConfigError(
+                "--etcd takes either member URLs or a single @FILE that lists them, not both"
+            )
         urls = _read(Path(listed[0])).decode(errors="replace").split()
     if not urls:
-        raise ConfigError("name etcd's members: --etcd URL, once for each")
+        raise ConfigError("no etcd members were given: pass --etcd URL once for each member")
     if cluster_key_file is None:
-        raise ConfigError("name the file of the cluster key: --cluster-key-file FILE")
+        raise ConfigError("no cluster key was given: pass --cluster-key-file FILE")
     settings = ClusterSettings(
         etcd=urls,
         etcd_file=_path(Path(listed[0])) if listed else "",
@@ -80,7 +84,7 @@ def cluster_settings(
 
 
 def _path(path: Path | None) -> str:
-    """For other processes, too; read here once, so that one that cannot be read is told at once."""
+    """Check that the file is readable and return its absolute path, or "" for None."""
     if path is None:
         return ""
     _read(path)
@@ -90,10 +94,10 @@ def _path(path: Path | None) -> str:
 def _read_key(path: Path) -> bytes:
     data = _read(path)
     if len(data) != KEY_SIZE_BYTES:
-        raise ConfigError(f"{path} is no cluster key: it holds {len(data)} bytes, not 32")
-    # A group may read it: that is how Kubernetes hands a secret to a process that is not root.
+        raise ConfigError(f"{path} is not a cluster key: it holds {len(data)} bytes, not 32")
+    # Allow group read access, which Kubernetes uses to give a secret to a non-root process.
     if path.stat().st_mode & 0o037:
-        raise ConfigError(f"{path} may be read by others: chmod 600 it")
+        raise ConfigError(f"{path} is accessible to other users: restrict it with chmod 600")
     return data
 
 
@@ -105,23 +109,25 @@ def _read(path: Path) -> bytes:
 
 
 def node_tls(settings: ClusterSettings) -> ssl.SSLContext:
-    """How nodes that speak TLS are spoken to: their certificate must be for the host dialled. The
-    cluster key is proved in either case. Raises ConfigError."""
+    """Return the TLS context for connections to nodes. Raises ConfigError.
+
+    A node's certificate must match the dialed host. The cluster key is verified with or without
+    TLS.
+    """
     try:
         return client_context(TlsFiles(settings.node_ca))
     except (OSError, ValueError) as error:
-        raise ConfigError(
-            f"the authorities of nodes' certificates cannot be read: {error}"
-        ) from error
+        raise ConfigError(f"the CA file for node certificates cannot be read: {error}") from error
 
 
 async def open_cluster(
     settings: ClusterSettings, clock: Clock, randomness: Randomness, *, cluster_id: bytes = b""
 ) -> tuple[EtcdMetastore, ClusterRecord]:
-    """The metadata store, once it answers, and the cluster's record. Waits as long as it takes. With
-    `cluster_id` for that cluster to be there: whose drives belong to one makes no other.
+    """Wait indefinitely for etcd, join the cluster, and return the store and the cluster record.
 
-    Raises MembershipRefused when the cluster or its key is another one, MetastoreDenied.
+    With `cluster_id`, wait for that cluster to exist: a node whose drives belong to a cluster must
+    not create a new one. Raises MembershipRefused if the cluster or its key differs, and
+    MetastoreDenied.
     """
     while True:
         metastore = await open_cluster_store(settings, clock, randomness)
@@ -135,11 +141,12 @@ async def open_cluster(
         except WrongCluster as error:
             await metastore.close()
             raise MembershipError(
-                "a drive of this node belongs to another cluster than the one in etcd"
+                "a drive of this node belongs to a different cluster than the one in etcd: check "
+                "--etcd and the node's drives"
             ) from error
         except MetastoreUnavailable as error:
             await metastore.close()
-            log.warning("etcd does not answer (trying on): %s", error)
+            log.warning("etcd does not respond, retrying: %s", error)
         except BaseException:
             await metastore.close()
             raise
@@ -149,7 +156,7 @@ async def open_cluster(
 async def open_cluster_store(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> EtcdMetastore:
-    """The metadata store alone, once it answers. Raises MetastoreDenied."""
+    """Wait for etcd and return the metadata store without joining. Raises MetastoreDenied."""
     said = ""
     while True:
         try:
@@ -159,14 +166,14 @@ async def open_cluster_store(
         except MetastoreUnavailable as error:
             if str(error) != said:
                 said = str(error)
-                log.warning("etcd does not answer (trying on): %s", error)
+                log.warning("etcd does not respond, retrying: %s", error)
         await asyncio.sleep(RETRY_SECONDS)
 
 
 async def _open_in_cluster_format(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> EtcdMetastore:
-    """Open etcd. Records get checksums in a new cluster, and where the cluster's own record has one."""
+    """Open etcd. Records get checksums if the cluster is new or its cluster record has one."""
     metastore = await open_etcd(etcd_options(settings), clock=clock, randomness=randomness)
     try:
         if await metastore.get_many([CLUSTER]) == (None,):

@@ -1,4 +1,4 @@
-"""The folder of `ostraka serve DIR`: format marker, lock, keys and credentials.
+"""The directory of `ostraka serve DIR`: format marker, lock, keys and credentials.
 
 DIR/ostraka.json       format versions, cluster id, drive paths in slot order
 DIR/credentials.json   root credentials (mode 0600)
@@ -47,38 +47,40 @@ log = logging.getLogger("ostraka.store")
 
 FORMAT_VERSION = 2
 MIN_READER_VERSION = 2
-"""2: the last changes of the metadata may be in its log on the drives alone."""
+"""From version 2, the latest metadata changes may exist only in the log on the drives."""
 MACHINE_NAME = "machine.json"
-"""In the folder of a machine of a cluster, which `ostraka up` runs."""
+"""The marker file in the directory of a cluster machine, which `ostraka up` runs."""
 MACHINE_MOVING_NAME = "machine.moving.json"
-"""In that of a store which `ostraka up` makes one."""
+"""The marker file in a store that `ostraka up` is converting to a cluster machine."""
 
 LastCheck = Callable[[int], None]
-"""Called with the number of drives once they are accepted, before anything is written. It may raise."""
+"""A final check that may raise. It gets the number of drives, before anything is written."""
 
 
 class Stage(Enum):
-    """What DIR's marker says, by its name: `serve` opens the first alone."""
+    """The migration stage of DIR, given by its marker's file name. `serve` opens only SERVED."""
 
     SERVED = "ostraka.json"
     MOVING = "ostraka.moving.json"
-    """Its metadata is being copied into a cluster."""
+    """The metadata is being copied into a cluster."""
     MOVED = "ostraka.moved.json"
-    """A cluster has taken over its metadata and its drives."""
+    """A cluster has taken over the metadata and the drives."""
 
 
 class DirectoryRefused(CodedError):
-    """The folder cannot be served. The message is one sentence for a person."""
+    """The store directory cannot be used. The message is written for the operator."""
 
 
 class MarkerDamaged(DirectoryRefused):
-    """What DIR/ostraka.json says cannot be relied on; the drives may tell the same."""
+    """A JSON file in DIR, such as the marker ostraka.json, is damaged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Directory:
-    """An opened and locked DIR. `lock` is inherited by every process of the store, so that the
-    folder counts as held until the last one has ended."""
+    """An open, locked store directory (DIR).
+
+    Every process of the store inherits `lock`, so DIR stays locked until the last one exits.
+    """
 
     path: Path
     cluster_id: bytes
@@ -88,14 +90,19 @@ class Directory:
     lock: int
     stage: Stage = Stage.SERVED
     removed: tuple[DriveSetting, ...] = ()
-    """Drives that it had: nobody else gets their slots. Those without a path are only known to be missing in the
-    list of a folder that was lost."""
+    """Former drives, whose slots are never reused.
+
+    An entry without a path stands for a gap in the slots that was found when a lost DIR was
+    restored.
+    """
     passed_over: tuple[str, ...] = ()
-    """Paths of those that `--drive` still names."""
+    """Paths of removed drives that `--drive` still lists."""
     moved: tuple[DriveSetting, ...] = ()
     """Drives whose path differs from the one in the marker."""
     is_path_assumed: bool = False
-    """Some drives were found at new paths, and a missing one is assumed to have moved with them."""
+    """True if some drives were found at new paths and a missing drive is assumed to have moved
+    too.
+    """
     unresponsive: frozenset[str] = frozenset()
     """Paths of the drives that hung when their identity was read."""
 
@@ -106,7 +113,7 @@ class Directory:
 
     @property
     def never_served(self) -> bool:
-        """No start has come as far as to write metadata or to take a drive."""
+        """Whether no start has yet written metadata or formatted a drive."""
         return self.is_new or not (
             any(self.metadata.iterdir())
             or self.unresponsive
@@ -115,21 +122,21 @@ class Directory:
 
     @property
     def metadata(self) -> Path:
-        """Folder of the embedded metadata."""
+        """The directory of the embedded metadata store."""
         return self.path / "metadata"
 
     @property
     def run(self) -> Path:
-        """Folder of sockets."""
+        """The directory of the sockets and the lock file."""
         return self.path / "run"
 
     @property
     def is_recorded(self) -> bool:
-        """Whether its marker is there; a restored folder has none yet."""
+        """Whether the marker file exists. A directory that was just restored has none yet."""
         return (self.path / self.stage.value).exists()
 
     def enter(self, stage: Stage) -> None:
-        """Rename the marker, durably; it may be that of any stage."""
+        """Durably rename the marker file to the name for `stage`."""
         for earlier in Stage:
             if earlier is not stage and (self.path / earlier.value).exists():
                 (self.path / earlier.value).rename(self.path / stage.value)
@@ -137,7 +144,9 @@ class Directory:
 
 
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Replace a small file: temporary name, flush, rename, flush of the folder."""
+    """Replace a small file atomically: write a temporary file, fsync, rename, fsync the
+    directory.
+    """
     temporary = path.with_name(path.name + ".tmp")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
@@ -151,7 +160,7 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def flush_folder(path: Path) -> None:
-    """Make a folder's entries durable."""
+    """Make a directory's entries durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -167,8 +176,8 @@ def open_directory(
 ) -> Directory:
     """Lock DIR and find its drives, or create a new store.
 
-    Raises DirectoryRefused, what `last_check` raises, and OSError for what the filesystem refuses. A refusal
-    leaves no new file or directory behind.
+    Raises DirectoryRefused, OSError, or whatever `last_check` raises. A failure leaves no new file
+    or directory behind.
     """
     _refuse_moved(path)
     if not (path / "ostraka.json").exists():
@@ -186,7 +195,7 @@ def open_directory(
         undo.callback(os.close, lock)
         if not had_lock_file:
             undo.callback((path / "run" / "lock").unlink)
-        _refuse_moved(path)  # it may have done so until the lock was free
+        _refuse_moved(path)  # a migration may have run before the lock was free
         try:
             directory = _open_locked(path, drives, randomness, last_check, lock)
         except DriveMismatch as error:
@@ -218,22 +227,25 @@ def _open_locked(
     probes = probe_drives(drive.path for drive in there)
     restored = _restored(path, there, probes, lock, last_check)
     if restored is not None:
-        marker.unlink(missing_ok=True)  # it is written anew before anything else is
+        marker.unlink(missing_ok=True)  # it is rewritten before any other file
         return restored
     if damage is not None:
         raise DirectoryRefused(
-            f"{damage}: put your copy of it back, or name all drives of the store with --drive, which tell"
-            " what it said"
+            f"{damage}: restore it from a copy, or name all drives of the store with --drive so "
+            "that it can be rebuilt"
         ) from damage
     if (path / "metadata" / "metadata.sqlite").exists():
-        raise DirectoryRefused(f"{path} holds metadata but its marker ostraka.json is missing")
+        raise DirectoryRefused(
+            f"{path} holds metadata but its marker ostraka.json is missing: restore it from a "
+            "copy, or name all drives of the store with --drive"
+        )
     require_distinct(list(probes), probes)
     drives = drives or own_folders(path, DRIVES_DEFAULT)
     _require_fit(drives, probes)
     last_check(len(drives))
     _create_folders(drives)
     key = path / "cluster.key"
-    if not key.exists():  # else it may be the only copy of what opens another store
+    if not key.exists():  # an existing key may be the only copy of another store's key
         write_durably(key, randomness.token(32))
     return Directory(path, randomness.token(16), _cluster_key(path), True, numbered(drives), lock)
 
@@ -281,8 +293,9 @@ def _restored(
     if kept is None:
         if not (path / "cluster.key").exists():
             raise DirectoryRefused(
-                f"the drives belong to a store whose folder is lost, and {path / 'cluster.key'} with it:"
-                f" {key_remedy(path)}; without it no secret and no encrypted object can be opened"
+                "the drives belong to a store whose directory is lost, including "
+                f"{path / 'cluster.key'}: {key_remedy(path)}. Secrets and encrypted objects "
+                "cannot be decrypted without that key"
             )
         _cluster_key(path)
     last_check(len(match.drives))
@@ -316,8 +329,10 @@ def _require_unused(paths: Sequence[str]) -> None:
 
 
 def keep_secrets_on_drives(directory: Directory, *, wanted: bool) -> list[str]:
-    """Have the drives hold copies of the key and root's credentials, or none; which drives refused that.
-    Raises OSError."""
+    """Write the cluster key and root credentials to the drives, or delete them if not `wanted`.
+
+    Return the paths of the drives on which that failed. Raises OSError.
+    """
     if not wanted:
         return drop_secrets(directory.responsive_drives, directory.cluster_id)
     file = directory.path / "credentials.json"
@@ -327,48 +342,54 @@ def keep_secrets_on_drives(directory: Directory, *, wanted: bool) -> list[str]:
 
 
 def _refuse_mistaken(path: Path) -> None:
-    """A new store where none was meant would look like lost data."""
+    """Reject a path that is probably a mistake: a new, empty store would look like data loss."""
     if (path / IDENTITY_NAME).exists():
-        raise DirectoryRefused(f"{path} is a drive of a store, and no folder for another one")
+        raise DirectoryRefused(
+            f"{path} is a drive of a store, not a store directory: pass the store's directory "
+            "instead"
+        )
     if (point := missing_mount(path)) is not None:
-        raise DirectoryRefused(f"nothing is mounted at {point}: `mount {point}` first")
+        raise DirectoryRefused(f"nothing is mounted at {point}: run `mount {point}` first")
     if (meant := neighbour_meant(path, Stage.SERVED.value)) is not None:
         raise DirectoryRefused(
-            f"{path} is not there, but {meant} is a store: serve that one, or `mkdir {path}` first if"
-            " you want another"
+            f"{path} does not exist, but {meant} is a store: serve that one, or run `mkdir "
+            f"{path}` first if you want a new store"
         )
 
 
 def refuse_unfit(drive: DriveSetting, cluster_id: bytes = b"") -> None:
-    """A drive that this store could not take into use: then nothing is written, on the others neither. Raises
-    DirectoryRefused."""
+    """Raise DirectoryRefused unless this store can format or adopt the drive."""
     path = Path(drive.path)
     if not path.is_dir():
         if drive.may_adopt and not os.path.lexists(path):
             return
         raise DirectoryRefused(
-            f"drive {path} is not a folder: name the mount of a drive",
+            f"drive {path} is not a directory: give the mount point of a drive",
             "not_a_directory",
             path=str(path),
         )
     if not drive.may_adopt and (point := missing_mount(path)) is not None:
         raise DirectoryRefused(
-            f"drive {path} is not mounted: `mount {point}` first",
+            f"drive {path} is not mounted: run `mount {point}` first",
             "drive_not_mounted",
             path=str(path),
         )
     if holds_drive(path):
         if cluster_id and _cluster_of(drive) == cluster_id:
-            return  # from a start that was cut short
+            return  # formatted by an interrupted start
         raise DirectoryRefused(
-            f"drive {path} belongs to another store: serve that store's folder, or name an empty drive",
+            f"drive {path} belongs to another store: serve that store's directory, or name an "
+            "empty drive",
             "drive_of_another_store",
             path=str(path),
         )
 
 
 def holds_drive(path: Path) -> bool:
-    """Whether a drive was made in that folder. Raises DirectoryRefused where none could be made."""
+    """Return whether the directory holds a formatted drive.
+
+    Raises DirectoryRefused if it holds none and is unreadable, unwritable or not empty.
+    """
     try:
         names = set(os.listdir(path))
     except OSError as error:
@@ -379,7 +400,7 @@ def holds_drive(path: Path) -> bool:
         return True
     if names - ALLOWED_IN_EMPTY_DRIVE:
         raise DirectoryRefused(
-            f"drive {path} is not empty: name an empty folder on it",
+            f"drive {path} is not empty: name an empty directory on it",
             "drive_not_empty",
             path=str(path),
         )
@@ -403,24 +424,25 @@ def _cluster_of(drive: DriveSetting) -> bytes:
 def _refuse_moved(path: Path) -> None:
     if (path / MACHINE_NAME).exists():
         raise DirectoryRefused(
-            f"{path} is a machine of a cluster: `ostraka up --dir {path}` runs it, with all that was stored"
+            f"{path} is a machine of a cluster: run it with `ostraka up --dir {path}`, which "
+            "serves all stored data"
         )
     if (path / MACHINE_MOVING_NAME).exists() and not (path / Stage.SERVED.value).exists():
         raise DirectoryRefused(
-            f"{path} is being made a machine of a cluster: go on with `ostraka up --dir {path}`, or give it up"
-            f" with `ostraka admin migrate {path} --cancel`"
+            f"{path} is being converted to a machine of a cluster: continue with `ostraka up "
+            f"--dir {path}`, or cancel with `ostraka admin migrate {path} --cancel`"
         )
     if (path / Stage.MOVED.value).exists():
         raise DirectoryRefused(f"{path} has moved to a cluster: its drives are served by a node")
     if (path / Stage.MOVING.value).exists():
         raise DirectoryRefused(
-            f"{path} is being moved to a cluster: go on with `ostraka admin migrate`, or give it up"
-            " with --cancel"
+            f"{path} is being moved to a cluster: continue with `ostraka admin migrate`, or add "
+            "--cancel to that command to cancel the move"
         )
 
 
 def open_moving(path: Path) -> Directory:
-    """Lock the folder of a store at any stage, to move it. Raises DirectoryRefused."""
+    """Lock and open a store directory at any migration stage. Raises DirectoryRefused."""
     for stage in Stage:
         marker = path / stage.value
         if marker.exists():
@@ -432,7 +454,7 @@ def open_moving(path: Path) -> Directory:
                 os.close(lock)
                 raise DirectoryRefused(str(error)) from error
             return replace(opened, stage=stage)
-    raise DirectoryRefused(f"{path} is no store: there is no ostraka.json")
+    raise DirectoryRefused(f"{path} is not a store: it has no ostraka.json")
 
 
 def lock_store(path: Path) -> tuple[int, bytes | None]:
@@ -450,16 +472,15 @@ def lock_store(path: Path) -> tuple[int, bytes | None]:
 
 
 def key_remedy(path: Path | str) -> str:
-    """Tell the operator how to get back the cluster key of this directory."""
-    return f"put your copy of it back, or run `ostraka admin backup restore FILE {path}`"
+    """Return the advice on how to recover the cluster key of the store in `path`."""
+    return f"restore it from a copy, or run `ostraka admin backup restore FILE {path}`"
 
 
 def load_directory(path: Path) -> Directory:
-    """A store's folder as its running processes know it, without its lock (`lock` is -1). Raises
-    DirectoryRefused."""
+    """Read a store directory without locking it (`lock` is -1). Raises DirectoryRefused."""
     marker = path / "ostraka.json"
     if not marker.exists():
-        raise DirectoryRefused(f"{path} is no store: there is no ostraka.json")
+        raise DirectoryRefused(f"{path} is not a store: it has no ostraka.json")
     root = path.absolute()
     store = _read_marker(root, marker)
     key = _cluster_key(root)
@@ -467,8 +488,11 @@ def load_directory(path: Path) -> Directory:
 
 
 def write_marker(directory: Directory) -> None:
-    """Record the format, the cluster and the drives in slot order; last step of a first start.
-    What is recorded already is not written again: the disk may be full."""
+    """Write ostraka.json with the format version, the cluster id and the drives in slot order.
+
+    This is the last step of a first start. An unchanged marker is not rewritten, because the disk
+    may be full.
+    """
     marker = directory.path / "ostraka.json"
     removed = {drive.slot for drive in directory.removed}
     fields = {
@@ -489,10 +513,13 @@ def write_marker(directory: Directory) -> None:
 
 
 def raise_format(path: Path) -> None:
-    """Keep programs away that do not know of this format. Raises DirectoryRefused, OSError."""
+    """Raise the marker's format version, so that older releases do not open the store.
+
+    Raises DirectoryRefused and OSError.
+    """
     marker = path / "ostraka.json"
     if not marker.exists():
-        return  # it is written when a folder that was lost is served again, and then of this format
+        return  # the next start rebuilds a lost marker in the current format
     content = read_fields(marker)
     try:
         if int(content["min_reader_version"]) >= MIN_READER_VERSION:
@@ -504,7 +531,10 @@ def raise_format(path: Path) -> None:
 
 
 def read_fields(file: Path) -> dict[str, Any]:
-    """Raises MarkerDamaged, and DirectoryRefused for what cannot be read."""
+    """Read a JSON object from a file and verify its checksum, if it has one.
+
+    Raises MarkerDamaged if the content is damaged, and DirectoryRefused if the file cannot be read.
+    """
     try:
         content = json.loads(file.read_bytes())
     except OSError as error:
@@ -517,7 +547,7 @@ def read_fields(file: Path) -> dict[str, Any]:
 
 
 def _stored_path(root: Path, drive: DriveSetting) -> str:
-    # Relative, so that DIR may be moved as a whole.
+    # Paths inside DIR are stored relative to it, so that DIR can be moved.
     is_inside = Path(drive.path).is_relative_to(os.path.abspath(root))
     return os.path.relpath(drive.path, root) if drive.may_adopt or is_inside else drive.path
 
@@ -536,7 +566,7 @@ def lock_directory(path: Path) -> int:
 
 
 def _read_marker(path: Path, marker: Path) -> DriveList:
-    """Raises MarkerDamaged and DirectoryRefused."""
+    """Parse the marker into a drive list. Raises MarkerDamaged and DirectoryRefused."""
     content = read_fields(marker)
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION
@@ -545,14 +575,14 @@ def _read_marker(path: Path, marker: Path) -> DriveList:
         removed = [d for d in listed if content["drives"][d.slot].get("removed")]
         known = [d for d in listed if not content["drives"][d.slot].get("removed")]
     except KeyError as error:
-        raise MarkerDamaged(f"{marker} has no {error}") from error
+        raise MarkerDamaged(f"{marker} has no field {error}") from error
     except (ValueError, TypeError) as error:
         raise MarkerDamaged(f"{marker} is not readable: {error}") from error
     if len(cluster_id) != 16 or not known:
         raise MarkerDamaged(f"{marker} is damaged")
     if newer:
         raise DirectoryRefused(
-            f"{path} was written by a newer version of ostraka, which this one cannot read"
+            f"{path} was written by a newer version of ostraka: upgrade ostraka to open it"
         )
     return DriveList(cluster_id, tuple(known), tuple(removed))
 
@@ -568,7 +598,7 @@ def _open_existing(
     """Find the recorded drives, wherever they are now. Raises DirectoryRefused, DriveMismatch and ConfigError."""
     probes = probe_drives(d.path for d in (*store.drives, *store.removed, *given) if d.path)
     match = match_drives(store, given, probes)
-    if stage is Stage.SERVED:  # later the drives belong to the cluster's nodes
+    if stage is Stage.SERVED:  # in later stages the cluster's nodes hold the drives
         found = {drive.path: probes[drive.path].identity for drive in match.drives}
         _require_unused(
             [d for d, one in found.items() if one and one.cluster_id == store.cluster_id]
@@ -595,20 +625,22 @@ def _open_existing(
 
 
 def _mend_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: bytes) -> None:
-    """Where drives hold copies, which have checksums, write anew what is damaged here. Credentials that are
-    gone were removed, so that root gets others."""
+    """Restore a damaged key or credentials file in DIR from the drives' copies, if there are any.
+
+    Missing credentials are not restored: an operator deletes that file to get new root credentials.
+    """
     kept = read_secrets(drives, cluster_id)
     if kept is None:
         return
     key, credentials = path / "cluster.key", path / "credentials.json"
     if not key.exists() or key.read_bytes() != kept.cluster_key:
-        log.warning("%s was damaged or gone: it is written anew from the drives' copy", key)
+        log.warning("%s was damaged or missing and is restored from the copy on the drives", key)
         write_durably(key, kept.cluster_key)
     if kept.credentials is not None and credentials.exists():
         try:
             read_fields(credentials)
         except MarkerDamaged:
-            log.warning("%s was damaged: it is written anew from the drives' copy", credentials)
+            log.warning("%s was damaged and is restored from the copy on the drives", credentials)
             write_durably(credentials, kept.credentials)
 
 
@@ -625,9 +657,9 @@ def _cluster_key(path: Path) -> bytes:
     try:
         cluster_key = key.read_bytes()
     except FileNotFoundError as error:
-        raise DirectoryRefused(f"{key} is gone: {key_remedy(path)}") from error
+        raise DirectoryRefused(f"{key} is missing: {key_remedy(path)}") from error
     except OSError as error:
         raise DirectoryRefused(f"{key} cannot be read: {error.strerror}") from error
     if len(cluster_key) != 32:
-        raise DirectoryRefused(f"{key} is damaged, it must hold 32 bytes: {key_remedy(path)}")
+        raise DirectoryRefused(f"{key} is damaged (it must hold 32 bytes): {key_remedy(path)}")
     return cluster_key

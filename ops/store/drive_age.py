@@ -25,7 +25,7 @@ from placement.metastore.interface import (
 from storage_node.formats.metadata_mark import MetadataMark
 
 RESTORED_SECONDS = 86_400
-"""How long a restored drive counts as one. After that, repair is assumed to have caught up."""
+"""How long a drive counts as restored. After that, repair is assumed to have caught up."""
 PARTITIONS_MAX = 4096
 """Partitions are placed independently of each other, so a sample of them is enough."""
 
@@ -38,13 +38,15 @@ class FlushedMark(Record, frozen=True, kw_only=True):
 
 
 class RestoredDrive(Record, frozen=True, kw_only=True):
-    """When a node noticed that a drive was restored."""
+    """The record of when a node noticed that a drive was restored from an older state."""
 
     noticed_ms: int
 
 
 def exceeds_tolerance(cluster: ClusterMap, restored: Set[DriveId]) -> bool:
-    """Return whether some partition has more shards on restored drives than the scheme can do without."""
+    """Return whether some partition has more shards on restored drives than it has parity
+    shards.
+    """
     if len(restored) <= cluster.scheme.m:
         return False
     placement, scheme = Placement(cluster), cluster.scheme
@@ -103,7 +105,9 @@ async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: in
 
 
 async def forget_restored(metastore: Metastore) -> None:
-    """Drop all reports once deletion is held for them. Raises MetastoreUnavailable."""
+    """Delete all reports of restored drives, once deletion is on hold. Raises
+    MetastoreUnavailable.
+    """
     everything = DeleteRange(keys.RESTORED_DRIVES, prefix_end(keys.RESTORED_DRIVES))
     await metastore.txn(Txn((), (everything,)))
 
@@ -111,5 +115,5 @@ async def forget_restored(metastore: Metastore) -> None:
 def _is_recent(value: bytes, now_ms: int) -> bool:
     try:
         return now_ms - decode(RestoredDrive, value).noticed_ms < RESTORED_SECONDS * 1000
-    except RecordError:  # the key alone still says that the drive was restored
+    except RecordError:  # the key alone shows that the drive was restored
         return True

@@ -1,4 +1,4 @@
-"""Changes of the list of drives in DIR/ostraka.json while the store runs: the storage process follows it."""
+"""Edits the drive list of a running store. The storage process watches it in DIR/ostraka.json."""
 
 import os
 from collections.abc import Collection
@@ -13,14 +13,16 @@ from storage_node.io.files import RealFiles
 
 
 def with_drive(store: Directory, folder: str | Path) -> Directory:
-    """With one drive more. The same where it is listed already: the storage process may not have followed yet.
-    Raises DirectoryRefused for a folder that cannot be one."""
+    """Return the store with a drive added. Raises DirectoryRefused if the path is not usable.
+
+    Adding a listed drive changes nothing, because the storage process may not have opened it yet.
+    """
     path = os.path.abspath(folder)
     if any(os.path.realpath(drive.path) == os.path.realpath(path) for drive in store.drives):
         return store
     if len(store.drives) >= DRIVES_MAX:
         raise DirectoryRefused(
-            f"this store has {DRIVES_MAX} drives, and cannot have more",
+            f"this store already has the maximum of {DRIVES_MAX} drives",
             "too_many_drives",
             most=DRIVES_MAX,
         )
@@ -37,7 +39,7 @@ def with_drive(store: Directory, folder: str | Path) -> Directory:
 
 
 def without_drives(store: Directory, slots: Collection[Slot]) -> Directory:
-    """Without these, whose slots nobody else gets."""
+    """Return the store with the drives in `slots` removed. Their slots are never reused."""
     gone = tuple(drive for drive in store.drives if drive.slot in slots)
     left = tuple(drive for drive in store.drives if drive.slot not in slots)
     return replace(store, drives=left, removed=(*store.removed, *gone))

@@ -13,11 +13,11 @@ from ops.store.drive_probe import Probe
 from storage_node.formats.identity import DriveIdentity
 
 SLOTS_MAX = 1 << 16
-"""More slots than a store ever uses. Drives made by a cluster's node have a higher number."""
+"""An upper bound on the slots of `serve`. Drives formatted by a cluster node have higher slots."""
 
 
 class DriveMismatch(Exception):
-    """The directories cannot be the store's drives. The message names the remedy."""
+    """The given directories do not match the store's drives. The message names the remedy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,10 +31,10 @@ class DriveList:
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """The result of matching.
+    """The result of matching directories with a store's drives.
 
-    `drives` and `removed` are the updated list. `new` are the drives in it that have yet to be formatted. `skipped`
-    are given paths that belong to removed drives.
+    `drives` and `removed` are the updated drive list. `new` are the drives that have yet to be
+    formatted. `skipped` are given paths that belong to removed drives.
     """
 
     drives: tuple[DriveSetting, ...]
@@ -50,7 +50,8 @@ def require_distinct(paths: Sequence[str], probes: Mapping[str, Probe]) -> None:
         first = seen.setdefault(probes[path].inode or probes[path].real_path, path)
         if first != path:
             raise DriveMismatch(
-                f"{first} and {path} are the same folder: check the mounts, and name each drive once"
+                f"{first} and {path} are the same directory: check the mounts, and name each "
+                "drive once"
             )
 
 
@@ -84,7 +85,7 @@ def match_drives(
 
 
 class _Matcher:
-    """Moves directories from `_free` to `_placed`, strongest evidence first."""
+    """Assigns unassigned directories (`_free`) to slots (`_placed`), strongest evidence first."""
 
     def __init__(
         self, store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, Probe]
@@ -96,7 +97,7 @@ class _Matcher:
         require_distinct([drive.path for drive in given], probes)
         named = {self._real_path(d): self._recorded.get(self._real_path(d), d) for d in given}
         named_slots = {found.slot for d in named.values() if (found := self._identity(d))}
-        # `--drive` need not name what `drive add` added. If it names that drive at another path, it wins.
+        # `--drive` need not list a drive from `drive add`. If it does, its path takes precedence.
         implied = {
             path: drive
             for path, drive in self._recorded.items()
@@ -134,7 +135,9 @@ class _Matcher:
         return self._probes[drive.path].real_path
 
     def _identity(self, directory: DriveSetting) -> DriveIdentity | None:
-        """Return the identity in a directory if it is that of one of this store's drives."""
+        """Return the identity of the drive in `directory`, or None if it is not this store's
+        drive.
+        """
         found = self._probes[directory.path].identity
         if found is None or found.cluster_id != self._store.cluster_id or found.slot >= SLOTS_MAX:
             return None
@@ -149,7 +152,8 @@ class _Matcher:
         self._placed[slot] = replace(
             directory,
             slot=slot,
-            # An empty directory is reformatted only if `--drives` made both it and the slot's drive.
+            # An empty directory is reformatted only if `--drives` created both it and the slot's
+            # drive.
             may_adopt=directory.may_adopt and before.may_adopt,
             is_gone=before.is_gone and not is_identified,
         )
@@ -196,10 +200,13 @@ class _Matcher:
                 self._skipped.append(directory.path)
 
     def _new_path_for(self, drive: DriveSetting) -> DriveSetting:
-        """Choose where to wait for a drive that was not found, and whose recorded path is not available."""
+        """Choose the path at which to expect a missing drive whose recorded path is not
+        available.
+        """
         identity = self._identity(drive)
         is_left_out = identity is not None and identity.slot == drive.slot
-        # An empty `--drives` folder would get a new drive, and hide that the real one is not mounted.
+        # An empty `--drives` directory would be formatted, hiding that the real drive is not
+        # mounted.
         options = [d for d in self._free if self._real_path(d) in self._recorded or not d.may_adopt]
         if is_left_out or not options:
             raise DriveMismatch(
@@ -218,7 +225,7 @@ class _Matcher:
         taken = {*self._placed, *(drive.slot for drive in self._store.removed)}
         slots = (slot for slot in itertools.count() if slot not in taken)
         new = []
-        # A recorded path that nobody named, and that its drive has left, is no longer needed.
+        # Drop a recorded path that was not given and whose drive was found elsewhere.
         for directory in [d for d in self._free if self._real_path(d) not in self._recorded]:
             self._require_no_drive(directory)
             slot = next(slots)
@@ -240,6 +247,6 @@ class _Matcher:
             )
         if self._probes[directory.path].identity is not None:
             raise DriveMismatch(
-                f"drive {directory.path} belongs to another store: serve that store's folder, or name an"
-                " empty drive"
+                f"drive {directory.path} belongs to another store: serve that store's directory, "
+                "or name an empty drive"
             )

@@ -16,15 +16,15 @@ from storage_node.io.files import RealFiles
 T = TypeVar("T")
 
 TIMEOUT_SECONDS = 10.0
-"""Long enough for a disk to spin up."""
+"""How long to wait for a drive. This is long enough for a disk to spin up."""
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """The result of reading one directory.
+    """The result of probing one drive directory.
 
-    `identity` is None unless the directory has an identity file that can be trusted. `inode` (device and inode
-    number) is the same for every path to one directory, bind mounts included.
+    `identity` is None unless the directory has a trustworthy identity file. `inode` (device and
+    inode number) is the same for every path to one directory, bind mounts included.
     """
 
     real_path: str

@@ -1,4 +1,4 @@
-"""Asks all nodes at once how their drives are."""
+"""Collects drive reports from all nodes concurrently."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -10,16 +10,16 @@ from storage_node.interface import LOST, DriveCondition, DriveReport, NodeInterf
 
 REPORT_TIMEOUT_SECONDS: Final = 3.0
 SERVED: Final = frozenset(each.value for each in DriveCondition if each not in LOST)
-"""Conditions of drives that are there, as operators are told them."""
+"""The names of the drive conditions in which a drive is usable."""
 
 
 def gone_of(reports: Iterable[DriveReport]) -> frozenset[DriveId]:
-    """Drives that cannot be used."""
+    """Return the ids of the reported drives that are lost."""
     return frozenset(report.drive for report in reports if report.condition in LOST)
 
 
 async def reports_of_nodes(nodes: Mapping[str, NodeInterface]) -> list[tuple[str, DriveReport]]:
-    """Each with its node's name. Nodes that do not answer are left out."""
+    """Return (node name, report) for every drive. Nodes that do not respond are skipped."""
 
     async def ask(name: str, node: NodeInterface) -> list[tuple[str, DriveReport]]:
         try:

@@ -23,7 +23,7 @@ class EmptyPath(msgspec.Struct, frozen=True):
 
 
 class EmptyDirectories:
-    """Inspects paths in threads. A path on a hung filesystem occupies one thread and delays nobody for long."""
+    """Finds empty directories in threads, so that a hung filesystem does not block the caller."""
 
     def __init__(self) -> None:
         self._running: dict[str, asyncio.Future[EmptyPath | None]] = {}

@@ -1,14 +1,15 @@
-"""Keeps the owner of a store's files when root runs a command on them."""
+"""Preserves the ownership of a store's files when root runs a command on them."""
 
 import os
 from pathlib import Path
 
 
 def act_as_owner(folder: Path) -> None:
-    """As root, become the user and group that own `folder`, for the rest of this process: what is
-    made from here on can be opened by the service. Anybody else stays who they are, and so does root
-    in a folder of its own or where there is none. Raises PermissionError where root may not change
-    itself."""
+    """If running as root, permanently switch to the user and group that own the directory.
+
+    The service can then open the files that this process creates. Nothing changes if the directory
+    is missing or owned by root. Raises PermissionError if the switch is not permitted.
+    """
     if os.geteuid() != 0 or not folder.is_dir():
         return
     owner = folder.stat()
@@ -21,8 +22,10 @@ def act_as_owner(folder: Path) -> None:
 
 
 def _groups_of(user: int, group: int) -> list[int]:
-    """All groups of a user: drives may be open to one of them. A number without a name has the one
-    group."""
+    """Return all groups of a user, since access to a drive may depend on any of them.
+
+    A user id without a passwd entry gets only `group`.
+    """
     import pwd
 
     try:

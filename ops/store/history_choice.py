@@ -18,7 +18,7 @@ from storage_node.formats.checked_fields import is_intact, with_checksum
 from storage_node.formats.layout import SEGMENTS
 
 CHOICE_NAME = "keep.json"
-"""In DIR/run, from the command until the next successful start."""
+"""The file in DIR/run that holds the operator's choice until the next successful start."""
 
 log = logging.getLogger("ostraka.metadata")
 
@@ -42,7 +42,7 @@ def record_choice(directory: Path, drive: Path | None) -> None:
 
 
 def read_choice(directory: Path) -> str | None:
-    """Return the real path of the copy that an operator chose, or None if there is no valid choice."""
+    """Return the real path of the drive or DIR that an operator chose to keep, or None."""
     file = directory / "run" / CHOICE_NAME
     try:
         fields = json.loads(file.read_bytes())
@@ -65,22 +65,22 @@ def forget_choice(directory: Path) -> None:
 
 
 def keep_command(directory: Path, drive: str | None = None) -> str:
-    """Return the command that chooses a drive's state, or DIR's."""
+    """Return the command line that keeps the state of `drive`, or of DIR if that is None."""
     words = ["ostraka", "admin", "rebuild", "keep", "--dir", str(directory)]
     return shlex.join(words if drive is None else [*words, "--drive", drive])
 
 
 def rejection_reason(directory: Path) -> str:
-    """Explain why a drive that was outvoted stays out."""
+    """Return the message that explains why an outvoted drive is not used, and the remedy."""
     return (
-        "it holds changes that the rest of the store does not, so it comes from a clone or was left out of a"
-        " restore. Put the store's own drive back. To use this drive and give up those changes, stop the store,"
-        f" run `{keep_command(directory)}`, and start it again"
+        "it holds changes that the rest of the store does not, so it comes from a clone or was "
+        "left out of a restore. Put the store's own drive back. To use this drive and discard "
+        f"those changes, stop the store, run `{keep_command(directory)}`, and start it again"
     )
 
 
 def describe_dispute(dispute: Dispute, paths: Mapping[Copy, str], directory: Path) -> str:
-    """Say what disagrees, and name the command for each way to continue."""
+    """Return a message that says which copies disagree and gives the command for each option."""
 
     def names(copies: Iterable[Copy]) -> str:
         return ", ".join(sorted(paths[copy] for copy in copies))
@@ -88,9 +88,12 @@ def describe_dispute(dispute: Dispute, paths: Mapping[Copy, str], directory: Pat
     def offer(option: Option) -> str:
         command = keep_command(directory, paths[option.keep] if option.keep.is_drive else None)
         if dispute.trouble is Trouble.FORKED:
-            goal = f"To continue from the state of {names(option.holders)} and give up the other changes"
+            goal = (
+                f"To continue from the state of {names(option.holders)} and discard the other "
+                "changes"
+            )
         elif option.keep in dispute.rolled_back:
-            goal = "To go back to the state of the older drives and give up all later changes"
+            goal = "To go back to the state of the older drives and discard all later changes"
         else:
             goal = (
                 f"To keep the newer state of {names(option.holders)}, in which objects written since the"

@@ -17,14 +17,18 @@ _SIZE_BYTES_MAX = 64 << 10
 
 
 class Secrets(NamedTuple):
-    """`credentials` are the bytes of credentials.json; None: they are not kept."""
+    """The secrets kept on drives. `credentials` is the content of credentials.json, if it
+    exists.
+    """
 
     cluster_key: bytes
     credentials: bytes | None
 
 
 def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secrets) -> list[str]:
-    """Write them to every drive that is there, where they are not yet; which drives refused them."""
+    """Write the secrets to each drive of the store that lacks them. Return the drives that
+    failed.
+    """
     fields: dict[str, Any] = {
         "cluster_id": cluster_id.hex(),
         "cluster_key": kept.cluster_key.hex(),
@@ -41,7 +45,7 @@ def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secret
 
 
 def drop_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[str]:
-    """Delete the copies, and return the drives on which that failed.
+    """Delete the secrets from the drives, and return the drives on which that failed.
 
     Another store's drive keeps its copy, which may be the only one.
     """
@@ -70,7 +74,7 @@ def _failures(work: Callable[[str], None], drives: Sequence[DriveSetting]) -> li
 
 
 def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> Secrets | None:
-    """Return the first intact copy on these drives."""
+    """Return the first intact copy of the store's secrets on these drives, or None."""
     for data in run_on_drives(_read, [drive.path for drive in drives]).values():
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             fields = json.loads(data)

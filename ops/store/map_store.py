@@ -14,21 +14,23 @@ RACES_MAX = 8
 
 
 class MapStore:
-    """Reads and replaces the newest map."""
+    """Reads and replaces the current cluster map in the metadata store."""
 
     def __init__(self, metastore: Metastore) -> None:
         self._metastore = metastore
 
     async def current(self) -> tuple[ClusterMap | None, int]:
-        """The newest map and the revision of `m/current` (0: there is none). Raises Refused when this
-        program cannot read it."""
+        """Return the current map and the revision of `m/current`, or (None, 0) if there is no map.
+
+        Raises Refused if the map is missing or has a newer format.
+        """
         (current,) = await self._metastore.get_many([keys.MAP_CURRENT])
         if current is None:
             return None, 0
         epoch = Epoch(decode(MapCurrent, current.value).epoch)
         (found,) = await self._metastore.get_many([keys.map_epoch(epoch)])
         if found is None:
-            raise Refused("the metadata names a cluster map that is not there", "map_missing")
+            raise Refused("the current cluster map is missing from the metadata", "map_missing")
         try:
             return ClusterMap.decode(found.value), current.mod_revision
         except NewerFormat as error:
@@ -37,8 +39,10 @@ class MapStore:
     async def replace(
         self, new: ClusterMap, revision: int, compares: Sequence[Compare] = ()
     ) -> bool:
-        """Make `new` the newest map; False when another change came first, or one of `compares` does
-        not hold. An answer that is lost is looked for."""
+        """Make `new` the current map. Return False if the map changed or one of `compares` failed.
+
+        If the outcome of the transaction is unknown, find it out before returning.
+        """
         value = new.encode()
         txn = Txn(
             (unchanged(keys.MAP_CURRENT, revision), *compares),
@@ -50,7 +54,7 @@ class MapStore:
         try:
             return (await self._metastore.txn(txn)).succeeded
         except OutcomeUnknown:
-            # Sent again it finds out; if it is refused, the first sending may be why.
+            # Retry. If the retry fails its compares, the first attempt may have been applied.
             if (await self._metastore.txn(txn)).succeeded:
                 return True
             (found,) = await self._metastore.get_many([keys.map_epoch(new.epoch)])
@@ -59,8 +63,12 @@ class MapStore:
     async def change(
         self, edit: Callable[[ClusterMap], ClusterMap], compares: Sequence[Compare] = ()
     ) -> ClusterMap:
-        """Apply a change to the newest map, again when another came first. Raises what `edit`
-        raises, and Refused, also where `compares` do not hold."""
+        """Apply `edit` to the current map, retrying after concurrent changes, and return the new
+        map.
+
+        Raises whatever `edit` raises, and Refused if the retries run out, as they do if `compares`
+        fail.
+        """
         for _ in range(RACES_MAX):
             now, revision = await self.current()
             if now is None:
@@ -68,4 +76,4 @@ class MapStore:
             new = edit(now)
             if await self.replace(new, revision, compares):
                 return new
-        raise Refused("the cluster map changes too fast: try again", "map_contended")
+        raise Refused("the cluster map keeps changing concurrently: try again", "map_contended")

@@ -1,7 +1,8 @@
-"""Whether the metadata is as new as the drives remember; what is older deletes nothing.
+"""Detects metadata that is older than the drives remember, and puts deletion on hold.
 
-Older metadata gets an incarnation of its own, which the drives remember from then on, and the record that
-holds back garbage and sweep until an operator confirms (`keys.REBUILT`), in one transaction.
+One transaction gives the outdated metadata a new incarnation, which the drives remember from then
+on, and writes the record (`keys.REBUILT`) that stops garbage collection and the sweep until an
+operator confirms.
 """
 
 import asyncio
@@ -44,16 +45,18 @@ from storage_node.io.files import RealFiles
 
 RACES_MAX = 8
 LOOK_SECONDS = 5.0
-"""How often a node asks etcd how new it is."""
+"""How often a node reads etcd's revision."""
 PUBLISH_SECONDS = 30.0
-"""How often a node records in etcd how new its drives are."""
+"""How often a node records the marks of its drives in etcd."""
 CLOSE_SECONDS = 2.0
 
 log = logging.getLogger("ostraka.metadata")
 
 
 class Present(NamedTuple):
-    """The metadata as it is at one instant. `as_of_ms`: it is not older than that."""
+    """The metadata's position and deletion hold at one instant. It is at least as new as
+    `as_of_ms`.
+    """
 
     mark: MetadataMark
     record: ClusterRecord
@@ -64,7 +67,10 @@ class Present(NamedTuple):
 
 
 async def present(metastore: Metastore) -> Present | None:
-    """Linearizable. None where no cluster is recorded. Raises MembershipRefused, MetastoreUnavailable."""
+    """Read the metadata's state linearizably. Return None if there is no cluster record.
+
+    Raises MembershipRefused and MetastoreUnavailable.
+    """
     cluster, standing, rebuilt = await metastore.read(
         [Range(CLUSTER), Range(keys.SNAPSHOT), Range(keys.REBUILT)]
     )
@@ -77,7 +83,7 @@ async def present(metastore: Metastore) -> Present | None:
             state = decode(SnapshotState, standing.kvs[0].value)
             snapshot, part, as_of_ms = state.number, state.parts, state.logged_ms
         except RecordError as error:
-            log.warning("where the copy of the metadata stands cannot be read: %s", error)
+            log.warning("the state of the metadata snapshots cannot be read: %s", error)
     mark = MetadataMark(record.cluster_id, record.incarnation, cluster.revision, snapshot, part)
     held, held_revision = None, 0
     if rebuilt.kvs:
@@ -85,7 +91,9 @@ async def present(metastore: Metastore) -> Present | None:
         try:
             held = decode(RebuiltRecord, rebuilt.kvs[0].value)
         except RecordError as error:
-            log.warning("why nothing may be deleted cannot be read: %s", error)
+            log.warning(
+                "the record that holds deletion cannot be read, so the hold stays: %s", error
+            )
             held = RebuiltRecord(running=False, incarnation=record.incarnation)
     return Present(mark, record, cluster.kvs[0].mod_revision, held, held_revision, as_of_ms)
 
@@ -93,8 +101,10 @@ async def present(metastore: Metastore) -> Present | None:
 async def hold_if_older(
     metastore: Metastore, remembered: MetadataMark | None, *, is_cut: bool = False
 ) -> bool:
-    """Compare with what drives of this cluster remember, and hold back all deleting where the metadata
-    is older, or known to be cut. True when it was."""
+    """Put deletion on hold if the metadata is older than the `remembered` mark, or if `is_cut`.
+
+    Return True if a hold was placed.
+    """
     for _ in range(RACES_MAX):
         now = await present(metastore)
         if now is None:
@@ -111,20 +121,22 @@ async def hold_if_older(
                 " nothing is deleted until `ostraka admin rebuild confirm`",
                 now.mark.revision,
                 remembered.revision,
-                ", its log is damaged" if is_cut else "",
+                ", and its log is damaged" if is_cut else "",
             )
             return True
     return False
 
 
 async def hold(metastore: Metastore) -> None:
-    """The same for metadata that may be older than drives which are not here remember. Raises
-    MetastoreUnavailable."""
+    """Put deletion on hold unconditionally, and begin a new incarnation.
+
+    Use this when offline drives may remember newer metadata. Raises MetastoreUnavailable.
+    """
     for _ in range(RACES_MAX):
         now = await present(metastore)
         if now is None or await _begin_life(metastore, now, now.record.incarnation + 1):
             return
-    raise MetastoreUnavailable("the cluster's record comes and goes")
+    raise MetastoreUnavailable("deletion cannot be put on hold: the cluster record keeps changing")
 
 
 async def supersede(metastore: Metastore, seen: int) -> int:
@@ -138,7 +150,7 @@ async def supersede(metastore: Metastore, seen: int) -> int:
     incarnation = max(seen, now.record.incarnation) + 1
     held = now.rebuilt or msgspec.structs.replace(_hold_at(now), behind=False)
     is_done = await _begin_life(metastore, now, incarnation, held)
-    assert is_done, "nobody else writes before the storage process is ready"
+    assert is_done, "no other process writes before the storage process is ready"
     return incarnation
 
 
@@ -156,7 +168,9 @@ def _hold_at(now: Present) -> RebuiltRecord:
 async def _begin_life(
     metastore: Metastore, now: Present, incarnation: int, held: RebuiltRecord | None = None
 ) -> bool:
-    """With all deleting held back; False when another process was faster."""
+    """Begin an incarnation with deletion on hold. Return False if another process got there
+    first.
+    """
     held = msgspec.structs.replace(held or _hold_at(now), incarnation=incarnation)
     raised = msgspec.structs.replace(now.record, incarnation=incarnation)
     done = await metastore.txn(
@@ -172,7 +186,9 @@ async def _begin_life(
 
 
 class MetadataAge:
-    """A node's part: compares the age of its drives and of etcd in both directions, and writes the drives' marks."""
+    """Detects, for one node, whether etcd or its drives were rolled back, and writes the drives'
+    marks.
+    """
 
     def __init__(
         self,
@@ -214,7 +230,9 @@ class MetadataAge:
         if not own:
             return
         names = ", ".join(report.path for report in self._reports() if report.drive in own)
-        log.warning("drives hold less than they once did, as after restoring a snapshot: %s", names)
+        log.warning(
+            "drives hold older data than they once did, as after restoring a snapshot: %s", names
+        )
         restored = await report_restored(metastore, set(own), self._clock.now_ms())
         cluster, _ = await MapStore(metastore).current()
         if cluster is not None and await asyncio.to_thread(exceeds_tolerance, cluster, restored):
@@ -235,12 +253,12 @@ class MetadataAge:
             self._newest = now.mark
 
     def start(self) -> None:
-        """Check, and write the drives' marks, every few seconds from now on."""
+        """Start a task that runs `check` and writes the drives' marks every few seconds."""
 
         async def go_on() -> None:
             publish_at = self._clock.monotonic() + PUBLISH_SECONDS
             while True:
-                with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
+                with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
                     await self.check()
                     if self._newest is not None:
                         self._memory.write(self._newest, self._checked)
@@ -249,7 +267,7 @@ class MetadataAge:
                         publish_at = self._clock.monotonic() + PUBLISH_SECONDS
                 await self._clock.sleep(LOOK_SECONDS)
 
-        self._task = start_supervised(go_on, self._clock, "looking at the metadata's age")
+        self._task = start_supervised(go_on, self._clock, "checking the metadata's age")
 
     async def _publish(self) -> None:
         flushed = self._memory.flushed.copy()
@@ -257,7 +275,7 @@ class MetadataAge:
             await publish_marks(self._metastore, marks)
 
     async def close(self) -> None:
-        """Write and publish the last marks, unless etcd does not answer."""
+        """Stop the task, then write and publish the last marks unless etcd does not respond."""
         if self._task is None:
             return
         await cancel_and_wait(self._task)
@@ -270,25 +288,30 @@ class MetadataAge:
 
 
 class MetadataGuard:
-    """What a keeper may do by the metadata it sees. It remembers how new that was, as drives do: an etcd
-    may be replaced by an older one while the keeper runs."""
+    """Decides whether the keeper may delete data, based on the age of the metadata.
+
+    The guard remembers the newest mark that it has seen, as drives do, because etcd may be replaced
+    by an older copy while the keeper runs.
+    """
 
     def __init__(self, metastore: Metastore) -> None:
         self._metastore = metastore
         self._newest: MetadataMark | None = None
         self.may_delete = False
         self.is_held = False
-        """An operator must confirm first."""
+        """True while deletion is on hold until an operator confirms."""
         self.is_behind = False
-        """And what happened since is not brought back."""
+        """True if, in addition, the changes that the metadata lacks have not been recovered."""
 
     async def look(self) -> None:
-        """Before each piece of work that deletes. Raises MetastoreUnavailable."""
+        """Update the guard's flags. Call this before each job that deletes. Raises
+        MetastoreUnavailable.
+        """
         self.may_delete = False
         newest, now = self._newest, await present(self._metastore)
         if newest is not None and (now is None or now.mark.cluster_id != newest.cluster_id):
             if not self.is_held:
-                log.error("the metadata is that of another cluster: nothing is deleted")
+                log.error("the metadata belongs to another cluster: nothing is deleted")
             self.is_held = self.is_behind = True
             return
         if now is not None and newest is not None and newest.is_newer_than(now.mark):

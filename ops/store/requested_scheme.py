@@ -1,4 +1,4 @@
-"""Gives a store that is there the scheme that `serve --scheme` asks for."""
+"""Applies the scheme of `serve --scheme` to an existing store."""
 
 from ops.errors import Refused
 from ops.store.map_store import MapStore
@@ -8,15 +8,17 @@ from placement.schemes import Scheme
 
 
 async def apply_scheme(maps: MapStore, asked: Scheme, *, less_redundancy: bool) -> None:
-    """New objects get it; what is stored keeps its own. Raises Refused for one that survives the loss of
-    fewer drives, unless that is wanted."""
+    """Set the scheme for new objects. Stored objects keep theirs.
+
+    Raises Refused if the scheme tolerates fewer lost drives, unless `less_redundancy` is set.
+    """
 
     def edit(now: ClusterMap) -> ClusterMap:
         if asked.m < now.scheme.m and not less_redundancy:
             raise Refused(
-                f"new objects of this store survive the loss of {_drives(now.scheme.m)}"
-                f" ({now.scheme}), with --scheme {asked} only of {_drives(asked.m)}: leave --scheme out,"
-                " or add --less-redundancy"
+                f"new objects of this store survive the loss of {_drives(now.scheme.m)} "
+                f"({now.scheme}), but with --scheme {asked} only of {_drives(asked.m)}: leave "
+                "--scheme out, or add --less-redundancy"
             )
         return with_scheme(now, asked)
 

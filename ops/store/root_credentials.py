@@ -1,4 +1,4 @@
-"""Root's key pair in DIR/credentials.json."""
+"""Stores and loads the root credentials in DIR/credentials.json."""
 
 import contextlib
 import json
@@ -19,7 +19,7 @@ from placement.runtime.clock import Randomness
 from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
 
 _UNSHOWN_NAME = "root-key-unshown"
-"""In DIR/run from the moment root's key pair is made until a start has succeeded and shown it."""
+"""A flag file in DIR/run that exists until a successful start has printed new root credentials."""
 _ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
@@ -27,10 +27,11 @@ _SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456
 def root_credentials(
     directory: Directory, given: Credentials | None, randomness: Randomness
 ) -> tuple[Credentials, bool]:
-    """The root key pair: the environment's, else the stored one, else a new random one. True for one that
-    was made here and that no start has shown yet: see `credentials_shown`.
+    """Return the given, stored or newly generated root credentials, in that order of preference.
 
-    A new pair is stored with mode 0600. Given ones are not written to disk.
+    The second value is True if the credentials were generated and no start has printed them yet
+    (see `credentials_shown`). New credentials are stored with mode 0600. Given credentials are not
+    stored.
     """
     if given is not None:
         return given, False
@@ -39,16 +40,17 @@ def root_credentials(
         try:
             content = read_fields(path)
             stored = checked_credentials(content["access_key"], content["secret_key"])
-            if not has_checksum(content):  # an earlier version wrote it, or the name is damaged
+            # written by an earlier release, or the field name is damaged
+            if not has_checksum(content):
                 with contextlib.suppress(OSError):
                     _write_credentials(path, stored)
             return stored, unshown.exists()
         except MarkerDamaged as error:
             raise DirectoryRefused(
-                f"{error}: put your copy of it back, or remove it, and root gets a new key pair"
+                f"{error}: restore it from a copy, or remove it to generate new root credentials"
             ) from error
         except KeyError as error:
-            raise DirectoryRefused(f"{path} has no {error}") from error
+            raise DirectoryRefused(f"{path} has no field {error}") from error
         except (ValueError, TypeError, ConfigError) as error:
             raise DirectoryRefused(f"{path} is not readable: {error}") from error
     credentials = new_credentials(randomness)
@@ -63,12 +65,12 @@ def _write_credentials(path: Path, credentials: Credentials) -> None:
 
 
 def credentials_shown(directory: Directory) -> None:
-    """The operator has seen root's new key pair: no later start shows it again."""
+    """Record that the new root credentials were printed, so that later starts do not print them."""
     (directory.run / _UNSHOWN_NAME).unlink(missing_ok=True)
 
 
 def new_credentials(randomness: Randomness) -> Credentials:
-    """A random key pair."""
+    """Generate a random access key and secret key."""
     return Credentials(
         _random_text(randomness, 20, _ACCESS_KEY_ALPHABET),
         Secret(_random_text(randomness, 40, _SECRET_ALPHABET)),
@@ -76,12 +78,12 @@ def new_credentials(randomness: Randomness) -> Credentials:
 
 
 def _random_text(randomness: Randomness, length: int, alphabet: bytes) -> str:
-    # Both alphabets have a power of two of letters, so the remainder is unbiased.
+    # The length of both alphabets is a power of two, so the remainder is unbiased.
     return bytes(alphabet[byte % len(alphabet)] for byte in randomness.token(length)).decode()
 
 
 def load_credentials(path: Path) -> Credentials:
-    """Credentials of a store's folder, for `ostraka admin --dir`. Raises ConfigError."""
+    """Load the root credentials of a store, for `ostraka admin --dir`. Raises ConfigError."""
     file = path / "credentials.json"
     try:
         content = json.loads(file.read_bytes())
@@ -90,16 +92,16 @@ def load_credentials(path: Path) -> Credentials:
         return Credentials(content["access_key"], Secret(content["secret_key"]))
     except PermissionError:
         raise ConfigError(
-            f"{file} is for the store's user: run this as that user, or with sudo"
+            f"{file} is readable only by the store's user: run this as that user, or with sudo"
         ) from None
     except FileNotFoundError:
         if any((path / stage.value).exists() for stage in Stage):
             raise ConfigError(
-                f"{path} keeps no root credentials, as the store was given them: set"
-                f" {ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY}"
+                f"{path} has no stored root credentials because the store gets them from its "
+                f"environment: set {ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY}"
             ) from None
         raise ConfigError(
-            f"{path} is no store: --dir names the folder that `ostraka serve` or `up` was given"
+            f"{path} is not a store: give --dir the directory of `ostraka serve` or `ostraka up`"
         ) from None
     except OSError as error:
         raise ConfigError(f"{file}: {error.strerror}") from error

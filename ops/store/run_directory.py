@@ -1,5 +1,6 @@
-"""A temporary folder for a gateway's sockets. Folders of killed gateways are removed at the next
-start."""
+"""Temporary directories for gateway sockets. Those of killed gateways are removed at the next
+start.
+"""
 
 import contextlib
 import fcntl
@@ -14,12 +15,12 @@ from placement.runtime.clock import SystemClock
 
 _PREFIX: Final = "ostraka-gateway-"
 _YOUNG_SECONDS: Final = 60.0
-"""So old a folder is locked by its gateway, if that lives."""
+"""A younger directory is never removed, because its gateway may not have locked it yet."""
 
 
 @contextlib.contextmanager
 def run_folder() -> Iterator[str]:
-    """A new one. It is locked for as long as this process lives."""
+    """Create a locked temporary directory, and remove it on exit."""
     for left in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         _remove_if_abandoned(left)
     folder = tempfile.mkdtemp(prefix=_PREFIX)
@@ -32,7 +33,9 @@ def run_folder() -> Iterator[str]:
 
 
 def _locked(folder: str | Path) -> int:
-    """Raises OSError: another process has it, it is not ours, or gone."""
+    """Lock a directory and return the descriptor. Raises OSError if it is locked or
+    inaccessible.
+    """
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,4 +1,4 @@
-"""Tells commands on the same machine where a running store answers: DIR/run/ports.json."""
+"""Publishes a running store's URLs in DIR/run/ports.json, for commands on the same machine."""
 
 import contextlib
 import json
@@ -17,8 +17,11 @@ _STORAGE_SOCKET = "/run/storage.sock"
 
 
 class RunningStore(msgspec.Struct, frozen=True, kw_only=True):
-    """Where it answers, for who is on this machine. `tls_cert`: the certificate that its ports show, by
-    which it is known whatever name it is for."""
+    """The URLs of a running store, for clients on the same machine.
+
+    `tls_cert` is the certificate that the store presents. Clients pin it, whatever host name it is
+    for.
+    """
 
     s3_url: str
     admin_url: str
@@ -33,8 +36,10 @@ class RunningStore(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write_ports(run: Path, store: RunningStore) -> None:
-    """For the commands of whoever may read the store's folder. On a full disk they must be told the
-    ports: the store goes on."""
+    """Write ports.json for local commands.
+
+    Errors, such as a full disk, do not stop the store. Commands then need explicit URLs.
+    """
     new = run / f"{PORTS_NAME}.new"
     try:
         store = msgspec.structs.replace(store, run_inode=run.stat().st_ino)
@@ -46,8 +51,9 @@ def write_ports(run: Path, store: RunningStore) -> None:
 
 
 def read_ports(directory: Path) -> RunningStore | None:
-    """Where the store of that folder answers, or did when it ran last; None where nothing says so, or what
-    does is damaged."""
+    """Return the URLs that the store last listened on, or None if ports.json is missing or
+    damaged.
+    """
     with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
         data = (directory / "run" / PORTS_NAME).read_bytes()
         fields = json.loads(data)
@@ -57,7 +63,7 @@ def read_ports(directory: Path) -> RunningStore | None:
 
 
 def running_stores() -> list[Path]:
-    """The folders of the stores that run on this machine, as far as this user may read them."""
+    """Return the directories of the stores that run on this machine and that this user can read."""
     found = {
         folder
         for folder in _socket_folders()
@@ -72,6 +78,6 @@ def _socket_folders() -> Iterator[Path]:
             path = line[line.find("/") :]
             if "/" in line and path.endswith(_STORAGE_SOCKET):
                 yield Path(path.removesuffix(_STORAGE_SOCKET))
-            elif path.startswith("/proc/") and path.endswith("/storage.sock"):  # of a deep folder
+            elif path.startswith("/proc/") and path.endswith("/storage.sock"):  # a long path
                 with contextlib.suppress(OSError):
                     yield Path(os.readlink(path.removesuffix("/storage.sock"))).parent

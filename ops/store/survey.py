@@ -1,6 +1,7 @@
-"""The first step of opening a store of `serve`: lock its drives, and check that they and DIR share one history.
+"""The first step of opening a store of `serve`: lock its drives, and check that they and DIR share
+one history.
 
-Nothing is written here, so a refusal leaves DIR and the drives as they were. The rules are in
+Nothing is written here, so a failed check leaves DIR and the drives unchanged. The rules are in
 `placement.metastore.lineage`.
 """
 
@@ -63,7 +64,7 @@ class Survey:
 
     @property
     def discards_metadata(self) -> bool:
-        """Whether DIR's metadata belongs to the history that the operator gave up."""
+        """Whether DIR's metadata belongs to the history that the operator chose to discard."""
         return any(not copy.is_drive for copy in self.agreement.rejected)
 
     @property
@@ -161,7 +162,9 @@ def _settle(
 
 
 def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> Redundancy:
-    """Take the scheme from the log, which is readable even when DIR's metadata is not."""
+    """Derive the store's redundancy from the log, which is readable even if DIR's metadata is
+    not.
+    """
     slots = sorted(drive.slot for drive in drives)
     if not records:
         return Redundancy(frozenset(slots), 0)
@@ -172,7 +175,10 @@ def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> R
 
 
 def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> FileState | None:
-    """Return None if the metadata cannot say where it stands. Opening it later repairs or reports that."""
+    """Read the log position of DIR's metadata file, or return None if it cannot be read.
+
+    Opening the file later repairs or reports the damage.
+    """
     try:
         return read_file_state(
             str(directory / "metadata" / "metadata.sqlite"),
@@ -196,7 +202,9 @@ def _copy_of(state: FileState, cluster_id: bytes) -> Copy:
 
 
 class _Inspector:
-    """Locks and reads drives, each in its own thread. A drive that responds too late gets its lock back."""
+    """Locks and reads drives, each in its own thread. A drive that responds too late is unlocked
+    again.
+    """
 
     def __init__(
         self, cluster_id: bytes, secret: bytes, since: int, drives: Sequence[DriveEntry]
@@ -210,7 +218,10 @@ class _Inspector:
         self._locks: list[DriveLock] | None = []
 
     def inspect(self, path: str) -> _Inspected | None:
-        """Return None if the directory cannot be read or holds another drive. Raises Refused."""
+        """Lock and read a drive. Return None if it is unreadable or not the expected drive.
+
+        Raises Refused if another process holds the drive's lock.
+        """
         files, slot = self._files, self._slots[path]
         lock = DriveLock(files, path)
         try:
@@ -240,7 +251,7 @@ class _Inspector:
             return None
 
     def finish(self) -> PrelockedFiles:
-        """Hand over the locks that were taken in time."""
+        """Stop accepting locks, and return the drive locks that were taken in time."""
         with self._guard:
             locks, self._locks = self._locks, None
         return PrelockedFiles(locks or ())
