@@ -9,7 +9,7 @@ from gateway.metadata.snapshots import SnapshotPart
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError
 from ops.config.cluster_ports import machine_addresses
-from ops.rebuild.plan import Plan, plans
+from ops.rebuild.plan import RestorePlan, candidate_plans
 from ops.store.clients import Clients
 from placement.membership.records import MACHINES, MachineRecord
 from placement.membership.records import decode as decode_membership
@@ -66,7 +66,7 @@ class MetadataCopy:
             ) from error
         return {"data": base64.b64encode(data).decode()}
 
-    async def _plan(self) -> Plan:
+    async def _plan(self) -> RestorePlan:
         found = []
         pages = pages_under(self._clients.metastore, keys.SNAPSHOT_PARTS, page_keys=PAGE_KEYS)
         async for page in pages:
@@ -75,7 +75,7 @@ class MetadataCopy:
                     found.append(decode(SnapshotPart, kv.value))
                 except RecordError:
                     continue  # the plan does without it, or there is none
-        plan = next(plans(found), None)
+        plan = next(candidate_plans(found), None)
         if plan is None:
             raise AdminError(
                 409,

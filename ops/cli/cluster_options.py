@@ -67,13 +67,13 @@ class ClusterOptions:
         ConfigError."""
         from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
         from ops.store.cluster_settings import cluster_settings
-        from ops.store.running_store import running_stores
+        from ops.store.running_store import find_running_stores
 
         if not self.etcd and self.cluster_key_file is None:
             machine = MachineFolder(Path(os.environ.get(DIRECTORY) or DIRECTORY_DEFAULT))
             if machine.settings() is not None:
                 return machine.cluster_settings()
-            if running_stores():
+            if find_running_stores():
                 raise ConfigError(
                     "this is for clusters, and the store here is one of `ostraka serve`: `ostraka admin status`"
                     " shows its drives. For a cluster, name etcd's members: --etcd URL, once for each"

@@ -25,9 +25,9 @@ from ops.keeper.repair.scrub import Scrub
 from ops.keeper.repair.width_restoration import WidthRestoration
 from ops.keeper.replication.replicator import Replications, dialler
 from ops.keeper.runner import Duty, Keeper
-from ops.store.clients import Clients, context_of
+from ops.store.clients import Clients, build_context
 from ops.store.map_store import MapStore
-from ops.store.metadata_age import MetadataGuard
+from ops.store.metadata_age import DeletionGuard
 from placement.cluster_map import DriveState
 from placement.ids import DriveId
 from placement.membership.leadership import NO_TERM
@@ -56,7 +56,7 @@ class Duties:
         self._clients = clients
         self._waits = waits
         nodes = clients.live_nodes
-        self.guard = MetadataGuard(clients.metastore)
+        self.guard = DeletionGuard(clients.metastore)
         self.garbage = Garbage(clients.metastore, clients.objects, nodes, clients.clock)
         self.sweep = Sweep(clients.metastore, nodes, self.view, clients.clock, clients.objects)
         self.repair = Repair(
@@ -100,7 +100,7 @@ class Duties:
         self.notifications = Notifications(
             clients.metadata, clients.clock, self._event_targets.send
         )
-        context = context_of(clients, encryption)
+        context = build_context(clients, encryption)
         self.inventories = InventoryReports(context)
         self.replications = Replications(context, dialler(clients.clock))
         self.reencode = WidthRestoration(clients.metastore, recoding, clients.clock)
@@ -207,7 +207,7 @@ class Duties:
         at it: what it does not name may be all that is left of it. Nor when a key of it cannot be found."""
 
         async def confirmed() -> bool | None:
-            await self.guard.look()
+            await self.guard.refresh()
             if not self.guard.may_delete:
                 return False
             await self._clients.metastore.verify()
@@ -224,13 +224,13 @@ class Duties:
         return await self.notifications.work()
 
     async def _repair(self) -> bool:
-        await self.guard.look()
+        await self.guard.refresh()
         return await self.repair.work()
 
     async def _snapshot(self) -> bool:
         """Not of metadata that is behind: its copy would pass for the newest on the drives. Nor does one count that
         lacks keys, for which the duty looks itself."""
-        await self.guard.look()
+        await self.guard.refresh()
         return not self.guard.is_behind and await self.snapshot.work()
 
     def duties(self) -> list[Duty]:

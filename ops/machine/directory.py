@@ -31,7 +31,7 @@ from ops.config.mistyped_paths import FILESYSTEMS, missing_mount
 from ops.config.port_options import S3Options
 from ops.config.process_settings import ClusterSettings
 from ops.machine.checked_json import decode_checked, encode_checked
-from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_folder, write_durably
+from ops.store.directory import MACHINE_MOVING_NAME, MACHINE_NAME, flush_directory, write_durably
 from placement.rpc.handshake import format_address
 
 DIRECTORY_DEFAULT: Final = Path("/var/lib/ostraka")
@@ -189,12 +189,12 @@ class MachineFolder:
     def carry_out(self) -> None:
         """The machine that was planned exists."""
         self._planned.rename(self.settings_file)
-        flush_folder(self.path)
+        flush_directory(self.path)
 
     def drop_plan(self) -> None:
         """The store in this folder stays one."""
         self._planned.unlink()
-        flush_folder(self.path)
+        flush_directory(self.path)
 
     def has_etcd_data(self) -> bool:
         """Whether a member of etcd has run here. What cannot be read may be whole: etcd says what it lacks."""

@@ -21,7 +21,7 @@ from ops.machine.moving import (
 from ops.machine.start import Start
 from ops.machine.tokens import Token
 from ops.processes.sockets import listening_socket
-from ops.store.directory import DirectoryRefused, holds_drive
+from ops.store.directory import StoreDirectoryError, holds_drive
 from placement.metastore.etcd import write_limit_bytes
 
 _ETCD_PREALLOCATED_BYTES: Final = 16 << 20
@@ -102,7 +102,7 @@ def _demand_drives(paths: Sequence[str], *, used: bool) -> None:
             raise ConfigError(f"drive {path} is not mounted: `mount {point}` first")
         try:
             holds = holds_drive(Path(path))
-        except DirectoryRefused as error:
+        except StoreDirectoryError as error:
             raise ConfigError(str(error)) from error
         if holds and not used:
             raise ConfigError(

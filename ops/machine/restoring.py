@@ -18,10 +18,10 @@ from ops.machine.set_up import begin_cluster, cut_off, own_address
 from ops.processes.node.drives import cluster_of
 from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, BackupFile
 from ops.rebuild.from_backup import restore_cluster
-from ops.rebuild.restore import HELD
+from ops.rebuild.restore import DELETION_HELD_MESSAGE
 from ops.store.cluster_settings import open_cluster_store
 from ops.store.directory import write_durably
-from ops.store.metadata_age import hold
+from ops.store.metadata_age import hold_deletion
 from placement.membership.records import MACHINES
 from placement.metastore.interface import DeleteRange, Txn, prefix_end
 from placement.rpc.handshake import KEY_SIZE_BYTES
@@ -60,7 +60,7 @@ def restore_machine(
         finally:
             backup.close()
     folder.write_settings(settings)
-    say(HELD)
+    say(DELETION_HELD_MESSAGE)
     return settings
 
 
@@ -71,9 +71,9 @@ def _restore_backup(
     cluster_id: bytes,
     say: Say,
 ) -> None:
-    if backup.about.cluster_id != cluster_id.hex():
+    if backup.manifest.cluster_id != cluster_id.hex():
         raise ConfigError("the backup is that of another cluster than the drives are")
-    demand_gone(backup.about.machines, _RESTORE_ADVICE)
+    demand_gone(backup.manifest.machines, _RESTORE_ADVICE)
     write_durably(folder.cluster_key, backup.read(KEY_NAME))
     if CREDENTIALS_NAME in backup.names():
         write_durably(folder.credentials, backup.read(CREDENTIALS_NAME))
@@ -108,7 +108,7 @@ def go_on_alone(folder: MachineFolder, settings: MachineSettings, say: Say) -> N
         "this machine's copy of the metadata is the only one now; the other machines join it with `ostraka invite`"
         " and a new DIR"
     )
-    say(HELD)
+    say(DELETION_HELD_MESSAGE)
 
 
 async def _begin_anew(folder: MachineFolder) -> None:
@@ -120,7 +120,7 @@ async def _begin_anew(folder: MachineFolder) -> None:
             )
             try:
                 await metastore.txn(Txn((), (DeleteRange(MACHINES, prefix_end(MACHINES)),)))
-                await hold(metastore)
+                await hold_deletion(metastore)
             finally:
                 await metastore.close()
     except TimeoutError:

@@ -19,19 +19,24 @@ from ops.machine.commands import etcd_command
 from ops.machine.directory import MachineFolder, MachineSettings
 from ops.machine.etcd.program import work_with_etcd
 from ops.machine.set_up import begin_cluster, own_address
-from ops.rebuild.migration import Place, migrate
-from ops.store.directory import Directory, DirectoryRefused, Stage, open_moving
+from ops.rebuild.migration import FailureDomains, migrate
+from ops.store.directory import (
+    MigrationStage,
+    StoreDirectory,
+    StoreDirectoryError,
+    open_for_migration,
+)
 from placement.metastore.etcd import write_limit_bytes
 
 
 def drives_of_store(folder: MachineFolder) -> list[str]:
     """Of the store of `serve` in that folder which no cluster has; none: there is no such store. Raises
     ConfigError."""
-    if not any((folder.path / stage.value).exists() for stage in Stage):
+    if not any((folder.path / stage.value).exists() for stage in MigrationStage):
         return []
     store = _opened(folder)
     os.close(store.lock)
-    if store.stage is not Stage.SERVED and folder.planned() is None:
+    if store.stage is not MigrationStage.SERVED and folder.planned() is None:
         raise ConfigError(
             f"the store in {folder.path} moves, or has moved, to a cluster with an etcd of its own:"
             f" `ostraka admin migrate {folder.path}` goes on with that"
@@ -52,7 +57,7 @@ def take_over_store(
     say(f"copying the metadata of the store in {folder.path}; if this is cut off, run it again")
 
     def copy() -> None:
-        place = Place(settings.name, settings.zone)
+        place = FailureDomains(settings.name, settings.zone)
         asyncio.run(migrate(folder.path, folder.cluster_settings(), place, say))
 
     work_with_etcd(etcd_command(folder, settings, folder.state()), copy)
@@ -68,12 +73,12 @@ def keep_store(folder: MachineFolder) -> None:
         locks.append(folder.lock())
         store = _opened(folder)
         locks.append(store.lock)
-        if store.stage is Stage.MOVED:
+        if store.stage is MigrationStage.MOVED:
             raise Refused(
                 f"all is copied, and there is no way back: go on with `ostraka up --dir {folder.path}`"
             )
         folder.drop_etcd_data()  # a copy, from which nobody was served
-        store.enter(Stage.SERVED)
+        store.set_stage(MigrationStage.SERVED)
         folder.drop_plan()
     except (ConfigError, OSError) as error:
         raise Refused(str(error)) from error
@@ -82,10 +87,10 @@ def keep_store(folder: MachineFolder) -> None:
             os.close(lock)
 
 
-def _opened(folder: MachineFolder) -> Directory:
+def _opened(folder: MachineFolder) -> StoreDirectory:
     try:
-        return open_moving(folder.path)
-    except DirectoryRefused as error:
+        return open_for_migration(folder.path)
+    except StoreDirectoryError as error:
         raise ConfigError(str(error)) from error
 
 

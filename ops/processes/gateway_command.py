@@ -19,7 +19,7 @@ from ops.processes.supervisor import (
     Supervisor,
 )
 from ops.processes.systemd import READY, STOPPING, notify
-from ops.store.run_directory import run_folder
+from ops.store.run_directory import temporary_run_directory
 
 
 def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: float = 0.0) -> int:
@@ -32,7 +32,7 @@ def run_gateway(cluster: ClusterSettings, config: GatewayConfig, leave_seconds: 
     except ConfigError as error:
         print_error(str(error))
         return 1
-    with run_folder() as run:
+    with temporary_run_directory() as run:
         return _supervise(cluster, config, leave_seconds, run, ports)
 
 

@@ -22,14 +22,14 @@ from ops.processes.supervisor import (
 )
 from ops.processes.systemd import READY, STOPPING, notify
 from ops.store.directory import (
-    Directory,
-    DirectoryRefused,
+    StoreDirectory,
+    StoreDirectoryError,
     keep_secrets_on_drives,
     load_directory,
     open_directory,
     write_marker,
 )
-from ops.store.root_credentials import credentials_shown, root_credentials
+from ops.store.root_credentials import mark_credentials_printed, root_credentials
 from ops.store.running_store import RunningStore, write_ports
 from placement.runtime.clock import SystemRandomness
 
@@ -50,7 +50,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
         )
         scheme = scheme_for(config.scheme, len(directory.drives))
         credentials, fresh = root_credentials(directory, given, randomness)
-    except (DirectoryRefused, ConfigError) as error:
+    except (StoreDirectoryError, ConfigError) as error:
         print_error(str(error))
         return 1
     except OSError as error:
@@ -65,7 +65,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
     # Before anything is written under it: the cluster's id must outlive a first start that fails.
     try:
         # Of a folder that was lost the metadata tells first whether the list of drives is whole.
-        if not directory.is_recorded and not directory.removed:
+        if not directory.has_marker and not directory.removed:
             write_marker(directory)
             if not directory.is_new:
                 print_status(
@@ -108,7 +108,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
             print_status("warning: one drive has no redundancy: losing it loses everything")
     for moved_drive in directory.moved:
         print_status(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
-    for path in directory.passed_over:
+    for path in directory.skipped_paths:
         print_status(
             f"{path} was removed from this store, and is not used: leave its --drive out. To use a new"
             f" drive there: ostraka admin drive add {path}"
@@ -120,7 +120,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
     _welcome(config, port, admin_port, credentials, kept, fresh=fresh)
     if fresh:
         with contextlib.suppress(OSError):
-            credentials_shown(directory)
+            mark_credentials_printed(directory)
     notify(READY)
     supervisor.run()
     print_status("stopping")
@@ -137,7 +137,7 @@ def say_websites(config: GatewayConfig, ports: Ports) -> None:
 
 
 def _storage_settings(
-    config: ServeConfig, directory: Directory, credentials: Credentials
+    config: ServeConfig, directory: StoreDirectory, credentials: Credentials
 ) -> ProcessSettings:
     """Return the storage process's settings, from which those of the other roles are derived."""
     return msgspec.structs.replace(
@@ -154,7 +154,7 @@ def _storage_settings(
     )
 
 
-def _children(directory: Directory, storage: ProcessSettings, ports: Ports) -> list[Child]:
+def _children(directory: StoreDirectory, storage: ProcessSettings, ports: Ports) -> list[Child]:
     admin = ports.admin.fileno()
     keeper = msgspec.structs.replace(storage, role="keeper", admin_fd=admin)
     # The storage process applies --scheme to a new store, and the keeper to an existing one.
@@ -189,7 +189,7 @@ def _console(
     return role_child("console", settings, (listener,))
 
 
-def _short_run_path(directory: Directory) -> str:
+def _short_run_path(directory: StoreDirectory) -> str:
     # The kernel allows 107 bytes for a Unix socket's path; a deep DIR is reached by /proc instead.
     path = str(directory.run)
     if len(os.fsencode(path)) <= 80:

@@ -23,7 +23,7 @@ from gateway.website import WebsiteEndpoint
 from ops.config.process_settings import ProcessSettings
 from ops.processes.audit import open_audit_log, reopen_at_signal
 from ops.runtime.process_metrics import PROCESS_VERB, ProcessWatch
-from ops.store.clients import Clients, connect, context_of
+from ops.store.clients import Clients, build_context, connect
 from placement.rpc.server import Request, RpcServer
 from placement.runtime.descriptors import raise_descriptor_limit
 
@@ -40,7 +40,7 @@ async def run_worker(
     clients = await connect(settings, buffers=BUFFERS)
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessWatch(f"worker-{settings.number}").start()
-    context = context_of(clients, settings.encryption, settings.region)
+    context = build_context(clients, settings.encryption, settings.region)
     gateway = Gateway(context, OPERATIONS, domains=settings.domains, counts=counts)
     access_log = _access_log(settings, clients.clock)
     audit_log = open_audit_log(settings, clients)

@@ -19,20 +19,20 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.snapshots import Change, SnapshotPart, copied, decode_changes, digest_of
 from ops.errors import Refused
-from ops.rebuild.from_drives import map_of
-from ops.rebuild.restore import demand_key
-from ops.store.directory import flush_folder
+from ops.rebuild.from_drives import read_draft_map
+from ops.rebuild.restore import require_cluster_key
+from ops.store.directory import flush_directory
 from placement.membership.records import CLUSTER
 from placement.metastore.sqlite.draft import MetadataDraft
 
 FORMAT_VERSION: Final = 1
-ABOUT_NAME: Final = "backup.json"
+MANIFEST_NAME: Final = "backup.json"
 KEY_NAME: Final = "cluster.key"
 CREDENTIALS_NAME: Final = "credentials.json"
-_SMALL_SIZE_BYTES_MAX: Final = 64 << 20
+_MEMBER_SIZE_BYTES_MAX: Final = 64 << 20
 
 
-class Part(msgspec.Struct, frozen=True):
+class BackupPart(msgspec.Struct, frozen=True):
     """A snapshot part in a backup. `record` is its encoded `SnapshotPart`, in hexadecimal."""
 
     number: int
@@ -41,14 +41,14 @@ class Part(msgspec.Struct, frozen=True):
     record: str
 
 
-class About(msgspec.Struct, frozen=True, kw_only=True):
+class BackupManifest(msgspec.Struct, frozen=True, kw_only=True):
     """The content of backup.json. `as_of_ms` is the time of the metadata, in Unix milliseconds."""
 
     cluster_id: str
     incarnation: int
     revision: int
     as_of_ms: int
-    parts: list[Part]
+    parts: list[BackupPart]
     format_version: int = FORMAT_VERSION
     machines: dict[str, str] = {}
     """The addresses of the `ostraka up` machines, by name. A restore first checks whether they
@@ -57,7 +57,7 @@ class About(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def write_backup(
-    file: Path, about: About, parts: Iterable[bytes], keys_kept: Mapping[str, bytes]
+    file: Path, manifest: BackupManifest, parts: Iterable[bytes], key_files: Mapping[str, bytes]
 ) -> None:
     """Write a backup file atomically and durably, with mode 0600. Raises Refused and OSError."""
     new = file.with_name(f"{file.name}.new")
@@ -65,19 +65,19 @@ def write_backup(
     try:
         with os.fdopen(descriptor, "wb") as raw:
             with tarfile.open(fileobj=raw, mode="w") as archive:
-                _add(archive, ABOUT_NAME, msgspec.json.encode(about))
-                for name, data in keys_kept.items():
+                _add(archive, MANIFEST_NAME, msgspec.json.encode(manifest))
+                for name, data in key_files.items():
                     _add(archive, name, data)
-                for place, (part, data) in enumerate(zip(about.parts, parts, strict=True)):
+                for index, (part, data) in enumerate(zip(manifest.parts, parts, strict=True)):
                     if digest_of(data).hex() != part.digest:
                         raise Refused(
-                            f"part {place} of the metadata was damaged in transfer: try again"
+                            f"part {index} of the metadata was damaged in transfer: try again"
                         )
-                    _add(archive, f"parts/{place}", data)
+                    _add(archive, f"parts/{index}", data)
             raw.flush()
             os.fsync(raw.fileno())
         new.rename(file)
-        flush_folder(file.absolute().parent)
+        flush_directory(file.absolute().parent)
     finally:
         new.unlink(missing_ok=True)
 
@@ -88,7 +88,7 @@ def _add(archive: tarfile.TarFile, name: str, data: bytes) -> None:
     archive.addfile(member, io.BytesIO(data))
 
 
-def _name_of(record: bytes) -> bytes:
+def _part_key(record: bytes) -> bytes:
     part = decode(SnapshotPart, record)
     return keys.snapshot_part(part.number, part.part)
 
@@ -104,14 +104,14 @@ class BackupFile:
         except tarfile.TarError as error:
             raise Refused(f"{file} is not an Ostraka backup, or is damaged") from error
         try:
-            self.about = msgspec.json.decode(self.read(ABOUT_NAME), type=About)
+            self.manifest = msgspec.json.decode(self.read(MANIFEST_NAME), type=BackupManifest)
         except msgspec.DecodeError as error:
             self.close()
             raise Refused(f"{file} is not an Ostraka backup: {error}") from error
         except Refused:
             self.close()
             raise
-        if self.about.format_version > FORMAT_VERSION:
+        if self.manifest.format_version > FORMAT_VERSION:
             self.close()
             raise Refused(
                 f"{file} was written by a newer version of Ostraka: upgrade to restore it"
@@ -128,7 +128,7 @@ class BackupFile:
         """Return the content of the named file in the archive."""
         try:
             found = self._archive.extractfile(name)
-            if found is None or self._archive.getmember(name).size > _SMALL_SIZE_BYTES_MAX:
+            if found is None or self._archive.getmember(name).size > _MEMBER_SIZE_BYTES_MAX:
                 raise Refused(
                     f"the backup is damaged: {name} is too large or is not a regular file"
                 )
@@ -141,13 +141,13 @@ class BackupFile:
         parts.
         """
         try:
-            for place, part in enumerate(self.about.parts):
-                data = self.read(f"parts/{place}")
+            for index, part in enumerate(self.manifest.parts):
+                data = self.read(f"parts/{index}")
                 if digest_of(data).hex() != part.digest:
-                    raise Refused(f"part {place} of the metadata in the backup is damaged")
+                    raise Refused(f"part {index} of the metadata in the backup is damaged")
                 yield copied(decode_changes(data))
-            records = [bytes.fromhex(part.record) for part in self.about.parts]
-            yield [(_name_of(record), record) for record in records]
+            records = [bytes.fromhex(part.record) for part in self.manifest.parts]
+            yield [(_part_key(record), record) for record in records]
         except (RecordError, ValueError) as error:
             raise Refused(f"the metadata in the backup cannot be read: {error}") from error
 
@@ -157,7 +157,7 @@ class BackupFile:
         for changes in self.changes():
             for name, value in changes:
                 if name == CLUSTER and value is not None:
-                    demand_key(value, key)
+                    require_cluster_key(value, key)
                     return key
         raise Refused("the metadata in the backup has no record of its cluster: use another backup")
 
@@ -166,16 +166,16 @@ class BackupFile:
 
         Without `keep`, the file is deleted again, so that the call only verifies the backup.
         """
-        about = self.about
-        draft = MetadataDraft(metadata, bytes.fromhex(about.cluster_id))
+        manifest = self.manifest
+        draft = MetadataDraft(metadata, bytes.fromhex(manifest.cluster_id))
         written = 0
         try:
             for changes in self.changes():
-                draft.apply(changes, about.revision)
+                draft.apply(changes, manifest.revision)
                 written += len(changes)
             cluster = draft.get(CLUSTER)
-            demand_key(None if cluster is None else cluster.value, cluster_key)
-            map_of(draft)
+            require_cluster_key(None if cluster is None else cluster.value, cluster_key)
+            read_draft_map(draft)
             if keep:
                 draft.finish(f"{metadata}.older")
             else:

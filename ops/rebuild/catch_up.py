@@ -11,27 +11,27 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import encode
-from ops.rebuild.newer_shards import later_shards, put_all_back
-from ops.rebuild.restore import Tell
+from ops.rebuild.newer_shards import find_unrecorded_writes, recover_writes
+from ops.rebuild.restore import Reporter
 from ops.store.clients import Clients
-from ops.store.metadata_age import present
+from ops.store.metadata_age import read_metadata_state
 from placement.metastore.interface import Put, Txn
 
 log = logging.getLogger("ostraka.rebuild")
 
 
-async def put_back_later(clients: Clients, tell: Tell) -> None:
+async def recover_newer_objects(clients: Clients, report: Reporter) -> None:
     """Commit the objects and parts that exist only as shards, oldest first."""
-    found = [item async for item in later_shards(clients, lambda _: None)]
-    refused = 0
-    async for item, reason in put_all_back(clients, found):
+    found = [item async for item in find_unrecorded_writes(clients, lambda _: None)]
+    failed = 0
+    async for item, reason in recover_writes(clients, found):
         if reason:
-            refused += 1
+            failed += 1
             log.warning("%s/%s was not recovered: %s", item.bucket, item.key, reason)
-    tell(
-        f"{len(found) - refused} objects and parts were recovered, {refused} could not be recovered"
+    report(
+        f"{len(found) - failed} objects and parts were recovered, {failed} could not be recovered"
     )
-    now = await present(clients.metastore)
-    if now is not None and now.rebuilt is not None:
-        settled_record = msgspec.structs.replace(now.rebuilt, behind=False)
+    state = await read_metadata_state(clients.metastore)
+    if state is not None and state.rebuilt is not None:
+        settled_record = msgspec.structs.replace(state.rebuilt, behind=False)
         await clients.metastore.txn(Txn((), (Put(keys.REBUILT, encode(settled_record)),)))

@@ -31,12 +31,12 @@ PAGE_SHARDS = 500
 log = logging.getLogger("ostraka.rebuild")
 
 
-class Unreadable(Exception):
+class UnreadableBlob(Exception):
     """A blob cannot be read from the available drives."""
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class ShardAddress:
     """The node, drive and index of one shard of a blob."""
 
     node: str
@@ -52,9 +52,9 @@ class FoundParts:
     """
 
     parts: dict[bytes, SnapshotPart] = field(default_factory=dict)
-    holders: dict[bytes, list[Holder]] = field(default_factory=dict)
+    holders: dict[bytes, list[ShardAddress]] = field(default_factory=dict)
 
-    def known_to(self, drives: Set[DriveId] | None) -> "FoundParts":
+    def reachable_from(self, drives: Set[DriveId] | None) -> "FoundParts":
         """Return the parts with a shard on one of `drives`, and their predecessors. None stands for all drives."""
         if drives is None:
             return self
@@ -68,12 +68,12 @@ class FoundParts:
         return known
 
 
-async def shards(
-    nodes: Mapping[str, NodeInterface], seen: Callable[[int], None]
+async def scan_shards(
+    nodes: Mapping[str, NodeInterface], on_page: Callable[[int], None]
 ) -> AsyncIterator[tuple[str, ShardInfo, ShardEnvelope]]:
     """Yield (node name, info, envelope) for every shard whose envelope can be decoded.
 
-    `seen` is called with the number of shards in each page.
+    `on_page` is called with the number of shards in each page.
     """
     for name in sorted(nodes):
         node = nodes[name]
@@ -86,18 +86,18 @@ async def shards(
                     envelope = _envelope_of(info)
                     if envelope is not None:
                         yield name, info, envelope
-                seen(len(page))
+                on_page(len(page))
                 after = page[-1].shard
 
 
 async def find_parts(
-    nodes: Mapping[str, NodeInterface], cluster_id: bytes, seen: Callable[[int], None]
+    nodes: Mapping[str, NodeInterface], cluster_id: bytes, on_page: Callable[[int], None]
 ) -> FoundParts:
     """Find all snapshot parts of the cluster by scanning every shard."""
-    collected = _Collected(cluster_id)
-    async for node, info, envelope in shards(nodes, seen):
-        collected.add(node, info, envelope)
-    return collected.found()
+    collector = _PartCollector(cluster_id)
+    async for node, info, envelope in scan_shards(nodes, on_page):
+        collector.add(node, info, envelope)
+    return collector.result()
 
 
 async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundParts:
@@ -106,29 +106,29 @@ async def find_marked_parts(name: str, node: Node, cluster_id: bytes) -> FoundPa
     The search starts with the blobs whose id carries the snapshot mark, and follows each part's
     links to its predecessors. Only the index scan grows with the number of objects.
     """
-    collected = _Collected(cluster_id)
+    collector = _PartCollector(cluster_id)
     for report in node.reports():
         if report.condition not in LOST:
             for info in await node.list_by_suffix(report.drive, SNAPSHOT_ID_SUFFIX):
-                collected.add(name, info, _envelope_of(info))
-    found = collected.found()
+                collector.add(name, info, _envelope_of(info))
+    found = collector.result()
     while before := sorted(
         {b for part in found.parts.values() for b in (part.before, part.changes_before) if b}
-        - collected.asked
+        - collector.queried
         - found.parts.keys()
     ):
-        collected.asked.update(before)
+        collector.queried.update(before)
         for start in range(0, len(before), LOOKUP_BLOBS_MAX):
             page = [BlobId(blob) for blob in before[start : start + LOOKUP_BLOBS_MAX]]
             places = [(i.drive, i.shard) for infos in await node.locate(page) for i in infos]
-            for told in await node.stat(places):
-                if not isinstance(told, Outcome):
-                    collected.add(name, told, _envelope_of(told))
-        found = collected.found()
+            for result in await node.stat(places):
+                if not isinstance(result, Outcome):
+                    collector.add(name, result, _envelope_of(result))
+        found = collector.result()
     return found
 
 
-class _Collected:
+class _PartCollector:
     """Collects snapshot parts from shard envelopes.
 
     Envelopes may have been read without checksum verification, so if the shards of a part disagree,
@@ -137,9 +137,9 @@ class _Collected:
 
     def __init__(self, cluster_id: bytes) -> None:
         self._cluster_id = cluster_id
-        self._told: dict[bytes, list[SnapshotPart]] = {}
-        self._holders: dict[bytes, list[Holder]] = {}
-        self.asked: set[bytes] = set()
+        self._variants: dict[bytes, list[SnapshotPart]] = {}
+        self._holders: dict[bytes, list[ShardAddress]] = {}
+        self.queried: set[bytes] = set()
         """The blob ids that were already looked up."""
 
     def add(self, node: str, info: ShardInfo, envelope: ShardEnvelope | None) -> None:
@@ -153,13 +153,13 @@ class _Collected:
             return
         if part.cluster_id != self._cluster_id or part.data.blob != envelope.blob:
             return
-        self._told.setdefault(envelope.blob, []).append(part)
-        holder = Holder(node, info.drive, info.shard.index)
+        self._variants.setdefault(envelope.blob, []).append(part)
+        holder = ShardAddress(node, info.drive, info.shard.index)
         self._holders.setdefault(envelope.blob, []).append(holder)
 
-    def found(self) -> FoundParts:
+    def result(self) -> FoundParts:
         """Return the parts collected so far."""
-        parts = {blob: max(parts, key=parts.count) for blob, parts in self._told.items()}
+        parts = {blob: max(parts, key=parts.count) for blob, parts in self._variants.items()}
         return FoundParts(parts, self._holders)
 
 
@@ -172,22 +172,24 @@ def _envelope_of(info: ShardInfo) -> ShardEnvelope | None:
 
 
 async def read_part(
-    part: SnapshotPart, holders: list[Holder], nodes: Mapping[str, NodeInterface]
+    part: SnapshotPart, holders: list[ShardAddress], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
     """Read a snapshot part and verify its digest. Raises Unreadable."""
     data = await read_blob(part.data, holders, nodes)
     if digest_of(data) != part.digest:
-        raise Unreadable(f"part {part.part} of snapshot {part.number} does not match its digest")
+        raise UnreadableBlob(
+            f"part {part.part} of snapshot {part.number} does not match its digest"
+        )
     return data
 
 
 async def read_blob(
-    ref: BlobRef, holders: list[Holder], nodes: Mapping[str, NodeInterface]
+    ref: BlobRef, holders: list[ShardAddress], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
     """Read a blob from any k shards whose fragments pass their checksums. Raises Unreadable."""
     geometry = Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
     parts: list[Buffer] = []
-    bad: set[Holder] = set()
+    bad: set[ShardAddress] = set()
     for step in steps_of(geometry, 0, ref.size_bytes, ref.stripe_size_bytes):
         offset = geometry.shard_offset(step.first)
         length = geometry.shard_offset(step.last) - offset
@@ -210,7 +212,7 @@ async def read_blob(
             else:
                 good[holder.index] = memoryview(body)
         if len(good) < ref.k:
-            raise Unreadable(
+            raise UnreadableBlob(
                 f"only {len(good)} of the {ref.k} shards needed for blob {ref.blob.hex()} are "
                 "readable"
             )

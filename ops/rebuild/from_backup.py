@@ -6,13 +6,13 @@ from gateway.metadata.snapshots import RebuiltRecord
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
 from ops.rebuild.backup_file import KEY_NAME, BackupFile
-from ops.rebuild.restore import Identity, claim_store, put_changes
+from ops.rebuild.restore import RebuildIdentity, claim_store, put_changes
 from ops.store.cluster_settings import open_cluster_store
 from placement.membership.records import CLUSTER
 from placement.metastore.interface import Metastore, Put, Txn
 from placement.runtime.clock import SystemClock, SystemRandomness
 
-_SET_APART = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
+_RESERVED_KEYS = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
 """Keys that the restore writes itself. The current map comes last, because gateways wait for it."""
 
 
@@ -37,17 +37,17 @@ async def put_backup(backup: BackupFile, metastore: Metastore, cluster_key: byte
 
     Nothing is deleted from the drives until an operator confirms.
     """
-    about = backup.about
+    about = backup.manifest
     incarnation = about.incarnation + 1
     await claim_store(
-        metastore, Identity(bytes.fromhex(about.cluster_id), incarnation, cluster_key)
+        metastore, RebuildIdentity(bytes.fromhex(about.cluster_id), incarnation, cluster_key)
     )
     written, current = 0, b""
     for changes in backup.changes():
         for key, value in changes:
             if key == keys.MAP_CURRENT and value is not None:
                 current = value
-        own = [one for one in changes if one[0] not in _SET_APART]
+        own = [one for one in changes if one[0] not in _RESERVED_KEYS]
         await put_changes(metastore, own)
         written += len(own)
     if not current:

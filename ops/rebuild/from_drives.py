@@ -12,18 +12,18 @@ from gateway.metadata.records import MapCurrent, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, copied, decode_changes
 from ops.errors import Refused
 from ops.rebuild.drive_contents import read_part
-from ops.rebuild.restore import Newest, Tell, demand_key, part_records
+from ops.rebuild.restore import NewestSnapshot, Reporter, part_records, require_cluster_key
 from placement.cluster_map import ClusterMap
 from placement.ids import Epoch
 from placement.membership.records import CLUSTER
 from placement.metastore.sqlite.draft import MetadataDraft
 from storage_node.interface import NodeInterface
 
-TOLD_EVERY = 100
+REPORT_EVERY_PARTS = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Copied:
+class FilledDraft:
     """The result of filling a draft: the last snapshot part applied, and the draft's cluster
     map.
     """
@@ -34,29 +34,29 @@ class Copied:
 
 async def fill_draft(
     draft: MetadataDraft,
-    newest: Newest,
+    newest: NewestSnapshot,
     nodes: Mapping[str, NodeInterface],
     cluster_key: bytes,
-    tell: Tell,
-) -> Copied:
+    report: Reporter,
+) -> FilledDraft:
     """Apply all parts of the newest snapshot to the draft, at the snapshot's last revision.
 
     Raises Refused, Unreadable, RecordError and MetastoreUnavailable.
     """
     plan, found = newest.plan, newest.found
     revision = plan.end.last_revision
-    for place, part in enumerate(plan.parts, 1):
+    for number, part in enumerate(plan.parts, 1):
         data = await read_part(part, found.holders[part.data.blob], nodes)
         draft.apply(copied(decode_changes(data)), revision)
-        if place % TOLD_EVERY == 0:
-            tell(f"read {place} of {len(plan.parts)} metadata parts from the drives")
+        if number % REPORT_EVERY_PARTS == 0:
+            report(f"read {number} of {len(plan.parts)} metadata parts from the drives")
     draft.apply(part_records(plan, found), revision)
     cluster = draft.get(CLUSTER)
-    demand_key(None if cluster is None else cluster.value, cluster_key)
-    return Copied(plan.end, map_of(draft))
+    require_cluster_key(None if cluster is None else cluster.value, cluster_key)
+    return FilledDraft(plan.end, read_draft_map(draft))
 
 
-def map_of(draft: MetadataDraft) -> ClusterMap:
+def read_draft_map(draft: MetadataDraft) -> ClusterMap:
     """Return the draft's current cluster map. Raises Refused if it is missing or unreadable."""
     current = draft.get(keys.MAP_CURRENT)
     if current is not None:

@@ -21,9 +21,14 @@ from gateway.metadata.records import MapCurrent, Record, decode, encode
 from gateway.metadata.snapshots import is_copied
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
-from ops.rebuild.restore import BATCH_KEYS, BATCH_SIZE_BYTES, Tell, empty
+from ops.rebuild.restore import BATCH_KEYS, BATCH_SIZE_BYTES, Reporter, clear_metadata
 from ops.store.cluster_settings import open_cluster_store
-from ops.store.directory import Directory, DirectoryRefused, Stage, open_moving
+from ops.store.directory import (
+    MigrationStage,
+    StoreDirectory,
+    StoreDirectoryError,
+    open_for_migration,
+)
 from ops.store.history_choice import rejection_reason
 from ops.store.map_store import MapStore
 from ops.store.survey import survey_directory
@@ -67,8 +72,8 @@ CONNECT_SECONDS = 10.0
 METASTORE_WAIT_SECONDS = 60.0
 """How long etcd may be unavailable during the copy."""
 RETRY_SECONDS = 0.5
-TOLD_EVERY = 10_000
-_OTHERS = (CLUSTER, keys.MAP_CURRENT)
+REPORT_EVERY_KEYS = 10_000
+_RESERVED_KEYS = (CLUSTER, keys.MAP_CURRENT)
 """Keys that the migration writes itself instead of copying them."""
 _FIRST_KEY = b"\x00"
 
@@ -85,7 +90,7 @@ class MigrationRecord(Record, frozen=True, kw_only=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class FailureDomains:
     """The host and zone of the drives after the migration, as `ostraka node` will report them."""
 
     host: str
@@ -93,7 +98,7 @@ class Place:
 
 
 @dataclass(frozen=True, slots=True)
-class Migrated:
+class MigrationResult:
     """The result of a migration."""
 
     keys: int
@@ -101,29 +106,31 @@ class Migrated:
     drives: tuple[str, ...]
     resumed: bool
 
-    def shown(self) -> dict[str, object]:
+    def to_json(self) -> dict[str, object]:
         return dataclasses.asdict(self) | {"drives": list(self.drives)}
 
 
-async def migrate(path: Path, settings: ClusterSettings, place: Place, tell: Tell) -> Migrated:
+async def migrate(
+    path: Path, settings: ClusterSettings, domains: FailureDomains, report: Reporter
+) -> MigrationResult:
     """Copy the metadata of a `serve` directory into an empty etcd, or resume the copy. Raises
     Refused.
     """
     clock, randomness = SystemClock(), SystemRandomness()
-    directory = _opened(path)
+    directory = _open_store(path)
     try:
-        owner = _owner(directory, clock)
+        owner = _open_metadata(directory, clock)
         try:
-            target = await _reached(settings, clock)
+            target = await _connect_etcd(settings, clock)
             try:
                 await join_cluster(
                     owner, directory.cluster_key, randomness, cluster_id=directory.cluster_id
                 )
-                return await _Migration(owner, target, directory, place, clock, tell).run()
+                return await _Migration(owner, target, directory, domains, clock, report).run()
             except MembershipError as error:
                 raise Refused(str(error)) from error
             except MetastoreUnavailable as error:
-                raise _interrupted(error) from error
+                raise _interruption_error(error) from error
             finally:
                 await target.close()
         finally:
@@ -132,23 +139,23 @@ async def migrate(path: Path, settings: ClusterSettings, place: Place, tell: Tel
         os.close(directory.lock)
 
 
-async def cancel(path: Path, settings: ClusterSettings) -> None:
+async def cancel_migration(path: Path, settings: ClusterSettings) -> None:
     """Cancel an unfinished migration: empty etcd, and let `serve` run again. Raises Refused."""
-    directory = _opened(path)
+    directory = _open_store(path)
     try:
-        target = await _reached(settings, SystemClock())
+        target = await _connect_etcd(settings, SystemClock())
         try:
-            await _take_back(target, directory)
+            await _delete_copy(target, directory)
         except MetastoreUnavailable as error:
-            raise _interrupted(error) from error
+            raise _interruption_error(error) from error
         finally:
             await target.close()
-        directory.enter(Stage.SERVED)
+        directory.set_stage(MigrationStage.SERVED)
     finally:
         os.close(directory.lock)
 
 
-async def _reached(settings: ClusterSettings, clock: Clock) -> EtcdMetastore:
+async def _connect_etcd(settings: ClusterSettings, clock: Clock) -> EtcdMetastore:
     """Connect to etcd within `CONNECT_SECONDS`. Raises Refused and MetastoreDenied."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
@@ -160,35 +167,35 @@ async def _reached(settings: ClusterSettings, clock: Clock) -> EtcdMetastore:
         ) from None
 
 
-def _interrupted(error: MetastoreUnavailable) -> Refused:
+def _interruption_error(error: MetastoreUnavailable) -> Refused:
     if isinstance(error, MetastoreDenied):
         return Refused(str(error))
     return Refused(f"{error}: run the command again to resume")
 
 
-async def _take_back(target: Metastore, directory: Directory) -> None:
+async def _delete_copy(target: Metastore, directory: StoreDirectory) -> None:
     """Delete the copied keys from etcd. The cluster record goes last, because it identifies the
     copy.
     """
     cluster, current = await target.get_many([CLUSTER, keys.MAP_CURRENT])
-    if current is not None or directory.stage is Stage.MOVED:
+    if current is not None or directory.stage is MigrationStage.MOVED:
         raise Refused("the store has moved to the cluster: a finished migration cannot be canceled")
     if cluster is None:
         return
     if decode_membership(ClusterRecord, cluster.value).cluster_id != directory.cluster_id:
         raise Refused("etcd belongs to another cluster: check --etcd")
-    await empty(target)
+    await clear_metadata(target)
     await target.txn(Txn((), (DeleteRange(CLUSTER),)))
 
 
-def _opened(path: Path) -> Directory:
+def _open_store(path: Path) -> StoreDirectory:
     try:
-        return open_moving(path)
-    except DirectoryRefused as error:
+        return open_for_migration(path)
+    except StoreDirectoryError as error:
         raise Refused(str(error)) from error
 
 
-def _is_behind(directory: Directory, file: Path) -> bool:
+def _is_behind(directory: StoreDirectory, file: Path) -> bool:
     """Return whether the drives' log may be ahead of the metadata file, as after a crash or a
     restore.
     """
@@ -205,11 +212,11 @@ def _is_behind(directory: Directory, file: Path) -> bool:
         raise Refused(f"{file} cannot be read: {error}") from error
 
 
-def _owner(directory: Directory, clock: Clock) -> SqliteOwner:
+def _open_metadata(directory: StoreDirectory, clock: Clock) -> SqliteOwner:
     file = directory.metadata / "metadata.sqlite"
     if not file.exists():
         raise Refused(f"there is no metadata in {directory.metadata}")
-    if directory.stage is Stage.SERVED:
+    if directory.stage is MigrationStage.SERVED:
         survey = survey_directory(directory)
         survey.files.release()
         for drive in survey.rejected:  # a node would treat it as one of the store's own drives
@@ -232,61 +239,61 @@ class _Migration:
         self,
         source: SqliteOwner,
         target: Metastore,
-        directory: Directory,
-        place: Place,
+        directory: StoreDirectory,
+        domains: FailureDomains,
         clock: Clock,
-        tell: Tell,
+        report: Reporter,
     ) -> None:
         self._source = source
         self._target = target
         self._directory = directory
-        self._place = place
+        self._domains = domains
         self._clock = clock
-        self._tell = tell
+        self._report = report
 
-    async def run(self) -> Migrated:
+    async def run(self) -> MigrationResult:
         """Start or resume the copy, compare both sides, and publish the cluster map."""
         cluster, migration, current = await self._target.get_many(
             [CLUSTER, MIGRATION, keys.MAP_CURRENT]
         )
         if migration is None and current is not None:
-            return await self._moved_already(cluster)
-        if self._directory.stage is Stage.MOVED:
+            return await self._complete_finished_copy(cluster)
+        if self._directory.stage is MigrationStage.MOVED:
             raise Refused(
                 "the store has already moved to a cluster that is not in this etcd: it cannot "
                 "move to another one"
             )
-        now, _ = await MapStore(self._source).current()
-        if now is None:
+        cluster_map, _ = await MapStore(self._source).current()
+        if cluster_map is None:
             raise Refused("the store has no cluster map: start it once with `ostraka serve`")
         state = await self._begin(migration)
         resumed = bool(state.cursor)
         if resumed:
-            self._tell(f"resuming after {state.keys} keys")
+            self._report(f"resuming after {state.keys} keys")
         state = await self._copy(state)
-        self._tell(f"{state.keys} keys copied, comparing")
+        self._report(f"{state.keys} keys copied, comparing")
         await self._compare()
-        epoch = await self._finish(now)
-        self._directory.enter(Stage.MOVED)
-        return self._migrated(state.keys, epoch, resumed=resumed)
+        epoch = await self._finish(cluster_map)
+        self._directory.set_stage(MigrationStage.MOVED)
+        return self._result(state.keys, epoch, resumed=resumed)
 
-    async def _moved_already(self, cluster: KeyValue | None) -> Migrated:
+    async def _complete_finished_copy(self, cluster: KeyValue | None) -> MigrationResult:
         """Complete a migration that was interrupted after its last transaction.
 
         Raises Refused if etcd holds another cluster.
         """
         record = None if cluster is None else decode_membership(ClusterRecord, cluster.value)
         same = record is not None and record.cluster_id == self._directory.cluster_id
-        if not same or self._directory.stage is Stage.SERVED:
+        if not same or self._directory.stage is MigrationStage.SERVED:
             raise Refused("etcd already holds a cluster: migrate the store into an empty etcd")
         current, _ = await MapStore(self._target).current()
         assert current is not None
-        self._directory.enter(Stage.MOVED)
-        return self._migrated(0, current.epoch, resumed=True)
+        self._directory.set_stage(MigrationStage.MOVED)
+        return self._result(0, current.epoch, resumed=True)
 
-    def _migrated(self, count: int, epoch: int, *, resumed: bool) -> Migrated:
+    def _result(self, count: int, epoch: int, *, resumed: bool) -> MigrationResult:
         drives = tuple(drive.path for drive in self._directory.drives)
-        return Migrated(count, epoch, drives, resumed)
+        return MigrationResult(count, epoch, drives, resumed)
 
     async def _begin(self, migration: KeyValue | None) -> MigrationRecord:
         """Claim etcd for this migration, and rename the marker to lock out `serve`. Raises
@@ -299,11 +306,11 @@ class _Migration:
             found = decode(MigrationRecord, migration.value)
             if found.cluster_id != self._directory.cluster_id:
                 raise Refused("etcd holds the unfinished copy of another store")
-            self._directory.enter(Stage.MOVING)
+            self._directory.set_stage(MigrationStage.MOVING)
             if found.revision == self._source.revision:
                 return found
-            self._tell("the store has changed since the copy began: starting over")
-            await empty(self._target)
+            self._report("the store has changed since the copy began: starting over")
+            await clear_metadata(self._target)
         else:
             anything = await self._target.range(
                 Range(_FIRST_KEY, EVERYTHING_AFTER, limit=1, keys_only=True)
@@ -313,18 +320,18 @@ class _Migration:
                     f"etcd is not empty (it has the key {anything.kvs[0].key!r}): stop nodes, "
                     "gateways and keepers, and give the store an etcd of its own"
                 )
-            self._directory.enter(Stage.MOVING)
+            self._directory.set_stage(MigrationStage.MOVING)
         done = await self._target.txn(
             Txn(
                 (absent(MIGRATION), absent(keys.MAP_CURRENT)),
-                (Put(CLUSTER, await self._cluster()), Put(MIGRATION, encode(fresh))),
+                (Put(CLUSTER, await self._next_cluster_record()), Put(MIGRATION, encode(fresh))),
             )
         )
         if not done.succeeded:
             raise Refused("another migration is writing to this etcd: let it finish, or stop it")
         return fresh
 
-    async def _cluster(self) -> bytes:
+    async def _next_cluster_record(self) -> bytes:
         """Encode the cluster record with the next incarnation, so that drives reject the old
         metadata.
         """
@@ -338,7 +345,7 @@ class _Migration:
         """Copy the remaining keys one batch at a time, recording the progress with each batch."""
         async for batch in self._batches(state.cursor):
             last = batch[-1].key
-            puts = tuple(Put(kv.key, kv.value) for kv in batch if _moves(kv))
+            puts = tuple(Put(kv.key, kv.value) for kv in batch if _is_migrated(kv))
             before, state = (
                 state,
                 MigrationRecord(
@@ -349,8 +356,8 @@ class _Migration:
                 ),
             )
             await self._put(before, state, puts)
-            if before.keys // TOLD_EVERY != state.keys // TOLD_EVERY:
-                self._tell(f"{state.keys} keys copied")
+            if before.keys // REPORT_EVERY_KEYS != state.keys // REPORT_EVERY_KEYS:
+                self._report(f"{state.keys} keys copied")
         return state
 
     async def _batches(self, cursor: bytes) -> AsyncIterator[list[KeyValue]]:
@@ -382,10 +389,10 @@ class _Migration:
 
         async def once() -> bool:
             (found,) = await self._target.get_many([MIGRATION])
-            standing = None if found is None else decode(MigrationRecord, found.value)
-            if standing == after:
+            recorded = None if found is None else decode(MigrationRecord, found.value)
+            if recorded == after:
                 return True
-            if found is None or standing != before:
+            if found is None or recorded != before:
                 raise Refused(
                     "another migration is writing to this etcd: let it finish, or stop it"
                 )
@@ -397,17 +404,17 @@ class _Migration:
             )
             return done.succeeded
 
-        while not await self._patiently(once):
+        while not await self._with_retries(once):
             pass
 
-    async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
+    async def _with_retries(self, call: Callable[[], Awaitable[T]]) -> T:
         """Run an idempotent call, retrying while etcd is briefly unavailable. Raises
         MetastoreUnavailable.
         """
         deadline = self._clock.monotonic() + METASTORE_WAIT_SECONDS
         while True:
             try:
-                return await ask()
+                return await call()
             except MetastoreDenied:
                 raise
             except MetastoreUnavailable:
@@ -418,10 +425,12 @@ class _Migration:
     async def _compare(self) -> None:
         """Raise Refused unless every copied key has the same value in the source and in etcd."""
         async for start, end, kvs in self._ranges():
-            wanted = [(kv.key, kv.value) for kv in kvs if _moves(kv)]
-            found = await self._patiently(partial(self._target.range, Range(start, end)))
-            there = [(kv.key, kv.value) for kv in found.kvs if _moves(kv) and kv.key != MIGRATION]
-            if wanted != there:
+            wanted = [(kv.key, kv.value) for kv in kvs if _is_migrated(kv)]
+            found = await self._with_retries(partial(self._target.range, Range(start, end)))
+            actual = [
+                (kv.key, kv.value) for kv in found.kvs if _is_migrated(kv) and kv.key != MIGRATION
+            ]
+            if wanted != actual:
                 raise Refused(
                     f"the copy differs from the store between {start!r} and {end!r}: cancel the "
                     "migration with --cancel, and start it again"
@@ -438,19 +447,19 @@ class _Migration:
                 return
             start = end
 
-    async def _finish(self, now: ClusterMap) -> int:
+    async def _finish(self, cluster_map: ClusterMap) -> int:
         """Publish the cluster's first map, and return its epoch.
 
         The drives keep their order, and get the new host and zone and a weight based on their size.
         """
         moved = dataclasses.replace(
-            now,
-            epoch=Epoch(now.epoch + 1),
+            cluster_map,
+            epoch=Epoch(cluster_map.epoch + 1),
             drives=tuple(
                 dataclasses.replace(
-                    drive, node=self._place.host, host=self._place.host, zone=self._place.zone
+                    drive, node=self._domains.host, host=self._domains.host, zone=self._domains.zone
                 )
-                for drive in now.drives
+                for drive in cluster_map.drives
             ),
         )
         new = scale_weights_to_capacity(moved, _mean_capacity_bytes(self._directory))
@@ -469,7 +478,7 @@ class _Migration:
         return new.epoch
 
 
-def _mean_capacity_bytes(directory: Directory) -> float:
+def _mean_capacity_bytes(directory: StoreDirectory) -> float:
     """Return the mean capacity of the readable drives, or 0 if there are none."""
     files, sizes = RealFiles(), []
     for drive in directory.drives:
@@ -481,11 +490,11 @@ def _mean_capacity_bytes(directory: Directory) -> float:
     return sum(sizes) / len(sizes) if sizes else 0.0
 
 
-def _moves(kv: KeyValue) -> bool:
+def _is_migrated(kv: KeyValue) -> bool:
     """Return whether a key is migrated.
 
     Process registrations are not, nor are job cursors that refer to revisions of the old store.
     """
-    if kv.lease or kv.key in _OTHERS:
+    if kv.lease or kv.key in _RESERVED_KEYS:
         return False
     return is_copied(kv.key) or kv.key.startswith(keys.SNAPSHOT_PARTS)

@@ -33,7 +33,7 @@ from gateway.metadata.transactions.stored_blob import Stored
 from gateway.s3.message import Principal
 from ops.errors import Refused
 from ops.keeper.blob_usage import Usage, usage_of
-from ops.rebuild.drive_contents import shards
+from ops.rebuild.drive_contents import scan_shards
 from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, UploadId
@@ -45,18 +45,18 @@ from storage_node.interface import NodeInterface, ShardInfo
 
 MARGIN_MS = 300_000
 """The allowed clock skew between gateways and the keeper. Older writes are in the snapshot."""
-LOOKS_AT_ONCE = 128
+LOOKUPS_AT_ONCE = 128
 """The number of metadata lookups that are sent together."""
 VERIFIED_AT_ONCE = 8
 """The number of blobs whose shards are verified concurrently."""
 PUT_AT_ONCE = 32
-_BUCKETS_A_PAGE = 1000
+_BUCKETS_PER_PAGE = 1000
 
 log = logging.getLogger("ostraka.rebuild")
 
 
 @dataclass(frozen=True, slots=True)
-class NewerShards:
+class UnrecordedWrite:
     """An object or upload part that exists only as shards, without a metadata record.
 
     `bucket` is empty if the metadata does not have the bucket, because shards store only its id.
@@ -71,7 +71,7 @@ class NewerShards:
     envelope: ShardEnvelope
     part: int = 0
 
-    def shown(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         return {
             "kind": self.kind,
             "bucket": self.bucket,
@@ -84,9 +84,9 @@ class NewerShards:
         } | ({"part": self.part} if self.part else {})
 
 
-async def later_shards(
-    clients: Clients, seen: Callable[[int], None], since_ms: int | None = None
-) -> AsyncIterator[NewerShards]:
+async def find_unrecorded_writes(
+    clients: Clients, on_page: Callable[[int], None], since_ms: int | None = None
+) -> AsyncIterator[UnrecordedWrite]:
     """Yield the unreferenced objects and parts written since `since_ms`, in no order.
 
     The default is the time of the rebuilt metadata; Refused is raised if there is none. Memory use
@@ -101,60 +101,60 @@ async def later_shards(
             raise Refused("no rebuild is waiting for confirmation")
         since_ms = decode(RebuiltRecord, found.value).as_of_ms - MARGIN_MS
     names = await _bucket_names(clients)
-    told: set[bytes] = set()
-    async for page in _unlike(clients, seen, since_ms):
+    handled: set[bytes] = set()
+    async for page in _distinct_envelopes(clients, on_page, since_ms):
         unused = await asyncio.gather(*(_is_unused(clients, listed) for listed in page))
-        new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in told}
-        told |= new.keys()
+        new = {one.blob: one for one in itertools.compress(page, unused) if one.blob not in handled}
+        handled |= new.keys()
         envelopes = list(new.values())
         for start in range(0, len(envelopes), VERIFIED_AT_ONCE):
             batch = envelopes[start : start + VERIFIED_AT_ONCE]
-            looks = [_look_at(clients, one, since_ms, names) for one in batch]
-            for item in await asyncio.gather(*looks):
+            checks = [_check_candidate(clients, one, since_ms, names) for one in batch]
+            for item in await asyncio.gather(*checks):
                 if item is not None:
                     yield item
 
 
-async def _look_at(
+async def _check_candidate(
     clients: Clients, listed: ShardEnvelope, since_ms: int, names: dict[bytes, str]
-) -> NewerShards | None:
+) -> UnrecordedWrite | None:
     """Verify a candidate's shards and describe it. Return None if the blob is not an unused new
     write.
     """
-    whole, readable = await _verified(clients, BlobId(listed.blob))
-    if whole is not None and _header(whole) != _header(listed):
-        if not _is_later(whole, since_ms):
+    verified, readable = await _verify_blob(clients, BlobId(listed.blob))
+    if verified is not None and _envelope_digest(verified) != _envelope_digest(listed):
+        if not _is_later(verified, since_ms):
             return None
-        if not await _is_unused(clients, whole):
+        if not await _is_unused(clients, verified):
             return None
     try:
-        return _read(whole or listed, names, readable=readable)
+        return _describe_write(verified or listed, names, readable=readable)
     except RecordError as error:
         log.warning("blob %s: %s", listed.blob.hex(), error)
         return None
 
 
-async def _unlike(
-    clients: Clients, seen: Callable[[int], None], since_ms: int
+async def _distinct_envelopes(
+    clients: Clients, on_page: Callable[[int], None], since_ms: int
 ) -> AsyncIterator[list[ShardEnvelope]]:
     """Yield pages of the distinct envelopes of shards written since `since_ms`.
 
     If the envelopes of one blob differ, each variant is yielded.
     """
-    met: set[bytes] = set()
+    digests: set[bytes] = set()
     page: list[ShardEnvelope] = []
-    async for _, _, listed in shards(clients.nodes, seen):
-        if not _is_later(listed, since_ms) or (header := _header(listed)) in met:
+    async for _, _, listed in scan_shards(clients.nodes, on_page):
+        if not _is_later(listed, since_ms) or (header := _envelope_digest(listed)) in digests:
             continue
-        met.add(header)
+        digests.add(header)
         page.append(listed)
-        if len(page) == LOOKS_AT_ONCE:
+        if len(page) == LOOKUPS_AT_ONCE:
             yield page
             page = []
     yield page
 
 
-def _header(envelope: ShardEnvelope) -> bytes:
+def _envelope_digest(envelope: ShardEnvelope) -> bytes:
     """Return a digest of the envelope that is the same for all shards of a blob."""
     return digest_of(encode_envelope(msgspec.structs.replace(envelope, index=0)))
 
@@ -170,7 +170,7 @@ async def _is_unused(clients: Clients, envelope: ShardEnvelope) -> bool:
     return await usage_of(clients.metastore, envelope, now_ms=now_ms) is Usage.ORPHAN
 
 
-async def _verified(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | None, bool]:
+async def _verify_blob(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | None, bool]:
     """Return the envelope of an intact shard of the blob (or None), and whether k shards are
     intact.
 
@@ -183,7 +183,7 @@ async def _verified(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | Non
         for info in infos:
             if info.shard.index in intact:
                 continue
-            envelope = await _intact(node, info)
+            envelope = await _verify_shard(node, info)
             if envelope is None:
                 continue
             intact[info.shard.index] = envelope
@@ -192,7 +192,7 @@ async def _verified(clients: Clients, blob: BlobId) -> tuple[ShardEnvelope | Non
     return next(iter(intact.values()), None), False
 
 
-async def _intact(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
+async def _verify_shard(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
     """Have the node verify a shard, and return its envelope, or None if the shard is damaged."""
     shard = info.shard
     try:
@@ -207,22 +207,22 @@ async def _intact(node: NodeInterface, info: ShardInfo) -> ShardEnvelope | None:
     return None
 
 
-async def put_all_back(
-    clients: Clients, items: Sequence[NewerShards]
-) -> AsyncIterator[tuple[NewerShards, str]]:
+async def recover_writes(
+    clients: Clients, items: Sequence[UnrecordedWrite]
+) -> AsyncIterator[tuple[UnrecordedWrite, str]]:
     """Recover the items, and yield each with the reason why it failed, or "" on success."""
-    for batch in in_turns(items):
-        refusals = await asyncio.gather(*(put_back(clients, item) for item in batch))
-        for done in zip(batch, refusals, strict=True):
+    for batch in ordered_batches(items):
+        reasons = await asyncio.gather(*(recover_write(clients, item) for item in batch))
+        for done in zip(batch, reasons, strict=True):
             yield done
 
 
-def in_turns(items: Sequence[NewerShards]) -> Iterator[list[NewerShards]]:
+def ordered_batches(items: Sequence[UnrecordedWrite]) -> Iterator[list[UnrecordedWrite]]:
     """Yield batches of items, oldest first.
 
     No batch has two items with the same key, so the newest item of a key is committed last.
     """
-    batch: dict[tuple[str, str], NewerShards] = {}
+    batch: dict[tuple[str, str], UnrecordedWrite] = {}
     for item in sorted(items, key=lambda item: item.created_ms):
         if (item.bucket, item.key) in batch or len(batch) == PUT_AT_ONCE:
             yield list(batch.values())
@@ -232,7 +232,7 @@ def in_turns(items: Sequence[NewerShards]) -> Iterator[list[NewerShards]]:
         yield list(batch.values())
 
 
-async def put_back(clients: Clients, item: NewerShards) -> str:
+async def recover_write(clients: Clients, item: UnrecordedWrite) -> str:
     """Commit the record of one object or part. Return the reason why that failed, or "" on
     success.
     """
@@ -243,13 +243,13 @@ async def put_back(clients: Clients, item: NewerShards) -> str:
     try:
         bucket = await clients.metadata.bucket(item.bucket, await _owner_of(clients, item.bucket))
         if item.kind == "part":
-            return await _put_part_back(clients, bucket, item)
-        return await _put_object_back(clients, bucket, item)
+            return await _recover_part(clients, bucket, item)
+        return await _recover_object(clients, bucket, item)
     except (MetadataError, RecordError) as error:
         return str(error)
 
 
-async def _put_object_back(clients: Clients, bucket: BucketEntry, item: NewerShards) -> str:
+async def _recover_object(clients: Clients, bucket: BucketEntry, item: UnrecordedWrite) -> str:
     record = decode(ObjectRecord, item.envelope.record)
     record_key = bucket.object_key(item.key)
     owner = await _owner_of(clients, bucket.name)
@@ -259,7 +259,7 @@ async def _put_object_back(clients: Clients, bucket: BucketEntry, item: NewerSha
     assert record.data is not None
     # Skip the map check: the shards are already stored, and repair moves them to their preferred
     # drives.
-    narrow = _is_narrow(clients, record.scheme, record.data)
+    narrow = _has_reduced_width(clients, record.scheme, record.data)
     stored = Stored(record.data, (), (), narrow)
     await clients.metadata.commits.commit(
         bucket, record_key, record, stored=stored, previous=present
@@ -267,7 +267,7 @@ async def _put_object_back(clients: Clients, bucket: BucketEntry, item: NewerSha
     return ""
 
 
-async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShards) -> str:
+async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedWrite) -> str:
     """Add a part to its upload, recreating the upload if needed so that it can be completed or
     aborted.
     """
@@ -284,7 +284,7 @@ async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShard
         return "its upload was completed without it"
     upload = None if found is None else decode(UploadRecord, found.value)
     named = None if upload is None else upload.scheme
-    part = msgspec.structs.replace(part, narrow=_is_narrow(clients, named, part.data))
+    part = msgspec.structs.replace(part, narrow=_has_reduced_width(clients, named, part.data))
     writes = [Put(keys.part(upload_id, item.part), encode(part))]
     if upload is None:
         begun = UploadRecord(
@@ -309,7 +309,7 @@ async def _put_part_back(clients: Clients, bucket: BucketEntry, item: NewerShard
     return "" if done.succeeded else "another part has the same number, or the part was discarded"
 
 
-def _is_narrow(clients: Clients, named: SchemeOf | None, data: BlobRef) -> bool:
+def _has_reduced_width(clients: Clients, named: SchemeOf | None, data: BlobRef) -> bool:
     """Return whether the blob was written at reduced width, which the record in a shard does not
     say.
     """
@@ -317,9 +317,9 @@ def _is_narrow(clients: Clients, named: SchemeOf | None, data: BlobRef) -> bool:
     return is_narrow(named, blob, clients.objects.schemes)
 
 
-def _read(
+def _describe_write(
     envelope: ShardEnvelope, names: dict[bytes, str], *, readable: bool
-) -> NewerShards | None:
+) -> UnrecordedWrite | None:
     """Describe the object or part in an envelope. Return None for other blobs, such as part
     tables.
     """
@@ -331,12 +331,12 @@ def _read(
             return None
         key = keys.key_of_object(keys.object_of(owner_key)).decode()
         size = record.size_bytes
-        return NewerShards("object", bucket, key, size, envelope.created_ms, readable, envelope)
+        return UnrecordedWrite("object", bucket, key, size, envelope.created_ms, readable, envelope)
     if owner_key.startswith(keys.UPLOADS):
         part = decode(PartRecord, envelope.record)
         key = keys.key_of_object(keys.object_of_upload(owner_key)).decode()
         size = part.size_bytes
-        return NewerShards(
+        return UnrecordedWrite(
             "part", bucket, key, size, envelope.created_ms, readable, envelope, part.number
         )
     return None
@@ -345,7 +345,7 @@ def _read(
 async def _bucket_names(clients: Clients) -> dict[bytes, str]:
     """Return bucket names by bucket id, skipping buckets whose record is damaged."""
     names: dict[bytes, str] = {}
-    async for kv in all_under(clients.metastore, keys.BUCKETS, page_keys=_BUCKETS_A_PAGE):
+    async for kv in all_under(clients.metastore, keys.BUCKETS, page_keys=_BUCKETS_PER_PAGE):
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
             names[BucketId(decode(BucketRecord, kv.value).bucket_id)] = name

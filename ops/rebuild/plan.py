@@ -11,20 +11,24 @@ from gateway.metadata.snapshots import CHANGES, SnapshotPart
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RestorePlan:
     """The parts to apply, in order: a snapshot from its first part, then the later changes.
 
-    The first `whole` parts give complete metadata. Each further part makes it more recent.
+    The first `required_parts` parts give complete metadata. Each further part makes it more recent.
     """
 
     parts: tuple[SnapshotPart, ...]
-    whole: int
+    required_parts: int
 
-    def up_to(self, unreadable: int) -> "Plan | None":
+    def up_to(self, unreadable: int) -> "RestorePlan | None":
         """Return the plan cut off before the part at index `unreadable`, or None if that is
         incomplete.
         """
-        return Plan(self.parts[:unreadable], self.whole) if unreadable >= self.whole else None
+        return (
+            RestorePlan(self.parts[:unreadable], self.required_parts)
+            if unreadable >= self.required_parts
+            else None
+        )
 
     @property
     def end(self) -> SnapshotPart:
@@ -32,7 +36,7 @@ class Plan:
         return self.parts[-1]
 
 
-def plans(found: Iterable[SnapshotPart]) -> Iterator[Plan]:
+def candidate_plans(found: Iterable[SnapshotPart]) -> Iterator[RestorePlan]:
     """Yield all plans that these parts allow, best first.
 
     Plans with the most recent end come first, and among those the plan with the newest snapshot.
@@ -40,15 +44,15 @@ def plans(found: Iterable[SnapshotPart]) -> Iterator[Plan]:
     by_blob = {part.data.blob: part for part in found}
     named = {part.before for part in by_blob.values()}
     tails = [part for blob, part in by_blob.items() if blob not in named]
-    for tail in sorted(tails, key=_age, reverse=True):
+    for tail in sorted(tails, key=_recency, reverse=True):
         path = _path_to(tail, by_blob)
         for number in sorted({part.number for part in path}, reverse=True):
-            plan = _from_snapshot(number, path)
+            plan = _plan_from_snapshot(number, path)
             if plan is not None:
                 yield plan
 
 
-def _age(part: SnapshotPart) -> tuple[int, int, int, int]:
+def _recency(part: SnapshotPart) -> tuple[int, int, int, int]:
     return part.incarnation, part.number, part.part, part.last_revision
 
 
@@ -67,7 +71,7 @@ def _path_to(tail: SnapshotPart, by_blob: Mapping[bytes, SnapshotPart]) -> list[
     return path
 
 
-def _from_snapshot(number: int, path: Sequence[SnapshotPart]) -> Plan | None:
+def _plan_from_snapshot(number: int, path: Sequence[SnapshotPart]) -> RestorePlan | None:
     """Return the plan that applies snapshot `number` and all later changes in `path`.
 
     Return None if that snapshot was never completed or lacks a part.
@@ -75,8 +79,8 @@ def _from_snapshot(number: int, path: Sequence[SnapshotPart]) -> Plan | None:
     own = [part for part in path if part.number == number]
     if [part.part for part in own] != list(range(len(own))):
         return None
-    whole = next((place for place, part in enumerate(own, 1) if part.whole), 0)
+    whole = next((count for count, part in enumerate(own, 1) if part.whole), 0)
     if not whole:
         return None
     later = [part for part in path if part.number > number and part.kind == CHANGES]
-    return Plan((*own, *later), whole)
+    return RestorePlan((*own, *later), whole)

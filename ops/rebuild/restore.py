@@ -23,12 +23,12 @@ from ops.errors import Refused
 from ops.keeper.gc.orphan_ledger import accept_orphans
 from ops.rebuild.drive_contents import (
     FoundParts,
-    Unreadable,
+    UnreadableBlob,
     find_marked_parts,
     find_parts,
     read_part,
 )
-from ops.rebuild.plan import Plan, plans
+from ops.rebuild.plan import RestorePlan, candidate_plans
 from placement.cluster_map import ClusterMap
 from placement.ids import DriveId, Epoch
 from placement.membership.records import (
@@ -63,9 +63,9 @@ BATCH_KEYS = 100
 BATCH_SIZE_BYTES = 512 << 10
 """Batch limits, well below etcd's 128 operations and 1.5 MiB per request."""
 _KEPT_PREFIXES = (DRIVES, LEADERS, MACHINES, NODES, PROGRESS, SERVED)
-_SET_APART = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
+_RESERVED_KEYS = (CLUSTER, keys.REBUILT, keys.MAP_CURRENT)
 
-HELD: Final = (
+DELETION_HELD_MESSAGE: Final = (
     "nothing is deleted from the drives until you confirm: first recover the objects that exist "
     "only on the drives with `ostraka admin rebuild later --put-back`, then run `ostraka admin "
     "rebuild confirm`"
@@ -73,11 +73,11 @@ HELD: Final = (
 
 log = logging.getLogger("ostraka.rebuild")
 
-Tell = Callable[[str], None]
+Reporter = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class RebuildIdentity:
     """The cluster whose metadata is rebuilt, and the incarnation that the result will have."""
 
     cluster_id: bytes
@@ -86,7 +86,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoreResult:
     """The result of restoring metadata from the drives."""
 
     snapshot: int
@@ -99,7 +99,7 @@ class Restored:
     lost.
     """
 
-    def shown(self) -> dict[str, int]:
+    def to_json(self) -> dict[str, int]:
         return {
             "snapshot": self.snapshot,
             "parts": self.parts,
@@ -110,12 +110,12 @@ class Restored:
         }
 
 
-async def claim_store(metastore: Metastore, identity: Identity) -> None:
+async def claim_store(metastore: Metastore, identity: RebuildIdentity) -> None:
     """Write the cluster record, so that nodes accept the store, and mark the rebuild as running.
 
     Raises Refused if the store already holds metadata.
     """
-    await demand_empty(metastore)
+    await require_empty(metastore)
     record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
     running = RebuiltRecord(running=True, incarnation=identity.incarnation)
     await metastore.txn(
@@ -126,7 +126,7 @@ async def claim_store(metastore: Metastore, identity: Identity) -> None:
     )
 
 
-async def demand_empty(metastore: Metastore) -> None:
+async def require_empty(metastore: Metastore) -> None:
     """Raise Refused unless the store is empty, or holds an unfinished rebuild or outdated
     metadata.
     """
@@ -141,44 +141,49 @@ async def demand_empty(metastore: Metastore) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Newest:
+class NewestSnapshot:
     """The newest readable snapshot on the drives: its plan, and the number of unreadable parts."""
 
     found: FoundParts
-    plan: Plan
+    plan: RestorePlan
     unreadable: int
 
 
 async def restore(
-    metastore: Metastore, nodes: Mapping[str, NodeInterface], identity: Identity, tell: Tell
-) -> Restored:
+    metastore: Metastore,
+    nodes: Mapping[str, NodeInterface],
+    identity: RebuildIdentity,
+    report: Reporter,
+) -> RestoreResult:
     """Find the newest metadata on the drives and write it to `metastore`. Raises Refused."""
-    newest = await find_newest(nodes, identity, tell)
-    return await put_newest(metastore, nodes, identity, newest, tell)
+    newest = await find_newest(nodes, identity, report)
+    return await write_snapshot(metastore, nodes, identity, newest, report)
 
 
-async def find_newest_of(
+async def find_newest_on_node(
     name: str,
     node: Node,
     nodes: Mapping[str, NodeInterface],
     cluster_id: bytes,
-    tell: Tell,
+    report: Reporter,
     trusted: Set[DriveId] | None = None,
-) -> Newest:
+) -> NewestSnapshot:
     """Find the newest readable snapshot on an in-process node. Raises Refused.
 
     All shards are scanned only if the marked parts are not enough. With `trusted`, only a snapshot
     that reached one of those drives counts.
     """
-    marked = (await find_marked_parts(name, node, cluster_id)).known_to(trusted)
+    marked = (await find_marked_parts(name, node, cluster_id)).reachable_from(trusted)
     if marked.parts:
         with contextlib.suppress(Refused):
-            return Newest(marked, *await _readable_plan(marked, nodes, tell))
-    found = (await find_parts(nodes, cluster_id, lambda _: None)).known_to(trusted)
-    return Newest(found, *await _readable_plan(found, nodes, tell))
+            return NewestSnapshot(marked, *await _readable_plan(marked, nodes, report))
+    found = (await find_parts(nodes, cluster_id, lambda _: None)).reachable_from(trusted)
+    return NewestSnapshot(found, *await _readable_plan(found, nodes, report))
 
 
-async def find_newest(nodes: Mapping[str, NodeInterface], identity: Identity, tell: Tell) -> Newest:
+async def find_newest(
+    nodes: Mapping[str, NodeInterface], identity: RebuildIdentity, report: Reporter
+) -> NewestSnapshot:
     """Scan all shards for the newest snapshot, and verify that its parts are readable. Raises
     Refused.
     """
@@ -188,31 +193,31 @@ async def find_newest(nodes: Mapping[str, NodeInterface], identity: Identity, te
         nonlocal counted
         before, counted = counted, counted + count
         if before // 100_000 != counted // 100_000:
-            tell(f"{counted} shards scanned")
+            report(f"{counted} shards scanned")
 
     found = await find_parts(nodes, identity.cluster_id, seen)
-    tell(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
-    plan, unreadable = await _readable_plan(found, nodes, tell)
-    _demand_later_life(found, identity)
-    return Newest(found, plan, unreadable)
+    report(f"{counted} shards scanned, {len(found.parts)} snapshot parts found")
+    plan, unreadable = await _readable_plan(found, nodes, report)
+    _require_newer_incarnation(found, identity)
+    return NewestSnapshot(found, plan, unreadable)
 
 
-async def put_newest(
+async def write_snapshot(
     metastore: Metastore,
     nodes: Mapping[str, NodeInterface],
-    identity: Identity,
-    newest: Newest,
-    tell: Tell,
+    identity: RebuildIdentity,
+    newest: NewestSnapshot,
+    report: Reporter,
     *,
     behind: bool = False,
-) -> Restored:
+) -> RestoreResult:
     """Replace the content of `metastore` with the snapshot. Raises Refused.
 
     `behind` is stored in the `RebuiltRecord`.
     """
     found, plan, unreadable = newest.found, newest.plan, newest.unreadable
-    await empty(metastore)
-    count, current = await _apply(metastore, plan, found, nodes, identity, tell)
+    await clear_metadata(metastore)
+    count, current = await _apply(metastore, plan, found, nodes, identity, report)
     await put_changes(metastore, part_records(plan, found))
     end = plan.end
     finished = RebuiltRecord(
@@ -226,7 +231,7 @@ async def put_newest(
     await metastore.txn(
         Txn((), (Put(keys.MAP_CURRENT, current), Put(keys.REBUILT, encode(finished))))
     )
-    return Restored(
+    return RestoreResult(
         snapshot=plan.parts[0].number,
         parts=len(plan.parts),
         as_of_ms=end.as_of_ms,
@@ -236,7 +241,7 @@ async def put_newest(
     )
 
 
-async def confirm(metastore: Metastore) -> RebuiltRecord:
+async def confirm_rebuild(metastore: Metastore) -> RebuiltRecord:
     """Lift the deletion hold, so that garbage collection and the sweep resume.
 
     Raises Refused if there is no hold or the rebuild is unfinished.
@@ -252,36 +257,36 @@ async def confirm(metastore: Metastore) -> RebuiltRecord:
 
 
 async def _readable_plan(
-    found: FoundParts, nodes: Mapping[str, NodeInterface], tell: Tell
-) -> tuple[Plan, int]:
+    found: FoundParts, nodes: Mapping[str, NodeInterface], report: Reporter
+) -> tuple[RestorePlan, int]:
     """Return the best plan whose parts are all readable, and the number of unreadable parts
     found.
     """
     bad: set[bytes] = set()
     good: set[bytes] = set()
-    for plan in plans(found.parts.values()):
-        usable: Plan | None = plan
-        for place, part in enumerate(plan.parts):
+    for plan in candidate_plans(found.parts.values()):
+        usable: RestorePlan | None = plan
+        for position, part in enumerate(plan.parts):
             blob = part.data.blob
             if blob in good:
                 continue
             try:
                 if blob in bad:
-                    raise Unreadable("an earlier read failed")
+                    raise UnreadableBlob("an earlier read failed")
                 decode_changes(await read_part(part, found.holders[blob], nodes))
                 good.add(blob)
-            except (Unreadable, RecordError) as error:
+            except (UnreadableBlob, RecordError) as error:
                 if blob not in bad:
-                    tell(f"part {part.part} of snapshot {part.number} cannot be read: {error}")
+                    report(f"part {part.part} of snapshot {part.number} cannot be read: {error}")
                 bad.add(blob)
-                usable = plan.up_to(place)
+                usable = plan.up_to(position)
                 break
         if usable is not None:
             return usable, len(bad)
     raise Refused("the drives hold no complete, readable snapshot of the metadata")
 
 
-def _demand_later_life(found: FoundParts, identity: Identity) -> None:
+def _require_newer_incarnation(found: FoundParts, identity: RebuildIdentity) -> None:
     newest = max(part.incarnation for part in found.parts.values())
     if newest >= identity.incarnation:
         raise Refused(
@@ -290,7 +295,7 @@ def _demand_later_life(found: FoundParts, identity: Identity) -> None:
         )
 
 
-async def empty(metastore: Metastore) -> None:
+async def clear_metadata(metastore: Metastore) -> None:
     """Delete all metadata except the cluster record, the rebuild record and process
     registrations.
     """
@@ -312,28 +317,28 @@ async def empty(metastore: Metastore) -> None:
 
 async def _apply(
     metastore: Metastore,
-    plan: Plan,
+    plan: RestorePlan,
     found: FoundParts,
     nodes: Mapping[str, NodeInterface],
-    identity: Identity,
-    tell: Tell,
+    identity: RebuildIdentity,
+    report: Reporter,
 ) -> tuple[int, bytes]:
     """Write all keys except the reserved ones. Return the number of writes and the value of
     `m/current`.
     """
-    apart: dict[bytes, bytes | None] = {}
+    reserved: dict[bytes, bytes | None] = {}
     count = 0
-    for place, part in enumerate(plan.parts, 1):
+    for position, part in enumerate(plan.parts, 1):
         data = await read_part(part, found.holders[part.data.blob], nodes)
         changes = decode_changes(data)
-        apart.update((key, value) for key, value in changes if key in _SET_APART)
-        own = [c for c in changes if c[0] not in _SET_APART and is_copied(c[0])]
+        reserved.update((key, value) for key, value in changes if key in _RESERVED_KEYS)
+        own = [c for c in changes if c[0] not in _RESERVED_KEYS and is_copied(c[0])]
         await put_changes(metastore, own)
         count += len(own)
-        if place % 100 == 0 or place == len(plan.parts):
-            tell(f"{place} of {len(plan.parts)} parts applied, {count} writes")
-    demand_key(apart.get(CLUSTER), identity.cluster_key)
-    current = apart.get(keys.MAP_CURRENT)
+        if position % 100 == 0 or position == len(plan.parts):
+            report(f"{position} of {len(plan.parts)} parts applied, {count} writes")
+    require_cluster_key(reserved.get(CLUSTER), identity.cluster_key)
+    current = reserved.get(keys.MAP_CURRENT)
     if current is None:
         raise Refused("the snapshot holds no cluster map")
     epoch = Epoch(decode(MapCurrent, current).epoch)
@@ -344,7 +349,7 @@ async def _apply(
     return count, current
 
 
-def demand_key(value: bytes | None, cluster_key: bytes) -> None:
+def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
     """Raise Refused unless `cluster_key` is the key of the encoded cluster record `value`."""
     if value is None:
         return
@@ -359,7 +364,7 @@ def demand_key(value: bytes | None, cluster_key: bytes) -> None:
         )
 
 
-def part_records(plan: Plan, found: FoundParts) -> list[Change]:
+def part_records(plan: RestorePlan, found: FoundParts) -> list[Change]:
     """Return the metadata records of the parts that were found, so that repair maintains their
     shards.
 

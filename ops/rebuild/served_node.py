@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from ops.rebuild.restore import Tell
+from ops.rebuild.restore import Reporter
 from placement.errors import PeerUnavailable
 from placement.ids import DriveId
 from placement.rpc.client import RpcClient
@@ -21,7 +21,7 @@ CONNECT_SECONDS = 10.0
 
 
 @asynccontextmanager
-async def served(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
+async def serve_privately(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
     """Serve the node on a socket that only this process uses, and yield a client for it."""
     descriptor = os.open(run, os.O_RDONLY | os.O_DIRECTORY)
     # A Unix socket path is limited to 107 bytes, so reach DIR through /proc.
@@ -42,11 +42,11 @@ async def served(node: Node, run: Path) -> AsyncIterator[NodeInterface]:
         os.close(descriptor)
 
 
-async def settled(nodes: Mapping[str, NodeInterface], tell: Tell) -> int:
+async def wait_for_recovery(nodes: Mapping[str, NodeInterface], notify: Reporter) -> int:
     """Wait until all nodes respond and no drive is recovering. Return the number of readable
     drives.
     """
-    said = ""
+    pending = ""
     while True:
         waits = []
         readable: set[DriveId] = set()
@@ -60,6 +60,6 @@ async def settled(nodes: Mapping[str, NodeInterface], tell: Tell) -> int:
             readable |= {r.drive for r in reports if r.condition not in LOST}
         if not waits:
             return len(readable)
-        if said != (said := ", ".join(waits)):
-            tell(f"waiting for {said}")
+        if pending != (pending := ", ".join(waits)):
+            notify(f"waiting for {pending}")
         await asyncio.sleep(POLL_SECONDS)

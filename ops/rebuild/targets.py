@@ -9,20 +9,20 @@ from pathlib import Path
 
 from ops.config.process_settings import NODE, ClusterSettings, ProcessSettings, drive_entries
 from ops.errors import Refused
-from ops.rebuild.restore import Identity, Restored, Tell, claim_store, restore
-from ops.rebuild.served_node import served, settled
-from ops.store.clients import Clients, connect, dialler
-from ops.store.cluster_settings import node_tls, open_cluster_store
+from ops.rebuild.restore import RebuildIdentity, Reporter, RestoreResult, claim_store, restore
+from ops.rebuild.served_node import serve_privately, wait_for_recovery
+from ops.store.clients import Clients, connect, node_client_factory
+from ops.store.cluster_settings import node_tls_context, open_cluster_store
 from ops.store.directory import (
-    Directory,
-    DirectoryRefused,
+    StoreDirectory,
+    StoreDirectoryError,
     load_directory,
     open_directory,
     write_marker,
 )
-from ops.store.metadata_age import present
+from ops.store.metadata_age import read_metadata_state
 from ops.store.session import cluster_session
-from ops.store.survey import Survey, survey_directory
+from ops.store.survey import StoreSurvey, survey_directory
 from placement.errors import MetastoreUnavailable, PeerUnavailable
 from placement.membership.view import MembershipView
 from placement.metastore.sqlite.store import SqliteOwner
@@ -38,7 +38,7 @@ from storage_node.rpc.node_directory import NodeDirectory
 POLL_SECONDS = 0.2
 
 
-async def rebuild_directory(path: Path, missing: int, tell: Tell) -> Restored:
+async def rebuild_directory(path: Path, missing: int, report: Reporter) -> RestoreResult:
     """Rebuild DIR/metadata from the drives of a stopped store. Raises Refused.
 
     Up to `missing` drives may be unreadable.
@@ -47,12 +47,12 @@ async def rebuild_directory(path: Path, missing: int, tell: Tell) -> Restored:
         raise Refused(f"{path} is not a store: it has no ostraka.json")
     try:
         directory = open_directory(path, (), SystemRandomness())
-    except DirectoryRefused as error:
+    except StoreDirectoryError as error:
         raise Refused(str(error)) from error
     try:
         survey = await asyncio.to_thread(survey_directory, directory)
         try:
-            return await _rebuild_opened(directory, survey, missing, tell)
+            return await _rebuild_opened(directory, survey, missing, report)
         finally:
             survey.files.release()
     finally:
@@ -60,13 +60,13 @@ async def rebuild_directory(path: Path, missing: int, tell: Tell) -> Restored:
 
 
 async def _rebuild_opened(
-    directory: Directory, survey: Survey, missing: int, tell: Tell
-) -> Restored:
-    drives = _drives_of(directory, {drive.path for drive in survey.rejected})
+    directory: StoreDirectory, survey: StoreSurvey, missing: int, report: Reporter
+) -> RestoreResult:
+    drives = _present_drives(directory, {drive.path for drive in survey.rejected})
     read = {path for path, _ in drives}
-    _demand_all([drive.path for drive in directory.drives], read, missing)
+    _require_enough_drives([drive.path for drive in directory.drives], read, missing)
     incarnation = max(identity.incarnation for _, identity in drives)
-    identity = Identity(directory.cluster_id, incarnation + 1, directory.cluster_key)
+    identity = RebuildIdentity(directory.cluster_id, incarnation + 1, directory.cluster_key)
     clock = SystemClock()
     try:
         owner = SqliteOwner(
@@ -97,13 +97,13 @@ async def _rebuild_opened(
         except DriveRejected as error:
             raise Refused(str(error)) from error
         try:
-            async with served(node, directory.run) as client:
+            async with serve_privately(node, directory.run) as client:
                 nodes = {NODE: client}
-                await settled(nodes, tell)
+                await wait_for_recovery(nodes, report)
                 read = {r.path for r in await client.reports() if r.condition not in LOST}
-                _demand_all([drive.path for drive in directory.drives], read, missing)
-                restored = await restore(owner, nodes, identity, tell)
-                write_marker(_without_others(directory, read))
+                _require_enough_drives([drive.path for drive in directory.drives], read, missing)
+                restored = await restore(owner, nodes, identity, report)
+                write_marker(_mark_unread_as_lost(directory, read))
                 return restored
         finally:
             await node.close()
@@ -111,13 +111,15 @@ async def _rebuild_opened(
         await owner.close()
 
 
-def _without_others(directory: Directory, read: Set[str]) -> Directory:
+def _mark_unread_as_lost(directory: StoreDirectory, read: Set[str]) -> StoreDirectory:
     """Mark the drives that were not read as lost, so that the next start does not wait for them."""
     drives = (replace(drive, is_gone=drive.path not in read) for drive in directory.drives)
     return replace(directory, drives=tuple(drives))
 
 
-def _drives_of(directory: Directory, rejected: Set[str]) -> list[tuple[str, DriveIdentity]]:
+def _present_drives(
+    directory: StoreDirectory, rejected: Set[str]
+) -> list[tuple[str, DriveIdentity]]:
     """Return the path and identity of each present drive of this store. Raises Refused."""
     found = []
     for drive in directory.drives:
@@ -134,21 +136,21 @@ def _drives_of(directory: Directory, rejected: Set[str]) -> list[tuple[str, Driv
     return found
 
 
-def _demand_all(paths: Sequence[str], read: Set[str], missing: int) -> None:
+def _require_enough_drives(paths: Sequence[str], read: Set[str], missing: int) -> None:
     """Raise Refused if more than `missing` drives were not read.
 
     The newest snapshot may be stored only on those drives, and an older snapshot looks just as
     complete.
     """
-    away = [path for path in paths if path not in read]
-    if len(away) > missing:
+    unread = [path for path in paths if path not in read]
+    if len(unread) > missing:
         raise Refused(
-            f"{len(away)} of the store's {len(paths)} drives cannot be read: {', '.join(away)}; "
-            f"reconnect them, or pass --missing {len(away)} if they are permanently lost"
+            f"{len(unread)} of the store's {len(paths)} drives cannot be read: {', '.join(unread)}; "
+            f"reconnect them, or pass --missing {len(unread)} if they are permanently lost"
         )
 
 
-def identity_after(drive: Path, cluster_key: bytes) -> Identity:
+def next_identity(drive: Path, cluster_key: bytes) -> RebuildIdentity:
     """Return a rebuild identity with an incarnation above any that the drive has seen. Raises
     Refused.
 
@@ -163,15 +165,15 @@ def identity_after(drive: Path, cluster_key: bytes) -> Identity:
         raise Refused(f"{drive} is not an Ostraka drive")
     remembered = read_newest_mark(RealFiles(), [str(drive)], found.cluster_id)
     seen = max(found.incarnation, 0 if remembered is None else remembered.incarnation)
-    return Identity(found.cluster_id, seen + 1, cluster_key)
+    return RebuildIdentity(found.cluster_id, seen + 1, cluster_key)
 
 
 async def rebuild_cluster(
-    settings: ClusterSettings, drive: Path, drives: int, wait_seconds: float, tell: Tell
-) -> Restored:
+    settings: ClusterSettings, drive: Path, drives: int, wait_seconds: float, report: Reporter
+) -> RestoreResult:
     """Fill a new etcd from the drives of the nodes that register. `drive` is any drive of the
     cluster, for its id. Raises Refused and TimeoutError."""
-    identity = identity_after(drive, settings.cluster_key)
+    identity = next_identity(drive, settings.cluster_key)
     clock, randomness = SystemClock(), SystemRandomness()
     try:
         metastore = await open_cluster_store(settings, clock, randomness)
@@ -179,40 +181,47 @@ async def rebuild_cluster(
         raise Refused(str(error)) from error
     view = MembershipView(metastore, clock)
     nodes = NodeDirectory(
-        view, dialler(settings.cluster_key, node_tls(settings), "rebuild", randomness)
+        view,
+        node_client_factory(
+            settings.cluster_key, node_tls_context(settings), "rebuild", randomness
+        ),
     )
     try:
-        now = await present(metastore)
-        if now is not None and now.rebuilt is not None and now.rebuilt.behind:
-            later = max(identity.incarnation, now.record.incarnation + 1)
+        state = await read_metadata_state(metastore)
+        if state is not None and state.rebuilt is not None and state.rebuilt.behind:
+            later = max(identity.incarnation, state.record.incarnation + 1)
             identity = replace(identity, incarnation=later)
         await claim_store(metastore, identity)
         await view.start()
         async with asyncio.timeout(wait_seconds):
-            await gathered(nodes.live, drives, tell)
-        return await restore(metastore, nodes.live, identity, tell)
+            await wait_for_drives(nodes.live, drives, report)
+        return await restore(metastore, nodes.live, identity, report)
     finally:
         await nodes.close()
         await view.close()
         await metastore.close()
 
 
-async def gathered(nodes: Mapping[str, NodeInterface], drives: int, tell: Tell) -> None:
+async def wait_for_drives(
+    nodes: Mapping[str, NodeInterface], drives: int, report: Reporter
+) -> None:
     """Wait until at least `drives` drives are readable.
 
     A registered but unusable drive does not count: the newest snapshot may be stored only on that
     drive, and an older snapshot looks just as complete.
     """
-    said = -1
-    while (found := await settled(nodes, tell)) < drives:
-        if found != said:
-            said = found
-            tell(f"{found} of {drives} drives can be read: start the nodes")
+    reported = -1
+    while (found := await wait_for_recovery(nodes, report)) < drives:
+        if found != reported:
+            reported = found
+            report(f"{found} of {drives} drives can be read: start the nodes")
         await asyncio.sleep(POLL_SECONDS)
 
 
 @asynccontextmanager
-async def running(path: Path | None, settings: ClusterSettings | None) -> AsyncIterator[Clients]:
+async def connect_store(
+    path: Path | None, settings: ClusterSettings | None
+) -> AsyncIterator[Clients]:
     """Yield clients for the running `serve` in `path`, or for the cluster if `path` is None. Raises
     Refused.
     """
@@ -232,7 +241,7 @@ async def connect_directory(path: Path) -> Clients:
     """Connect to the `serve` that is running in the directory `path`. Raises Refused."""
     try:
         directory = load_directory(path)
-    except DirectoryRefused as error:
+    except StoreDirectoryError as error:
         raise Refused(str(error)) from error
     # Reach the sockets through /proc in case DIR's path is long. The descriptor stays open until
     # exit.

@@ -21,8 +21,8 @@ from gateway.metadata.records import (
 from gateway.metadata.snapshots import decode_changes
 from ops.errors import Refused
 from ops.rebuild.drive_contents import read_part
-from ops.rebuild.restore import Identity, Tell, find_newest
-from ops.rebuild.served_node import settled
+from ops.rebuild.restore import RebuildIdentity, Reporter, find_newest
+from ops.rebuild.served_node import wait_for_recovery
 from placement.cluster_map import ClusterMap
 from placement.errors import NewerFormat
 from placement.ids import Epoch
@@ -50,8 +50,12 @@ OpenNodes = Callable[[], AbstractAsyncContextManager[Mapping[str, NodeInterface]
 log = logging.getLogger("ostraka.rebuild")
 
 
-async def mend_vital(
-    metastore: Metastore, identity: Identity, access_key: str, open_nodes: OpenNodes, tell: Tell
+async def repair_vital_records(
+    metastore: Metastore,
+    identity: RebuildIdentity,
+    access_key: str,
+    open_nodes: OpenNodes,
+    report: Reporter,
 ) -> None:
     """Repair damaged startup records. Raises Refused if a damaged record cannot be recovered.
 
@@ -60,39 +64,45 @@ async def mend_vital(
     """
     account, key = keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)
     found = await metastore.get_many([CLUSTER, keys.MAP_CURRENT, account, key])
-    cluster, current, root, signs = found
+    cluster, current, root, root_key = found
     if cluster is not None and not _is_cluster(cluster.value):
         record = cluster_record(identity.cluster_id, identity.incarnation, identity.cluster_key)
-        await _mend(metastore, cluster, Put(CLUSTER, encode_membership(record)))
-    if signs is not None and not _is_readable(AccessKeyRecord, signs):
-        await _mend(metastore, signs, DeleteRange(key))  # recreated from the credentials
+        await _repair_record(metastore, cluster, Put(CLUSTER, encode_membership(record)))
+    if root_key is not None and not _is_readable(AccessKeyRecord, root_key):
+        await _repair_record(
+            metastore, root_key, DeleteRange(key)
+        )  # recreated from the credentials
     epoch: Epoch | None = None
     if current is not None:
         if _is_readable(MapCurrent, current):
             epoch = Epoch(decode(MapCurrent, current.value).epoch)
         else:
             epoch = await _newest_epoch(metastore)
-            await _mend(metastore, current, Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=epoch))))
+            await _repair_record(
+                metastore, current, Put(keys.MAP_CURRENT, encode(MapCurrent(epoch=epoch)))
+            )
     from_copy = [root] if root is not None and not _is_readable(AccountRecord, root) else []
     if epoch is not None:
         (map_,) = await metastore.get_many([keys.map_epoch(epoch)])
         if map_ is not None and not _is_map(map_.value):
             from_copy.append(map_)
     if from_copy:
-        tell("reading damaged metadata records from the drives")
+        report("reading damaged metadata records from the drives")
         async with open_nodes() as nodes:
-            told = await _from_copy(nodes, identity, [kv.key for kv in from_copy], tell)
+            values = await _read_from_snapshot(
+                nodes, identity, [kv.key for kv in from_copy], report
+            )
         for kv in from_copy:
-            if kv.key not in told:
+            if kv.key not in values:
                 raise Refused(
                     f"the metadata record {kv.key!r} is damaged: move DIR/metadata away, then "
                     "rebuild the metadata from the drives with `ostraka admin rebuild directory "
                     "DIR`"
                 )
-            await _mend(metastore, kv, Put(kv.key, told[kv.key]))
+            await _repair_record(metastore, kv, Put(kv.key, values[kv.key]))
 
 
-async def _mend(metastore: Metastore, damaged: KeyValue, write: Operation) -> None:
+async def _repair_record(metastore: Metastore, damaged: KeyValue, write: Operation) -> None:
     await metastore.txn(Txn((unchanged(damaged.key, damaged.mod_revision),), (write,)))
     log.error("the metadata record %r was damaged and has been repaired", damaged.key)
 
@@ -105,21 +115,24 @@ async def _newest_epoch(metastore: Metastore) -> Epoch:
     return Epoch(int.from_bytes(maps[-1].key[-8:], "big"))
 
 
-async def _from_copy(
-    nodes: Mapping[str, NodeInterface], identity: Identity, wanted: Sequence[bytes], tell: Tell
+async def _read_from_snapshot(
+    nodes: Mapping[str, NodeInterface],
+    identity: RebuildIdentity,
+    wanted: Sequence[bytes],
+    report: Reporter,
 ) -> dict[bytes, bytes]:
     """Return the latest values of the `wanted` keys in the snapshot on the drives. Raises
     Refused.
     """
-    await settled(nodes, tell)
-    later = Identity(identity.cluster_id, ANY_INCARNATION, identity.cluster_key)
-    newest = await find_newest(nodes, later, tell)
-    told: dict[bytes, bytes] = {}
+    await wait_for_recovery(nodes, report)
+    later = RebuildIdentity(identity.cluster_id, ANY_INCARNATION, identity.cluster_key)
+    newest = await find_newest(nodes, later, report)
+    values: dict[bytes, bytes] = {}
     for part in newest.plan.parts:
         data = await read_part(part, newest.found.holders[part.data.blob], nodes)
         changes = decode_changes(data)
-        told |= {key: value for key, value in changes if key in wanted and value is not None}
-    return told
+        values |= {key: value for key, value in changes if key in wanted and value is not None}
+    return values
 
 
 def _is_readable(kind: type[AccountRecord | AccessKeyRecord | MapCurrent], kv: KeyValue) -> bool:

@@ -42,18 +42,18 @@ if TYPE_CHECKING:
     from placement.metastore.etcd.store import Shared
 
 CONNECT_SECONDS = 30.0
-IMPATIENT_SECONDS = 20.0
+COMMAND_TIMEOUT_SECONDS = 20.0
 """How long an administrative command waits for etcd."""
 KEEPER = "keeper"
 """The process role whose requests have lower priority than client requests."""
 MAP_WAIT_SECONDS = 0.5
-MAP_ATTEMPTS_QUIET = 4
-REACH_SECONDS = 3.0
+ATTEMPTS_BEFORE_WARNING = 4
+NODE_CONNECT_SECONDS = 3.0
 LOAD_SECONDS = 5.0
 
 
 @dataclass(slots=True)
-class Machine:
+class StorageConnection:
     """The connection from another process of `serve` to its storage process."""
 
     rpc: RpcClient
@@ -61,7 +61,7 @@ class Machine:
 
 
 @dataclass(slots=True)
-class Member:
+class ClusterMembership:
     """The record and the live membership view of the cluster that a process belongs to."""
 
     record: ClusterRecord
@@ -85,8 +85,8 @@ class Clients:
     objects: ObjectStore
     metadata: Metadata
     keys: KeyRing
-    machine: Machine | None = None
-    member: Member | None = None
+    machine: StorageConnection | None = None
+    member: ClusterMembership | None = None
     commits: Callable[[], dict[str, CommitFacts]] = dict
     """Returns statistics on the batches that this process sent to etcd. Empty under `serve`."""
     closers: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
@@ -138,8 +138,8 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     nodes = {NODE: node}
     topology = Topology(nodes, metastore, clock)
     await topology.start()
-    return await _loaded(
-        _complete(
+    return await _wait_for_settings(
+        _build_clients(
             settings.cluster_key,
             buffers,
             clock=clock,
@@ -148,7 +148,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
             nodes=nodes,
             live_nodes=nodes,
             topology=topology,
-            machine=Machine(rpc, node),
+            machine=StorageConnection(rpc, node),
             joint=PutAndCommitClient(rpc, NODE),
             closers=[node.close, metastore.close, rpc.close],
         )
@@ -170,12 +170,12 @@ async def connect_cluster(
     the wait times out.
     """
     # `serve` does not need to import gRPC
-    from ops.store.cluster_settings import node_tls, open_cluster
+    from ops.store.cluster_settings import node_tls_context, open_cluster
 
     clock, randomness = SystemClock(), SystemRandomness()
     try:
-        tls = node_tls(settings)
-        async with asyncio.timeout(None if patient else IMPATIENT_SECONDS):
+        tls = node_tls_context(settings)
+        async with asyncio.timeout(None if patient else COMMAND_TIMEOUT_SECONDS):
             metastore, record = await open_cluster(settings, clock, randomness)
     except TimeoutError:
         raise Refused(
@@ -185,22 +185,23 @@ async def connect_cluster(
     except (ConfigError, MembershipError, MetastoreUnavailable) as error:
         raise Refused(str(error)) from error
     if background:
-        await _warn_of_etcd(metastore)
+        await _warn_about_etcd_version(metastore)
     view = MembershipView(metastore, clock)
-    await _started(view.start, patient=patient)
+    await _start_with_retries(view.start, patient=patient)
     nodes = NodeDirectory(
-        view, dialler(settings.cluster_key, tls, name, randomness, background=background)
+        view,
+        node_client_factory(settings.cluster_key, tls, name, randomness, background=background),
     )
     topology = Topology(nodes, metastore, clock, view=view)
     try:
-        await _started(topology.start, patient=patient)
-        await _reach(topology, view)
+        await _start_with_retries(topology.start, patient=patient)
+        await _wait_for_nodes(topology, view)
     except Refused:
         for close in (nodes.close, view.close, metastore.close):
             await close()
         raise
-    return await _loaded(
-        _complete(
+    return await _wait_for_settings(
+        _build_clients(
             settings.cluster_key,
             buffers,
             clock=clock,
@@ -209,14 +210,14 @@ async def connect_cluster(
             nodes=nodes,
             live_nodes=nodes.live,
             topology=topology,
-            member=Member(record, view),
-            commits=lambda: _shared(metastore.shared),
+            member=ClusterMembership(record, view),
+            commits=lambda: _commit_stats(metastore.shared),
             closers=[nodes.close, view.close, metastore.close],
         )
     )
 
 
-async def _warn_of_etcd(metastore: "EtcdMetastore") -> None:
+async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
     """Log a warning if the running version of etcd has a known bug."""
     from placement.metastore.etcd import NEEDED, fault_of
 
@@ -228,14 +229,14 @@ async def _warn_of_etcd(metastore: "EtcdMetastore") -> None:
         logging.getLogger("ostraka.cluster").warning("etcd %s %s: use %s", version, fault, NEEDED)
 
 
-def _shared(shared: "Shared") -> dict[str, CommitFacts]:
+def _commit_stats(shared: "Shared") -> dict[str, CommitFacts]:
     return {
         "metadata": CommitFacts(shared.write_batches, shared.writes, shared.write_seconds),
         "reads": CommitFacts(shared.read_batches, shared.reads, shared.read_seconds),
     }
 
 
-async def _loaded(clients: Clients) -> Clients:
+async def _wait_for_settings(clients: Clients) -> Clients:
     """Wait indefinitely until the store's settings and quotas are loaded, which writes need."""
     while not await clients.metadata.quotas.mirror.loaded(LOAD_SECONDS):
         logging.getLogger("ostraka.cluster").warning(
@@ -244,7 +245,7 @@ async def _loaded(clients: Clients) -> Clients:
     return clients
 
 
-def dialler(
+def node_client_factory(
     cluster_key: bytes,
     tls: ssl.SSLContext,
     name: str,
@@ -268,7 +269,7 @@ def dialler(
     return dial
 
 
-async def _started(start: Callable[[], Awaitable[None]], *, patient: bool) -> None:
+async def _start_with_retries(start: Callable[[], Awaitable[None]], *, patient: bool) -> None:
     """Call `start`. If `patient`, retry until the metadata store responds and has the data."""
     attempts = 0
     while True:
@@ -278,25 +279,25 @@ async def _started(start: Callable[[], Awaitable[None]], *, patient: bool) -> No
             if not patient or isinstance(error, NewerFormat):
                 raise Refused(str(error)) from error
             attempts += 1
-            if attempts == MAP_ATTEMPTS_QUIET:
+            if attempts == ATTEMPTS_BEFORE_WARNING:
                 logging.getLogger("ostraka.cluster").warning("waiting: %s", error)
             await asyncio.sleep(MAP_WAIT_SECONDS)
 
 
-async def _reach(topology: Topology, view: MembershipView) -> None:
+async def _wait_for_nodes(topology: Topology, view: MembershipView) -> None:
     """Wait briefly for connections to the registered nodes.
 
     A gateway that served before it was connected would fail requests unnecessarily.
     """
     loop = asyncio.get_running_loop()
-    end = loop.time() + REACH_SECONDS
+    end = loop.time() + NODE_CONNECT_SECONDS
     registered = [d.slot for d in topology.map.drives if d.drive_id in view.drives]
     while loop.time() < end and not topology.writable.issuperset(registered):
         await asyncio.sleep(0.05)
         await topology.poll()
 
 
-def _complete(
+def _build_clients(
     cluster_key: bytes, buffers: int, *, joint: PutAndCommitClient | None = None, **parts: Any
 ) -> Clients:
     """Create the clients that are the same under `serve` and in a cluster."""
@@ -315,7 +316,7 @@ def _complete(
     return Clients(metadata=metadata, objects=objects, keys=keys, **parts)
 
 
-def context_of(clients: Clients, encryption: EncryptionSettings, region: str = "") -> Context:
+def build_context(clients: Clients, encryption: EncryptionSettings, region: str = "") -> Context:
     """Build the context that this process passes to S3 operations."""
     kms: KeyService = clients.keys
     if encryption.vault is not None:

@@ -64,12 +64,12 @@ def cluster_settings(
         raise ConfigError("no cluster key was given: pass --cluster-key-file FILE")
     settings = ClusterSettings(
         etcd=urls,
-        etcd_file=_path(Path(listed[0])) if listed else "",
+        etcd_file=_readable_path(Path(listed[0])) if listed else "",
         cluster_key=_read_key(cluster_key_file),
-        etcd_ca=_path(ca),
-        etcd_cert=_path(cert),
-        etcd_key=_path(key),
-        node_ca=_path(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
+        etcd_ca=_readable_path(ca),
+        etcd_cert=_readable_path(cert),
+        etcd_key=_readable_path(key),
+        node_ca=_readable_path(Path(node_ca)) if (node_ca := os.environ.get(NODE_CA)) else "",
     )
     try:
         options = etcd_options(settings)
@@ -83,7 +83,7 @@ def cluster_settings(
     return settings
 
 
-def _path(path: Path | None) -> str:
+def _readable_path(path: Path | None) -> str:
     """Check that the file is readable and return its absolute path, or "" for None."""
     if path is None:
         return ""
@@ -108,7 +108,7 @@ def _read(path: Path) -> bytes:
         raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
 
 
-def node_tls(settings: ClusterSettings) -> ssl.SSLContext:
+def node_tls_context(settings: ClusterSettings) -> ssl.SSLContext:
     """Return the TLS context for connections to nodes. Raises ConfigError.
 
     A node's certificate must match the dialed host. The cluster key is verified with or without
@@ -141,7 +141,7 @@ async def open_cluster(
         except WrongCluster as error:
             await metastore.close()
             raise MembershipError(
-                "a drive of this node belongs to a different cluster than the one in etcd: check "
+                "a drive of this node belongs to another cluster, not the one in etcd: check "
                 "--etcd and the node's drives"
             ) from error
         except MetastoreUnavailable as error:
@@ -157,15 +157,15 @@ async def open_cluster_store(
     settings: ClusterSettings, clock: Clock, randomness: Randomness
 ) -> EtcdMetastore:
     """Wait for etcd and return the metadata store without joining. Raises MetastoreDenied."""
-    said = ""
+    last_error = ""
     while True:
         try:
             return await _open_in_cluster_format(settings, clock, randomness)
         except MetastoreDenied:
             raise
         except MetastoreUnavailable as error:
-            if str(error) != said:
-                said = str(error)
+            if str(error) != last_error:
+                last_error = str(error)
                 log.warning("etcd does not respond, retrying: %s", error)
         await asyncio.sleep(RETRY_SECONDS)
 

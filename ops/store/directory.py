@@ -29,8 +29,8 @@ from ops.store.drive_matching import (
     match_drives,
     require_distinct,
 )
-from ops.store.drive_probe import Probe, probe_drives, run_on_drives
-from ops.store.lost_directory import Secrets, drop_secrets, keep_secrets, read_secrets
+from ops.store.drive_probe import DriveProbe, probe_drives, run_on_drives
+from ops.store.drive_secrets import StoreSecrets, delete_secrets, read_secrets, write_secrets
 from placement.errors import CodedError
 from placement.runtime.clock import Randomness
 from storage_node.drive.lock import in_use_message, is_in_use
@@ -57,7 +57,7 @@ LastCheck = Callable[[int], None]
 """A final check that may raise. It gets the number of drives, before anything is written."""
 
 
-class Stage(Enum):
+class MigrationStage(Enum):
     """The migration stage of DIR, given by its marker's file name. `serve` opens only SERVED."""
 
     SERVED = "ostraka.json"
@@ -67,16 +67,16 @@ class Stage(Enum):
     """A cluster has taken over the metadata and the drives."""
 
 
-class DirectoryRefused(CodedError):
+class StoreDirectoryError(CodedError):
     """The store directory cannot be used. The message is written for the operator."""
 
 
-class MarkerDamaged(DirectoryRefused):
+class DamagedFileError(StoreDirectoryError):
     """A JSON file in DIR, such as the marker ostraka.json, is damaged."""
 
 
 @dataclass(frozen=True, slots=True)
-class Directory:
+class StoreDirectory:
     """An open, locked store directory (DIR).
 
     Every process of the store inherits `lock`, so DIR stays locked until the last one exits.
@@ -88,14 +88,14 @@ class Directory:
     is_new: bool
     drives: tuple[DriveSetting, ...]
     lock: int
-    stage: Stage = Stage.SERVED
+    stage: MigrationStage = MigrationStage.SERVED
     removed: tuple[DriveSetting, ...] = ()
     """Former drives, whose slots are never reused.
 
     An entry without a path stands for a gap in the slots that was found when a lost DIR was
     restored.
     """
-    passed_over: tuple[str, ...] = ()
+    skipped_paths: tuple[str, ...] = ()
     """Paths of removed drives that `--drive` still lists."""
     moved: tuple[DriveSetting, ...] = ()
     """Drives whose path differs from the one in the marker."""
@@ -131,16 +131,16 @@ class Directory:
         return self.path / "run"
 
     @property
-    def is_recorded(self) -> bool:
+    def has_marker(self) -> bool:
         """Whether the marker file exists. A directory that was just restored has none yet."""
         return (self.path / self.stage.value).exists()
 
-    def enter(self, stage: Stage) -> None:
+    def set_stage(self, stage: MigrationStage) -> None:
         """Durably rename the marker file to the name for `stage`."""
-        for earlier in Stage:
+        for earlier in MigrationStage:
             if earlier is not stage and (self.path / earlier.value).exists():
                 (self.path / earlier.value).rename(self.path / stage.value)
-        flush_folder(self.path)
+        flush_directory(self.path)
 
 
 def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
@@ -156,10 +156,10 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     finally:
         os.close(descriptor)
     temporary.rename(path)
-    flush_folder(path.parent)
+    flush_directory(path.parent)
 
 
-def flush_folder(path: Path) -> None:
+def flush_directory(path: Path) -> None:
     """Make a directory's entries durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -173,40 +173,42 @@ def open_directory(
     drives: tuple[DriveSetting, ...],
     randomness: Randomness,
     last_check: LastCheck = lambda _: None,
-) -> Directory:
+) -> StoreDirectory:
     """Lock DIR and find its drives, or create a new store.
 
-    Raises DirectoryRefused, OSError, or whatever `last_check` raises. A failure leaves no new file
+    Raises StoreDirectoryError, OSError, or whatever `last_check` raises. A failure leaves no new file
     or directory behind.
     """
-    _refuse_moved(path)
+    _reject_migrated(path)
     if not (path / "ostraka.json").exists():
-        _refuse_mistaken(path)
+        _reject_mistaken_path(path)
     with contextlib.ExitStack() as undo:
         try:
-            for folder in (*reversed(path.parents), path, path / "run", path / "metadata"):
-                if not folder.is_dir():
-                    folder.mkdir(mode=0o700 if folder.parent == path else 0o777, exist_ok=True)
-                    undo.callback(_remove_if_empty, folder)
+            for directory_path in (*reversed(path.parents), path, path / "run", path / "metadata"):
+                if not directory_path.is_dir():
+                    directory_path.mkdir(
+                        mode=0o700 if directory_path.parent == path else 0o777, exist_ok=True
+                    )
+                    undo.callback(_remove_if_empty, directory_path)
         except OSError as error:
-            raise DirectoryRefused(f"{path} cannot be used: {error.strerror}") from error
+            raise StoreDirectoryError(f"{path} cannot be used: {error.strerror}") from error
         had_lock_file = (path / "run" / "lock").exists()
         lock = lock_directory(path)
         undo.callback(os.close, lock)
         if not had_lock_file:
             undo.callback((path / "run" / "lock").unlink)
-        _refuse_moved(path)  # a migration may have run before the lock was free
+        _reject_migrated(path)  # a migration may have run before the lock was free
         try:
             directory = _open_locked(path, drives, randomness, last_check, lock)
         except DriveMismatch as error:
-            raise DirectoryRefused(str(error)) from error
+            raise StoreDirectoryError(str(error)) from error
         undo.pop_all()
     return directory
 
 
-def _remove_if_empty(folder: Path) -> None:
+def _remove_if_empty(directory_path: Path) -> None:
     with contextlib.suppress(OSError):
-        folder.rmdir()
+        directory_path.rmdir()
 
 
 def _open_locked(
@@ -215,67 +217,69 @@ def _open_locked(
     randomness: Randomness,
     last_check: LastCheck,
     lock: int,
-) -> Directory:
+) -> StoreDirectory:
     marker = path / "ostraka.json"
-    damage: MarkerDamaged | None = None
+    damage: DamagedFileError | None = None
     if marker.exists():
         try:
             return _open_existing(path, _read_marker(path, marker), drives, lock, last_check)
-        except MarkerDamaged as error:
+        except DamagedFileError as error:
             damage = error
-    there = drives or tuple(d for d in own_folders(path, DRIVES_MAX) if Path(d.path).is_dir())
-    probes = probe_drives(drive.path for drive in there)
-    restored = _restored(path, there, probes, lock, last_check)
+    candidates = drives or tuple(d for d in own_folders(path, DRIVES_MAX) if Path(d.path).is_dir())
+    probes = probe_drives(drive.path for drive in candidates)
+    restored = _restore_marker(path, candidates, probes, lock, last_check)
     if restored is not None:
         marker.unlink(missing_ok=True)  # it is rewritten before any other file
         return restored
     if damage is not None:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"{damage}: restore it from a copy, or name all drives of the store with --drive so "
             "that it can be rebuilt"
         ) from damage
     if (path / "metadata" / "metadata.sqlite").exists():
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"{path} holds metadata but its marker ostraka.json is missing: restore it from a "
             "copy, or name all drives of the store with --drive"
         )
     require_distinct(list(probes), probes)
     drives = drives or own_folders(path, DRIVES_DEFAULT)
-    _require_fit(drives, probes)
+    _require_formattable(drives, probes)
     last_check(len(drives))
-    _create_folders(drives)
+    _create_drive_directories(drives)
     key = path / "cluster.key"
     if not key.exists():  # an existing key may be the only copy of another store's key
         write_durably(key, randomness.token(32))
-    return Directory(path, randomness.token(16), _cluster_key(path), True, numbered(drives), lock)
+    return StoreDirectory(
+        path, randomness.token(16), _read_cluster_key(path), True, numbered(drives), lock
+    )
 
 
-def _require_fit(drives: Sequence[DriveSetting], probes: Mapping[str, Probe]) -> None:
-    """Raise DirectoryRefused unless all these drives can be formatted."""
+def _require_formattable(drives: Sequence[DriveSetting], probes: Mapping[str, DriveProbe]) -> None:
+    """Raise StoreDirectoryError unless all these drives can be formatted."""
     for drive in drives:
         if drive.path in probes and not probes[drive.path].is_responsive:
-            raise DirectoryRefused(
+            raise StoreDirectoryError(
                 f"drive {drive.path} does not respond: check its disk and its mount, or leave it out"
             )
-        refuse_unfit(drive)
+        require_usable_drive(drive)
 
 
-def _create_folders(drives: Sequence[DriveSetting]) -> None:
+def _create_drive_directories(drives: Sequence[DriveSetting]) -> None:
     for drive in drives:
         if drive.may_adopt:
             Path(drive.path).mkdir(exist_ok=True)
 
 
-def _restored(
+def _restore_marker(
     path: Path,
     given: tuple[DriveSetting, ...],
-    probes: Mapping[str, Probe],
+    probes: Mapping[str, DriveProbe],
     lock: int,
     last_check: LastCheck,
-) -> Directory | None:
+) -> StoreDirectory | None:
     """Reconstruct a lost marker from the drives' identities. Return None if there are no drives.
 
-    Raises DirectoryRefused and DriveMismatch.
+    Raises StoreDirectoryError and DriveMismatch.
     """
     responsive = [drive for drive in given if probes[drive.path].is_responsive]
     _require_unused([drive.path for drive in responsive])
@@ -289,95 +293,95 @@ def _restored(
         for drive in given
     )
     match = match_drives(DriveList(cluster_id), given, probes)
-    kept = read_secrets(responsive, cluster_id)
-    if kept is None:
+    secrets = read_secrets(responsive, cluster_id)
+    if secrets is None:
         if not (path / "cluster.key").exists():
-            raise DirectoryRefused(
+            raise StoreDirectoryError(
                 "the drives belong to a store whose directory is lost, including "
                 f"{path / 'cluster.key'}: {key_remedy(path)}. Secrets and encrypted objects "
                 "cannot be decrypted without that key"
             )
-        _cluster_key(path)
+        _read_cluster_key(path)
     last_check(len(match.drives))
     for name, data in (
-        ("cluster.key", kept.cluster_key if kept else None),
-        ("credentials.json", kept.credentials if kept else None),
+        ("cluster.key", secrets.cluster_key if secrets else None),
+        ("credentials.json", secrets.credentials if secrets else None),
     ):
         if data is not None and not (path / name).exists():
             write_durably(path / name, data)
-    return Directory(
+    return StoreDirectory(
         path,
         cluster_id,
-        _cluster_key(path),
+        _read_cluster_key(path),
         is_new=False,
         drives=match.drives,
         lock=lock,
         removed=match.removed,
-        unresponsive=_unresponsive(probes),
+        unresponsive=_unresponsive_paths(probes),
     )
 
 
-def _unresponsive(probes: Mapping[str, Probe]) -> frozenset[str]:
+def _unresponsive_paths(probes: Mapping[str, DriveProbe]) -> frozenset[str]:
     return frozenset(path for path, probe in probes.items() if not probe.is_responsive)
 
 
 def _require_unused(paths: Sequence[str]) -> None:
-    """Raise DirectoryRefused if another process holds the lock of one of these drives."""
+    """Raise StoreDirectoryError if another process holds the lock of one of these drives."""
     for path, is_used in run_on_drives(is_in_use, paths).items():
         if is_used:
-            raise DirectoryRefused(in_use_message(path))
+            raise StoreDirectoryError(in_use_message(path))
 
 
-def keep_secrets_on_drives(directory: Directory, *, wanted: bool) -> list[str]:
+def keep_secrets_on_drives(directory: StoreDirectory, *, wanted: bool) -> list[str]:
     """Write the cluster key and root credentials to the drives, or delete them if not `wanted`.
 
     Return the paths of the drives on which that failed. Raises OSError.
     """
     if not wanted:
-        return drop_secrets(directory.responsive_drives, directory.cluster_id)
+        return delete_secrets(directory.responsive_drives, directory.cluster_id)
     file = directory.path / "credentials.json"
     credentials = file.read_bytes() if file.exists() else None
-    secrets = Secrets(directory.cluster_key, credentials)
-    return keep_secrets(directory.responsive_drives, directory.cluster_id, secrets)
+    secrets = StoreSecrets(directory.cluster_key, credentials)
+    return write_secrets(directory.responsive_drives, directory.cluster_id, secrets)
 
 
-def _refuse_mistaken(path: Path) -> None:
+def _reject_mistaken_path(path: Path) -> None:
     """Reject a path that is probably a mistake: a new, empty store would look like data loss."""
     if (path / IDENTITY_NAME).exists():
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"{path} is a drive of a store, not a store directory: pass the store's directory "
             "instead"
         )
     if (point := missing_mount(path)) is not None:
-        raise DirectoryRefused(f"nothing is mounted at {point}: run `mount {point}` first")
-    if (meant := neighbour_meant(path, Stage.SERVED.value)) is not None:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(f"nothing is mounted at {point}: run `mount {point}` first")
+    if (meant := neighbour_meant(path, MigrationStage.SERVED.value)) is not None:
+        raise StoreDirectoryError(
             f"{path} does not exist, but {meant} is a store: serve that one, or run `mkdir "
             f"{path}` first if you want a new store"
         )
 
 
-def refuse_unfit(drive: DriveSetting, cluster_id: bytes = b"") -> None:
-    """Raise DirectoryRefused unless this store can format or adopt the drive."""
+def require_usable_drive(drive: DriveSetting, cluster_id: bytes = b"") -> None:
+    """Raise StoreDirectoryError unless this store can format or adopt the drive."""
     path = Path(drive.path)
     if not path.is_dir():
         if drive.may_adopt and not os.path.lexists(path):
             return
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"drive {path} is not a directory: give the mount point of a drive",
             "not_a_directory",
             path=str(path),
         )
     if not drive.may_adopt and (point := missing_mount(path)) is not None:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"drive {path} is not mounted: run `mount {point}` first",
             "drive_not_mounted",
             path=str(path),
         )
     if holds_drive(path):
-        if cluster_id and _cluster_of(drive) == cluster_id:
+        if cluster_id and _read_cluster_id(drive) == cluster_id:
             return  # formatted by an interrupted start
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"drive {path} belongs to another store: serve that store's directory, or name an "
             "empty drive",
             "drive_of_another_store",
@@ -388,24 +392,24 @@ def refuse_unfit(drive: DriveSetting, cluster_id: bytes = b"") -> None:
 def holds_drive(path: Path) -> bool:
     """Return whether the directory holds a formatted drive.
 
-    Raises DirectoryRefused if it holds none and is unreadable, unwritable or not empty.
+    Raises StoreDirectoryError if it holds none and is unreadable, unwritable or not empty.
     """
     try:
         names = set(os.listdir(path))
     except OSError as error:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"drive {path} cannot be read: {error.strerror}", "drive_unreadable", path=str(path)
         ) from error
     if IDENTITY_NAME in names:
         return True
     if names - ALLOWED_IN_EMPTY_DRIVE:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"drive {path} is not empty: name an empty directory on it",
             "drive_not_empty",
             path=str(path),
         )
     if not os.access(path, os.W_OK | os.X_OK):
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"drive {path} cannot be written to: `chown` it to the store's user",
             "drive_not_writable",
             path=str(path),
@@ -413,59 +417,59 @@ def holds_drive(path: Path) -> bool:
     return False
 
 
-def _cluster_of(drive: DriveSetting) -> bytes:
+def _read_cluster_id(drive: DriveSetting) -> bytes:
     try:
         identity = read_identity(RealFiles(), drive.path)
     except DriveRejected as error:
-        raise DirectoryRefused(str(error)) from error
+        raise StoreDirectoryError(str(error)) from error
     return b"" if identity is None else identity.cluster_id
 
 
-def _refuse_moved(path: Path) -> None:
+def _reject_migrated(path: Path) -> None:
     if (path / MACHINE_NAME).exists():
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"{path} is a machine of a cluster: run it with `ostraka up --dir {path}`, which "
             "serves all stored data"
         )
-    if (path / MACHINE_MOVING_NAME).exists() and not (path / Stage.SERVED.value).exists():
-        raise DirectoryRefused(
+    if (path / MACHINE_MOVING_NAME).exists() and not (path / MigrationStage.SERVED.value).exists():
+        raise StoreDirectoryError(
             f"{path} is being converted to a machine of a cluster: continue with `ostraka up "
             f"--dir {path}`, or cancel with `ostraka admin migrate {path} --cancel`"
         )
-    if (path / Stage.MOVED.value).exists():
-        raise DirectoryRefused(f"{path} has moved to a cluster: its drives are served by a node")
-    if (path / Stage.MOVING.value).exists():
-        raise DirectoryRefused(
+    if (path / MigrationStage.MOVED.value).exists():
+        raise StoreDirectoryError(f"{path} has moved to a cluster: its drives are served by a node")
+    if (path / MigrationStage.MOVING.value).exists():
+        raise StoreDirectoryError(
             f"{path} is being moved to a cluster: continue with `ostraka admin migrate`, or add "
             "--cancel to that command to cancel the move"
         )
 
 
-def open_moving(path: Path) -> Directory:
-    """Lock and open a store directory at any migration stage. Raises DirectoryRefused."""
-    for stage in Stage:
+def open_for_migration(path: Path) -> StoreDirectory:
+    """Lock and open a store directory at any migration stage. Raises StoreDirectoryError."""
+    for stage in MigrationStage:
         marker = path / stage.value
         if marker.exists():
             lock = lock_directory(path)
             root = path.absolute()
             try:
                 opened = _open_existing(root, _read_marker(root, marker), (), lock, stage=stage)
-            except (DriveMismatch, DirectoryRefused) as error:
+            except (DriveMismatch, StoreDirectoryError) as error:
                 os.close(lock)
-                raise DirectoryRefused(str(error)) from error
+                raise StoreDirectoryError(str(error)) from error
             return replace(opened, stage=stage)
-    raise DirectoryRefused(f"{path} is not a store: it has no ostraka.json")
+    raise StoreDirectoryError(f"{path} is not a store: it has no ostraka.json")
 
 
 def lock_store(path: Path) -> tuple[int, bytes | None]:
     """Lock DIR without reading its key. Return the lock, and the store's id if the marker is intact.
 
-    Raises DirectoryRefused and OSError.
+    Raises StoreDirectoryError and OSError.
     """
-    _refuse_moved(path)
+    _reject_migrated(path)
     marker, cluster_id = path / "ostraka.json", None
     if marker.exists():
-        with contextlib.suppress(MarkerDamaged):
+        with contextlib.suppress(DamagedFileError):
             cluster_id = _read_marker(path, marker).cluster_id
     (path / "run").mkdir(mode=0o700, exist_ok=True)
     return lock_directory(path), cluster_id
@@ -476,18 +480,20 @@ def key_remedy(path: Path | str) -> str:
     return f"restore it from a copy, or run `ostraka admin backup restore FILE {path}`"
 
 
-def load_directory(path: Path) -> Directory:
-    """Read a store directory without locking it (`lock` is -1). Raises DirectoryRefused."""
+def load_directory(path: Path) -> StoreDirectory:
+    """Read a store directory without locking it (`lock` is -1). Raises StoreDirectoryError."""
     marker = path / "ostraka.json"
     if not marker.exists():
-        raise DirectoryRefused(f"{path} is not a store: it has no ostraka.json")
+        raise StoreDirectoryError(f"{path} is not a store: it has no ostraka.json")
     root = path.absolute()
     store = _read_marker(root, marker)
-    key = _cluster_key(root)
-    return Directory(root, store.cluster_id, key, False, store.drives, -1, removed=store.removed)
+    key = _read_cluster_key(root)
+    return StoreDirectory(
+        root, store.cluster_id, key, False, store.drives, -1, removed=store.removed
+    )
 
 
-def write_marker(directory: Directory) -> None:
+def write_marker(directory: StoreDirectory) -> None:
     """Write ostraka.json with the format version, the cluster id and the drives in slot order.
 
     This is the last step of a first start. An unchanged marker is not rewritten, because the disk
@@ -512,37 +518,37 @@ def write_marker(directory: Directory) -> None:
         write_durably(marker, content, mode=0o644)
 
 
-def raise_format(path: Path) -> None:
+def upgrade_marker_format(path: Path) -> None:
     """Raise the marker's format version, so that older releases do not open the store.
 
-    Raises DirectoryRefused and OSError.
+    Raises StoreDirectoryError and OSError.
     """
     marker = path / "ostraka.json"
     if not marker.exists():
         return  # the next start rebuilds a lost marker in the current format
-    content = read_fields(marker)
+    content = read_checked_json(marker)
     try:
         if int(content["min_reader_version"]) >= MIN_READER_VERSION:
             return
     except (ValueError, TypeError, KeyError) as error:
-        raise MarkerDamaged(f"{marker} is not readable: {error}") from error
+        raise DamagedFileError(f"{marker} is not readable: {error}") from error
     content |= {"format_version": FORMAT_VERSION, "min_reader_version": MIN_READER_VERSION}
     write_durably(marker, json.dumps(with_checksum(content), indent=2).encode(), mode=0o644)
 
 
-def read_fields(file: Path) -> dict[str, Any]:
+def read_checked_json(file: Path) -> dict[str, Any]:
     """Read a JSON object from a file and verify its checksum, if it has one.
 
-    Raises MarkerDamaged if the content is damaged, and DirectoryRefused if the file cannot be read.
+    Raises MarkerDamaged if the content is damaged, and StoreDirectoryError if the file cannot be read.
     """
     try:
         content = json.loads(file.read_bytes())
     except OSError as error:
-        raise DirectoryRefused(f"{file} cannot be read: {error.strerror}") from error
+        raise StoreDirectoryError(f"{file} cannot be read: {error.strerror}") from error
     except (ValueError, RecursionError) as error:
-        raise MarkerDamaged(f"{file} is not readable: {error}") from error
+        raise DamagedFileError(f"{file} is not readable: {error}") from error
     if not isinstance(content, dict) or (has_checksum(content) and not is_intact(content)):
-        raise MarkerDamaged(f"{file} is damaged")
+        raise DamagedFileError(f"{file} is damaged")
     return content
 
 
@@ -553,35 +559,35 @@ def _stored_path(root: Path, drive: DriveSetting) -> str:
 
 
 def lock_directory(path: Path) -> int:
-    """Lock DIR and return the lock's descriptor. Raises DirectoryRefused and OSError."""
+    """Lock DIR and return the lock's descriptor. Raises StoreDirectoryError and OSError."""
     descriptor = os.open(path / "run" / "lock", os.O_RDWR | os.O_CREAT, 0o600)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         os.close(descriptor)
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"{path} is in use by another ostraka process: stop that one first"
         ) from None
     return descriptor
 
 
 def _read_marker(path: Path, marker: Path) -> DriveList:
-    """Parse the marker into a drive list. Raises MarkerDamaged and DirectoryRefused."""
-    content = read_fields(marker)
+    """Parse the marker into a drive list. Raises MarkerDamaged and StoreDirectoryError."""
+    content = read_checked_json(marker)
     try:
         newer = int(content["min_reader_version"]) > FORMAT_VERSION
         cluster_id = bytes.fromhex(content["cluster_id"])
-        listed = numbered(_known_drive(path, entry) for entry in content["drives"])
+        listed = numbered(_parse_drive_entry(path, entry) for entry in content["drives"])
         removed = [d for d in listed if content["drives"][d.slot].get("removed")]
         known = [d for d in listed if not content["drives"][d.slot].get("removed")]
     except KeyError as error:
-        raise MarkerDamaged(f"{marker} has no field {error}") from error
+        raise DamagedFileError(f"{marker} has no field {error}") from error
     except (ValueError, TypeError) as error:
-        raise MarkerDamaged(f"{marker} is not readable: {error}") from error
+        raise DamagedFileError(f"{marker} is not readable: {error}") from error
     if len(cluster_id) != 16 or not known:
-        raise MarkerDamaged(f"{marker} is damaged")
+        raise DamagedFileError(f"{marker} is damaged")
     if newer:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"{path} was written by a newer version of ostraka: upgrade ostraka to open it"
         )
     return DriveList(cluster_id, tuple(known), tuple(removed))
@@ -593,58 +599,60 @@ def _open_existing(
     given: tuple[DriveSetting, ...],
     lock: int,
     last_check: LastCheck = lambda _: None,
-    stage: Stage = Stage.SERVED,
-) -> Directory:
-    """Find the recorded drives, wherever they are now. Raises DirectoryRefused, DriveMismatch and ConfigError."""
+    stage: MigrationStage = MigrationStage.SERVED,
+) -> StoreDirectory:
+    """Find the recorded drives, wherever they are now. Raises StoreDirectoryError, DriveMismatch and ConfigError."""
     probes = probe_drives(d.path for d in (*store.drives, *store.removed, *given) if d.path)
     match = match_drives(store, given, probes)
-    if stage is Stage.SERVED:  # in later stages the cluster's nodes hold the drives
+    if stage is MigrationStage.SERVED:  # in later stages the cluster's nodes hold the drives
         found = {drive.path: probes[drive.path].identity for drive in match.drives}
         _require_unused(
             [d for d, one in found.items() if one and one.cluster_id == store.cluster_id]
         )
-    _require_fit(match.new, probes)
+    _require_formattable(match.new, probes)
     last_check(len(match.drives))
-    _create_folders(match.new)
-    _mend_secrets(path, [d for d in match.drives if probes[d.path].is_responsive], store.cluster_id)
+    _create_drive_directories(match.new)
+    _restore_secrets(
+        path, [d for d in match.drives if probes[d.path].is_responsive], store.cluster_id
+    )
     recorded = {drive.slot: drive.path for drive in store.drives}
     moved = tuple(d for d in match.drives if d.path != recorded.get(d.slot, d.path))
-    return Directory(
+    return StoreDirectory(
         path,
         store.cluster_id,
-        _cluster_key(path),
+        _read_cluster_key(path),
         is_new=False,
         drives=match.drives,
         lock=lock,
         removed=match.removed,
-        passed_over=match.skipped,
+        skipped_paths=match.skipped,
         moved=moved,
         is_path_assumed={probes[drive.path].identity is None for drive in moved} == {True, False},
-        unresponsive=_unresponsive(probes),
+        unresponsive=_unresponsive_paths(probes),
     )
 
 
-def _mend_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: bytes) -> None:
+def _restore_secrets(path: Path, drives: Sequence[DriveSetting], cluster_id: bytes) -> None:
     """Restore a damaged key or credentials file in DIR from the drives' copies, if there are any.
 
     Missing credentials are not restored: an operator deletes that file to get new root credentials.
     """
-    kept = read_secrets(drives, cluster_id)
-    if kept is None:
+    secrets = read_secrets(drives, cluster_id)
+    if secrets is None:
         return
     key, credentials = path / "cluster.key", path / "credentials.json"
-    if not key.exists() or key.read_bytes() != kept.cluster_key:
+    if not key.exists() or key.read_bytes() != secrets.cluster_key:
         log.warning("%s was damaged or missing and is restored from the copy on the drives", key)
-        write_durably(key, kept.cluster_key)
-    if kept.credentials is not None and credentials.exists():
+        write_durably(key, secrets.cluster_key)
+    if secrets.credentials is not None and credentials.exists():
         try:
-            read_fields(credentials)
-        except MarkerDamaged:
+            read_checked_json(credentials)
+        except DamagedFileError:
             log.warning("%s was damaged and is restored from the copy on the drives", credentials)
-            write_durably(credentials, kept.credentials)
+            write_durably(credentials, secrets.credentials)
 
 
-def _known_drive(root: Path, entry: dict[str, Any]) -> DriveSetting:
+def _parse_drive_entry(root: Path, entry: dict[str, Any]) -> DriveSetting:
     if not entry["path"]:
         return DriveSetting("", may_adopt=False)
     path = os.path.normpath(root / entry["path"])
@@ -652,14 +660,14 @@ def _known_drive(root: Path, entry: dict[str, Any]) -> DriveSetting:
     return DriveSetting(path, bool(entry["made_here"]), is_gone, bool(entry.get("by_command")))
 
 
-def _cluster_key(path: Path) -> bytes:
+def _read_cluster_key(path: Path) -> bytes:
     key = path / "cluster.key"
     try:
         cluster_key = key.read_bytes()
     except FileNotFoundError as error:
-        raise DirectoryRefused(f"{key} is missing: {key_remedy(path)}") from error
+        raise StoreDirectoryError(f"{key} is missing: {key_remedy(path)}") from error
     except OSError as error:
-        raise DirectoryRefused(f"{key} cannot be read: {error.strerror}") from error
+        raise StoreDirectoryError(f"{key} cannot be read: {error.strerror}") from error
     if len(cluster_key) != 32:
-        raise DirectoryRefused(f"{key} is damaged (it must hold 32 bytes): {key_remedy(path)}")
+        raise StoreDirectoryError(f"{key} is damaged (it must hold 32 bytes): {key_remedy(path)}")
     return cluster_key

@@ -104,7 +104,7 @@ async def report_restored(metastore: Metastore, drives: Set[DriveId], now_ms: in
     }
 
 
-async def forget_restored(metastore: Metastore) -> None:
+async def clear_restored(metastore: Metastore) -> None:
     """Delete all reports of restored drives, once deletion is on hold. Raises
     MetastoreUnavailable.
     """

@@ -6,31 +6,31 @@ from dataclasses import replace
 from pathlib import Path
 
 from ops.config.serve import DRIVES_MAX, DriveSetting
-from ops.store.directory import Directory, DirectoryRefused, refuse_unfit
+from ops.store.directory import StoreDirectory, StoreDirectoryError, require_usable_drive
 from placement.ids import Slot
 from storage_node.formats.identity import DriveRejected, read_identity
 from storage_node.io.files import RealFiles
 
 
-def with_drive(store: Directory, folder: str | Path) -> Directory:
+def with_drive(store: StoreDirectory, directory: str | Path) -> StoreDirectory:
     """Return the store with a drive added. Raises DirectoryRefused if the path is not usable.
 
     Adding a listed drive changes nothing, because the storage process may not have opened it yet.
     """
-    path = os.path.abspath(folder)
+    path = os.path.abspath(directory)
     if any(os.path.realpath(drive.path) == os.path.realpath(path) for drive in store.drives):
         return store
     if len(store.drives) >= DRIVES_MAX:
-        raise DirectoryRefused(
+        raise StoreDirectoryError(
             f"this store already has the maximum of {DRIVES_MAX} drives",
             "too_many_drives",
             most=DRIVES_MAX,
         )
     slot = 1 + max(drive.slot for drive in (*store.drives, *store.removed))
     drive = DriveSetting(path, may_adopt=False, by_command=True, slot=slot)
-    refuse_unfit(drive, store.cluster_id)
-    if _held_slot(path) not in (None, slot):
-        raise DirectoryRefused(
+    require_usable_drive(drive, store.cluster_id)
+    if _read_slot(path) not in (None, slot):
+        raise StoreDirectoryError(
             f"{path} was a drive of this store, and its old files are still there: delete them first",
             "drive_has_old_files",
             path=path,
@@ -38,16 +38,16 @@ def with_drive(store: Directory, folder: str | Path) -> Directory:
     return replace(store, drives=(*store.drives, drive))
 
 
-def without_drives(store: Directory, slots: Collection[Slot]) -> Directory:
+def without_drives(store: StoreDirectory, slots: Collection[Slot]) -> StoreDirectory:
     """Return the store with the drives in `slots` removed. Their slots are never reused."""
-    gone = tuple(drive for drive in store.drives if drive.slot in slots)
-    left = tuple(drive for drive in store.drives if drive.slot not in slots)
-    return replace(store, drives=left, removed=(*store.removed, *gone))
+    removed = tuple(drive for drive in store.drives if drive.slot in slots)
+    remaining = tuple(drive for drive in store.drives if drive.slot not in slots)
+    return replace(store, drives=remaining, removed=(*store.removed, *removed))
 
 
-def _held_slot(path: str) -> int | None:
+def _read_slot(path: str) -> int | None:
     try:
         identity = read_identity(RealFiles(), path)
     except DriveRejected as error:
-        raise DirectoryRefused(str(error)) from error
+        raise StoreDirectoryError(str(error)) from error
     return None if identity is None else identity.slot

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from ops.config.serve import DriveSetting
-from ops.store.drive_probe import Probe
+from ops.store.drive_probe import DriveProbe
 from storage_node.formats.identity import DriveIdentity
 
 SLOTS_MAX = 1 << 16
@@ -30,7 +30,7 @@ class DriveList:
 
 
 @dataclass(frozen=True, slots=True)
-class Match:
+class DriveMatch:
     """The result of matching directories with a store's drives.
 
     `drives` and `removed` are the updated drive list. `new` are the drives that have yet to be
@@ -43,7 +43,7 @@ class Match:
     skipped: tuple[str, ...]
 
 
-def require_distinct(paths: Sequence[str], probes: Mapping[str, Probe]) -> None:
+def require_distinct(paths: Sequence[str], probes: Mapping[str, DriveProbe]) -> None:
     """Raise DriveMismatch if two paths lead to one directory, through a link or a second mount."""
     seen: dict[object, str] = {}
     for path in paths:
@@ -55,7 +55,7 @@ def require_distinct(paths: Sequence[str], probes: Mapping[str, Probe]) -> None:
             )
 
 
-def find_cluster_id(paths: Sequence[str], probes: Mapping[str, Probe]) -> bytes | None:
+def find_cluster_id(paths: Sequence[str], probes: Mapping[str, DriveProbe]) -> bytes | None:
     """Return the id of the store whose drives are at these paths, or None if there are no drives.
 
     Raises DriveMismatch if the drives do not all belong to one store of `serve`.
@@ -75,8 +75,8 @@ def find_cluster_id(paths: Sequence[str], probes: Mapping[str, Probe]) -> bytes 
 
 
 def match_drives(
-    store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, Probe]
-) -> Match:
+    store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, DriveProbe]
+) -> DriveMatch:
     """Assign a directory to each slot. Without `given`, only the recorded paths are considered.
 
     `probes` covers the given paths and all recorded ones. Raises DriveMismatch.
@@ -88,7 +88,7 @@ class _Matcher:
     """Assigns unassigned directories (`_free`) to slots (`_placed`), strongest evidence first."""
 
     def __init__(
-        self, store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, Probe]
+        self, store: DriveList, given: Sequence[DriveSetting], probes: Mapping[str, DriveProbe]
     ) -> None:
         self._store = store
         self._probes = probes
@@ -109,7 +109,7 @@ class _Matcher:
         self._placed: dict[int, DriveSetting] = {}
         self._skipped: list[str] = []
 
-    def match(self) -> Match:
+    def match(self) -> DriveMatch:
         self._place_identified()
         for drive in self._missing():
             if drive in self._free:
@@ -124,7 +124,7 @@ class _Matcher:
             for slot in range(max(slots))
             if slot not in slots
         )
-        return Match(
+        return DriveMatch(
             tuple(self._placed[slot] for slot in sorted(self._placed)),
             (*self._store.removed, *gaps),
             new,
@@ -170,14 +170,14 @@ class _Matcher:
             self._require_no_copies(claimants)
             replaced = {identity.replaces for _, identity in claimants}
             current = [path for path, identity in claimants if identity.drive not in replaced]
-            at_home = [path for path in current if path.slot == slot]
-            if len(at_home or current) != 1:
+            at_recorded_path = [path for path in current if path.slot == slot]
+            if len(at_recorded_path or current) != 1:
                 paths = " and ".join(directory.path for directory, _ in claimants)
                 raise DriveMismatch(
                     f"{paths} have each been drive {slot + 1} of this store: unmount the one that was"
                     " replaced"
                 )
-            self._place(slot, (at_home or current)[0], is_identified=True)
+            self._place(slot, (at_recorded_path or current)[0], is_identified=True)
 
     def _require_no_copies(self, claimants: Sequence[tuple[DriveSetting, DriveIdentity]]) -> None:
         require_distinct([directory.path for directory, _ in claimants], self._probes)

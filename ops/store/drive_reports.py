@@ -9,24 +9,26 @@ from placement.ids import DriveId
 from storage_node.interface import LOST, DriveCondition, DriveReport, NodeInterface
 
 REPORT_TIMEOUT_SECONDS: Final = 3.0
-SERVED: Final = frozenset(each.value for each in DriveCondition if each not in LOST)
+USABLE_CONDITIONS: Final = frozenset(each.value for each in DriveCondition if each not in LOST)
 """The names of the drive conditions in which a drive is usable."""
 
 
-def gone_of(reports: Iterable[DriveReport]) -> frozenset[DriveId]:
+def lost_drive_ids(reports: Iterable[DriveReport]) -> frozenset[DriveId]:
     """Return the ids of the reported drives that are lost."""
     return frozenset(report.drive for report in reports if report.condition in LOST)
 
 
-async def reports_of_nodes(nodes: Mapping[str, NodeInterface]) -> list[tuple[str, DriveReport]]:
+async def collect_drive_reports(
+    nodes: Mapping[str, NodeInterface],
+) -> list[tuple[str, DriveReport]]:
     """Return (node name, report) for every drive. Nodes that do not respond are skipped."""
 
-    async def ask(name: str, node: NodeInterface) -> list[tuple[str, DriveReport]]:
+    async def query(name: str, node: NodeInterface) -> list[tuple[str, DriveReport]]:
         try:
             async with asyncio.timeout(REPORT_TIMEOUT_SECONDS):
                 return [(name, report) for report in await node.reports()]
         except (PeerUnavailable, TimeoutError):
             return []
 
-    answers = await asyncio.gather(*(ask(*item) for item in list(nodes.items())))
-    return [one for answer in answers for one in answer]
+    responses = await asyncio.gather(*(query(*item) for item in list(nodes.items())))
+    return [one for response in responses for one in response]

@@ -4,15 +4,15 @@ import os
 from pathlib import Path
 
 
-def act_as_owner(folder: Path) -> None:
+def act_as_owner(directory: Path) -> None:
     """If running as root, permanently switch to the user and group that own the directory.
 
     The service can then open the files that this process creates. Nothing changes if the directory
     is missing or owned by root. Raises PermissionError if the switch is not permitted.
     """
-    if os.geteuid() != 0 or not folder.is_dir():
+    if os.geteuid() != 0 or not directory.is_dir():
         return
-    owner = folder.stat()
+    owner = directory.stat()
     if owner.st_uid == 0:
         return
     groups = _groups_of(owner.st_uid, owner.st_gid)

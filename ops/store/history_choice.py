@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from ops.errors import Refused
-from ops.store.directory import DirectoryRefused, flush_folder, lock_directory, write_durably
+from ops.store.directory import StoreDirectoryError, flush_directory, lock_directory, write_durably
 from ops.store.file_owner import act_as_owner
 from placement.metastore.lineage import Copy, Dispute, Option, Trouble
 from storage_node.formats.checked_fields import is_intact, with_checksum
@@ -32,7 +32,7 @@ def record_choice(directory: Path, drive: Path | None) -> None:
     act_as_owner(directory)
     try:
         lock = lock_directory(directory)
-    except DirectoryRefused as error:
+    except StoreDirectoryError as error:
         raise Refused(str(error)) from error
     try:
         fields = with_checksum({"path": os.path.realpath(drive or directory)})
@@ -56,18 +56,18 @@ def read_choice(directory: Path) -> str | None:
     return None
 
 
-def forget_choice(directory: Path) -> None:
+def remove_choice(directory: Path) -> None:
     """Remove the choice, so that it cannot settle a later dispute. Raises OSError."""
     file = directory / "run" / CHOICE_NAME
     if file.exists():
         file.unlink()
-        flush_folder(file.parent)
+        flush_directory(file.parent)
 
 
 def keep_command(directory: Path, drive: str | None = None) -> str:
     """Return the command line that keeps the state of `drive`, or of DIR if that is None."""
-    words = ["ostraka", "admin", "rebuild", "keep", "--dir", str(directory)]
-    return shlex.join(words if drive is None else [*words, "--drive", drive])
+    argv = ["ostraka", "admin", "rebuild", "keep", "--dir", str(directory)]
+    return shlex.join(argv if drive is None else [*argv, "--drive", drive])
 
 
 def rejection_reason(directory: Path) -> str:

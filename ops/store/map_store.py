@@ -10,7 +10,7 @@ from placement.errors import NewerFormat, OutcomeUnknown
 from placement.ids import Epoch
 from placement.metastore.interface import Compare, Metastore, Put, Txn, unchanged
 
-RACES_MAX = 8
+ATTEMPTS_MAX = 8
 
 
 class MapStore:
@@ -20,7 +20,7 @@ class MapStore:
         self._metastore = metastore
 
     async def current(self) -> tuple[ClusterMap | None, int]:
-        """Return the current map and the revision of `m/current`, or (None, 0) if there is no map.
+        """Return the current map and the revision of `m/current`, or (None, 0) if none exists.
 
         Raises Refused if the map is missing or has a newer format.
         """
@@ -69,11 +69,11 @@ class MapStore:
         Raises whatever `edit` raises, and Refused if the retries run out, as they do if `compares`
         fail.
         """
-        for _ in range(RACES_MAX):
-            now, revision = await self.current()
-            if now is None:
+        for _ in range(ATTEMPTS_MAX):
+            cluster_map, revision = await self.current()
+            if cluster_map is None:
                 raise Refused("there is no cluster map yet: run `ostraka admin init`", "no_map")
-            new = edit(now)
+            new = edit(cluster_map)
             if await self.replace(new, revision, compares):
                 return new
         raise Refused("the cluster map keeps changing concurrently: try again", "map_contended")

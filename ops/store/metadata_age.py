@@ -18,9 +18,9 @@ from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
 from ops.store.drive_age import (
+    clear_restored,
     exceeds_tolerance,
     find_restored,
-    forget_restored,
     publish_marks,
     report_restored,
 )
@@ -43,8 +43,8 @@ from storage_node.formats.metadata_mark import (
 from storage_node.interface import DriveReport
 from storage_node.io.files import RealFiles
 
-RACES_MAX = 8
-LOOK_SECONDS = 5.0
+ATTEMPTS_MAX = 8
+CHECK_SECONDS = 5.0
 """How often a node reads etcd's revision."""
 PUBLISH_SECONDS = 30.0
 """How often a node records the marks of its drives in etcd."""
@@ -53,7 +53,7 @@ CLOSE_SECONDS = 2.0
 log = logging.getLogger("ostraka.metadata")
 
 
-class Present(NamedTuple):
+class MetadataState(NamedTuple):
     """The metadata's position and deletion hold at one instant. It is at least as new as
     `as_of_ms`.
     """
@@ -66,21 +66,21 @@ class Present(NamedTuple):
     as_of_ms: int
 
 
-async def present(metastore: Metastore) -> Present | None:
+async def read_metadata_state(metastore: Metastore) -> MetadataState | None:
     """Read the metadata's state linearizably. Return None if there is no cluster record.
 
     Raises MembershipRefused and MetastoreUnavailable.
     """
-    cluster, standing, rebuilt = await metastore.read(
+    cluster, snapshot_state, rebuilt = await metastore.read(
         [Range(CLUSTER), Range(keys.SNAPSHOT), Range(keys.REBUILT)]
     )
     if not cluster.kvs:
         return None
     record = decode_membership(ClusterRecord, cluster.kvs[0].value)
     snapshot = part = as_of_ms = 0
-    if standing.kvs:
+    if snapshot_state.kvs:
         try:
-            state = decode(SnapshotState, standing.kvs[0].value)
+            state = decode(SnapshotState, snapshot_state.kvs[0].value)
             snapshot, part, as_of_ms = state.number, state.parts, state.logged_ms
         except RecordError as error:
             log.warning("the state of the metadata snapshots cannot be read: %s", error)
@@ -95,7 +95,7 @@ async def present(metastore: Metastore) -> Present | None:
                 "the record that holds deletion cannot be read, so the hold stays: %s", error
             )
             held = RebuiltRecord(running=False, incarnation=record.incarnation)
-    return Present(mark, record, cluster.kvs[0].mod_revision, held, held_revision, as_of_ms)
+    return MetadataState(mark, record, cluster.kvs[0].mod_revision, held, held_revision, as_of_ms)
 
 
 async def hold_if_older(
@@ -105,21 +105,21 @@ async def hold_if_older(
 
     Return True if a hold was placed.
     """
-    for _ in range(RACES_MAX):
-        now = await present(metastore)
-        if now is None:
+    for _ in range(ATTEMPTS_MAX):
+        current = await read_metadata_state(metastore)
+        if current is None:
             return False
-        if remembered is None or remembered.cluster_id != now.mark.cluster_id:
-            remembered = now.mark
-        if not is_cut and not remembered.is_newer_than(now.mark):
+        if remembered is None or remembered.cluster_id != current.mark.cluster_id:
+            remembered = current.mark
+        if not is_cut and not remembered.is_newer_than(current.mark):
             return False
-        if await _begin_life(
-            metastore, now, max(now.record.incarnation, remembered.incarnation) + 1
+        if await _begin_incarnation(
+            metastore, current, max(current.record.incarnation, remembered.incarnation) + 1
         ):
             log.error(
                 "the metadata is older than the drives remember (revision %d, they have seen %d)%s:"
                 " nothing is deleted until `ostraka admin rebuild confirm`",
-                now.mark.revision,
+                current.mark.revision,
                 remembered.revision,
                 ", and its log is damaged" if is_cut else "",
             )
@@ -127,57 +127,62 @@ async def hold_if_older(
     return False
 
 
-async def hold(metastore: Metastore) -> None:
+async def hold_deletion(metastore: Metastore) -> None:
     """Put deletion on hold unconditionally, and begin a new incarnation.
 
     Use this when offline drives may remember newer metadata. Raises MetastoreUnavailable.
     """
-    for _ in range(RACES_MAX):
-        now = await present(metastore)
-        if now is None or await _begin_life(metastore, now, now.record.incarnation + 1):
+    for _ in range(ATTEMPTS_MAX):
+        current = await read_metadata_state(metastore)
+        if current is None or await _begin_incarnation(
+            metastore, current, current.record.incarnation + 1
+        ):
             return
     raise MetastoreUnavailable("deletion cannot be put on hold: the cluster record keeps changing")
 
 
-async def supersede(metastore: Metastore, seen: int) -> int:
+async def supersede_incarnations(metastore: Metastore, seen: int) -> int:
     """Begin an incarnation above `seen` in the metadata of `serve`, hold all deletion, and return the incarnation.
 
     The log, the marks and the metadata copies of lower incarnations no longer count, whichever drives they are on.
     Raises MetastoreUnavailable.
     """
-    now = await present(metastore)
-    assert now is not None
-    incarnation = max(seen, now.record.incarnation) + 1
-    held = now.rebuilt or msgspec.structs.replace(_hold_at(now), behind=False)
-    is_done = await _begin_life(metastore, now, incarnation, held)
+    current = await read_metadata_state(metastore)
+    assert current is not None
+    incarnation = max(seen, current.record.incarnation) + 1
+    held = current.rebuilt or msgspec.structs.replace(_hold_record(current), behind=False)
+    is_done = await _begin_incarnation(metastore, current, incarnation, held)
     assert is_done, "no other process writes before the storage process is ready"
     return incarnation
 
 
-def _hold_at(now: Present) -> RebuiltRecord:
+def _hold_record(current: MetadataState) -> RebuiltRecord:
     return RebuiltRecord(
         running=False,
-        incarnation=now.record.incarnation,
-        number=now.mark.snapshot,
-        revision=now.mark.revision,
-        as_of_ms=now.as_of_ms,
+        incarnation=current.record.incarnation,
+        number=current.mark.snapshot,
+        revision=current.mark.revision,
+        as_of_ms=current.as_of_ms,
         behind=True,
     )
 
 
-async def _begin_life(
-    metastore: Metastore, now: Present, incarnation: int, held: RebuiltRecord | None = None
+async def _begin_incarnation(
+    metastore: Metastore,
+    current: MetadataState,
+    incarnation: int,
+    held: RebuiltRecord | None = None,
 ) -> bool:
     """Begin an incarnation with deletion on hold. Return False if another process got there
     first.
     """
-    held = msgspec.structs.replace(held or _hold_at(now), incarnation=incarnation)
-    raised = msgspec.structs.replace(now.record, incarnation=incarnation)
+    held = msgspec.structs.replace(held or _hold_record(current), incarnation=incarnation)
+    raised = msgspec.structs.replace(current.record, incarnation=incarnation)
     done = await metastore.txn(
         Txn(
             (
-                unchanged(CLUSTER, now.cluster_revision),
-                unchanged(keys.REBUILT, now.rebuilt_revision),
+                unchanged(CLUSTER, current.cluster_revision),
+                unchanged(keys.REBUILT, current.rebuilt_revision),
             ),
             (Put(CLUSTER, encode_membership(raised)), Put(keys.REBUILT, encode(held))),
         )
@@ -185,7 +190,7 @@ async def _begin_life(
     return done.succeeded
 
 
-class MetadataAge:
+class RollbackDetector:
     """Detects, for one node, whether etcd or its drives were rolled back, and writes the drives'
     marks.
     """
@@ -216,7 +221,7 @@ class MetadataAge:
         found = await asyncio.to_thread(read) if in_use != self._checked else {}
         marks = {path: mark for path, mark in found.items() if mark is not None}
         self._newest = max(filter(None, [self._newest, *marks.values()]), default=None)
-        await self._look()
+        await self._check_metadata()
         if marks:
             await self._hold_if_restored({in_use[path]: mark for path, mark in marks.items()})
         self._checked |= {path: in_use[path] for path in found}
@@ -236,8 +241,8 @@ class MetadataAge:
         restored = await report_restored(metastore, set(own), self._clock.now_ms())
         cluster, _ = await MapStore(metastore).current()
         if cluster is not None and await asyncio.to_thread(exceeds_tolerance, cluster, restored):
-            await hold(metastore)
-            await forget_restored(metastore)
+            await hold_deletion(metastore)
+            await clear_restored(metastore)
             log.error(
                 "%d drives are older than the metadata, more than scheme %s tolerates: nothing is deleted. Go"
                 " back to the drives' state with `ostraka admin rebuild cluster`, or keep the metadata with"
@@ -246,11 +251,11 @@ class MetadataAge:
                 cluster.scheme,
             )
 
-    async def _look(self) -> None:
+    async def _check_metadata(self) -> None:
         await hold_if_older(self._metastore, self._newest)
-        now = await present(self._metastore)
-        if now is not None and now.mark.cluster_id == self._cluster_id:
-            self._newest = now.mark
+        current = await read_metadata_state(self._metastore)
+        if current is not None and current.mark.cluster_id == self._cluster_id:
+            self._newest = current.mark
 
     def start(self) -> None:
         """Start a task that runs `check` and writes the drives' marks every few seconds."""
@@ -265,7 +270,7 @@ class MetadataAge:
                     if self._clock.monotonic() >= publish_at:
                         await self._publish()
                         publish_at = self._clock.monotonic() + PUBLISH_SECONDS
-                await self._clock.sleep(LOOK_SECONDS)
+                await self._clock.sleep(CHECK_SECONDS)
 
         self._task = start_supervised(go_on, self._clock, "checking the metadata's age")
 
@@ -287,7 +292,7 @@ class MetadataAge:
                 await self._publish()
 
 
-class MetadataGuard:
+class DeletionGuard:
     """Decides whether the keeper may delete data, based on the age of the metadata.
 
     The guard remembers the newest mark that it has seen, as drives do, because etcd may be replaced
@@ -303,21 +308,21 @@ class MetadataGuard:
         self.is_behind = False
         """True if, in addition, the changes that the metadata lacks have not been recovered."""
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Update the guard's flags. Call this before each job that deletes. Raises
         MetastoreUnavailable.
         """
         self.may_delete = False
-        newest, now = self._newest, await present(self._metastore)
-        if newest is not None and (now is None or now.mark.cluster_id != newest.cluster_id):
+        newest, current = self._newest, await read_metadata_state(self._metastore)
+        if newest is not None and (current is None or current.mark.cluster_id != newest.cluster_id):
             if not self.is_held:
                 log.error("the metadata belongs to another cluster: nothing is deleted")
             self.is_held = self.is_behind = True
             return
-        if now is not None and newest is not None and newest.is_newer_than(now.mark):
+        if current is not None and newest is not None and newest.is_newer_than(current.mark):
             await hold_if_older(self._metastore, newest)
-            now = await present(self._metastore)
-        self._newest = None if now is None else now.mark
-        held = None if now is None else now.rebuilt
+            current = await read_metadata_state(self._metastore)
+        self._newest = None if current is None else current.mark
+        held = None if current is None else current.rebuilt
         self.is_held, self.is_behind = held is not None, held is not None and held.behind
         self.may_delete = not self.is_held

@@ -7,23 +7,23 @@ from placement.map_changes import MapChangeError, with_scheme
 from placement.schemes import Scheme
 
 
-async def apply_scheme(maps: MapStore, asked: Scheme, *, less_redundancy: bool) -> None:
+async def apply_scheme(maps: MapStore, requested: Scheme, *, less_redundancy: bool) -> None:
     """Set the scheme for new objects. Stored objects keep theirs.
 
     Raises Refused if the scheme tolerates fewer lost drives, unless `less_redundancy` is set.
     """
 
-    def edit(now: ClusterMap) -> ClusterMap:
-        if asked.m < now.scheme.m and not less_redundancy:
+    def edit(current: ClusterMap) -> ClusterMap:
+        if requested.m < current.scheme.m and not less_redundancy:
             raise Refused(
-                f"new objects of this store survive the loss of {_drives(now.scheme.m)} "
-                f"({now.scheme}), but with --scheme {asked} only of {_drives(asked.m)}: leave "
+                f"new objects of this store survive the loss of {_format_drive_count(current.scheme.m)} "
+                f"({current.scheme}), but with --scheme {requested} only of {_format_drive_count(requested.m)}: leave "
                 "--scheme out, or add --less-redundancy"
             )
-        return with_scheme(now, asked)
+        return with_scheme(current, requested)
 
-    now, _ = await maps.current()
-    if now is None or now.scheme == asked:
+    current, _ = await maps.current()
+    if current is None or current.scheme == requested:
         return
     try:
         await maps.change(edit)
@@ -31,5 +31,5 @@ async def apply_scheme(maps: MapStore, asked: Scheme, *, less_redundancy: bool) 
         raise Refused(str(error)) from error
 
 
-def _drives(count: int) -> str:
+def _format_drive_count(count: int) -> str:
     return "1 drive" if count == 1 else f"{count} drives"

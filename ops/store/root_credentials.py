@@ -8,53 +8,53 @@ from ops.config.credentials import Credentials, Secret, checked_credentials
 from ops.config.environment import ROOT_ACCESS_KEY, ROOT_SECRET_KEY
 from ops.config.errors import ConfigError
 from ops.store.directory import (
-    Directory,
-    DirectoryRefused,
-    MarkerDamaged,
-    Stage,
-    read_fields,
+    DamagedFileError,
+    MigrationStage,
+    StoreDirectory,
+    StoreDirectoryError,
+    read_checked_json,
     write_durably,
 )
 from placement.runtime.clock import Randomness
 from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
 
-_UNSHOWN_NAME = "root-key-unshown"
+_PRINT_PENDING_NAME = "root-key-unshown"
 """A flag file in DIR/run that exists until a successful start has printed new root credentials."""
 _ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 _SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
 
 def root_credentials(
-    directory: Directory, given: Credentials | None, randomness: Randomness
+    directory: StoreDirectory, given: Credentials | None, randomness: Randomness
 ) -> tuple[Credentials, bool]:
     """Return the given, stored or newly generated root credentials, in that order of preference.
 
     The second value is True if the credentials were generated and no start has printed them yet
-    (see `credentials_shown`). New credentials are stored with mode 0600. Given credentials are not
+    (see `mark_credentials_printed`). New credentials are stored with mode 0600. Given credentials are not
     stored.
     """
     if given is not None:
         return given, False
-    path, unshown = directory.path / "credentials.json", directory.run / _UNSHOWN_NAME
+    path, print_pending = directory.path / "credentials.json", directory.run / _PRINT_PENDING_NAME
     if path.exists():
         try:
-            content = read_fields(path)
+            content = read_checked_json(path)
             stored = checked_credentials(content["access_key"], content["secret_key"])
             # written by an earlier release, or the field name is damaged
             if not has_checksum(content):
                 with contextlib.suppress(OSError):
                     _write_credentials(path, stored)
-            return stored, unshown.exists()
-        except MarkerDamaged as error:
-            raise DirectoryRefused(
+            return stored, print_pending.exists()
+        except DamagedFileError as error:
+            raise StoreDirectoryError(
                 f"{error}: restore it from a copy, or remove it to generate new root credentials"
             ) from error
         except KeyError as error:
-            raise DirectoryRefused(f"{path} has no field {error}") from error
+            raise StoreDirectoryError(f"{path} has no field {error}") from error
         except (ValueError, TypeError, ConfigError) as error:
-            raise DirectoryRefused(f"{path} is not readable: {error}") from error
+            raise StoreDirectoryError(f"{path} is not readable: {error}") from error
     credentials = new_credentials(randomness)
-    unshown.touch(mode=0o600)
+    print_pending.touch(mode=0o600)
     _write_credentials(path, credentials)
     return credentials, True
 
@@ -64,9 +64,9 @@ def _write_credentials(path: Path, credentials: Credentials) -> None:
     write_durably(path, json.dumps(with_checksum(fields)).encode())
 
 
-def credentials_shown(directory: Directory) -> None:
+def mark_credentials_printed(directory: StoreDirectory) -> None:
     """Record that the new root credentials were printed, so that later starts do not print them."""
-    (directory.run / _UNSHOWN_NAME).unlink(missing_ok=True)
+    (directory.run / _PRINT_PENDING_NAME).unlink(missing_ok=True)
 
 
 def new_credentials(randomness: Randomness) -> Credentials:
@@ -95,7 +95,7 @@ def load_credentials(path: Path) -> Credentials:
             f"{file} is readable only by the store's user: run this as that user, or with sudo"
         ) from None
     except FileNotFoundError:
-        if any((path / stage.value).exists() for stage in Stage):
+        if any((path / stage.value).exists() for stage in MigrationStage):
             raise ConfigError(
                 f"{path} has no stored root credentials because the store gets them from its "
                 f"environment: set {ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY}"

@@ -14,29 +14,29 @@ from typing import Final
 from placement.runtime.clock import SystemClock
 
 _PREFIX: Final = "ostraka-gateway-"
-_YOUNG_SECONDS: Final = 60.0
+_AGE_SECONDS_MIN: Final = 60.0
 """A younger directory is never removed, because its gateway may not have locked it yet."""
 
 
 @contextlib.contextmanager
-def run_folder() -> Iterator[str]:
+def temporary_run_directory() -> Iterator[str]:
     """Create a locked temporary directory, and remove it on exit."""
     for left in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
         _remove_if_abandoned(left)
-    folder = tempfile.mkdtemp(prefix=_PREFIX)
-    descriptor = _locked(folder)
+    directory = tempfile.mkdtemp(prefix=_PREFIX)
+    descriptor = _lock(directory)
     try:
-        yield folder
+        yield directory
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
         os.close(descriptor)
 
 
-def _locked(folder: str | Path) -> int:
+def _lock(directory: str | Path) -> int:
     """Lock a directory and return the descriptor. Raises OSError if it is locked or
     inaccessible.
     """
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError:
@@ -45,11 +45,11 @@ def _locked(folder: str | Path) -> int:
     return descriptor
 
 
-def _remove_if_abandoned(folder: Path) -> None:
+def _remove_if_abandoned(directory: Path) -> None:
     with contextlib.suppress(OSError):
-        found, now = folder.lstat(), SystemClock().now_ns() / 1e9
-        if found.st_uid != os.geteuid() or now - found.st_mtime < _YOUNG_SECONDS:
+        found, now = directory.lstat(), SystemClock().now_ns() / 1e9
+        if found.st_uid != os.geteuid() or now - found.st_mtime < _AGE_SECONDS_MIN:
             return
-        descriptor = _locked(folder)
-        shutil.rmtree(folder, ignore_errors=True)
+        descriptor = _lock(directory)
+        shutil.rmtree(directory, ignore_errors=True)
         os.close(descriptor)

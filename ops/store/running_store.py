@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from ops.store.directory import Stage
+from ops.store.directory import MigrationStage
 from storage_node.formats.checked_fields import has_checksum, is_intact, with_checksum
 
 PORTS_NAME = "ports.json"
@@ -62,17 +62,18 @@ def read_ports(directory: Path) -> RunningStore | None:
     return None
 
 
-def running_stores() -> list[Path]:
+def find_running_stores() -> list[Path]:
     """Return the directories of the stores that run on this machine and that this user can read."""
     found = {
-        folder
-        for folder in _socket_folders()
-        if (folder / Stage.SERVED.value).is_file() and os.access(folder / "run", os.R_OK | os.X_OK)
+        directory
+        for directory in _directories_with_sockets()
+        if (directory / MigrationStage.SERVED.value).is_file()
+        and os.access(directory / "run", os.R_OK | os.X_OK)
     }
     return sorted(found)
 
 
-def _socket_folders() -> Iterator[Path]:
+def _directories_with_sockets() -> Iterator[Path]:
     with contextlib.suppress(OSError):
         for line in _SOCKETS.read_text(errors="surrogateescape").splitlines():
             path = line[line.find("/") :]

@@ -20,7 +20,7 @@ import msgspec
 from gateway.metadata import keys
 from ops.config.process_settings import DriveEntry, drive_entries
 from ops.errors import Refused
-from ops.store.directory import Directory
+from ops.store.directory import StoreDirectory
 from ops.store.drive_probe import run_on_drives
 from ops.store.history_choice import describe_dispute, read_choice
 from placement.errors import MetastoreUnavailable
@@ -47,7 +47,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class StoreSurvey:
     """The result of comparing DIR and the drives, with the drives' locks. Call `files.release()` once the drives are open.
 
     `drives` is the store's list, in which those that must not be read are marked. `is_chosen` means that an operator
@@ -74,7 +74,7 @@ class Survey:
         return [drive for drive in self.drives if drive.slot in slots]
 
 
-class _Inspected(NamedTuple):
+class _DriveInspection(NamedTuple):
     identity: DriveIdentity | None
     records: Sequence[LogRecord]
     copy: Copy | None
@@ -82,7 +82,7 @@ class _Inspected(NamedTuple):
 
 def survey_store(
     directory: Path, cluster_id: bytes, cluster_key: bytes, drives: Sequence[DriveEntry]
-) -> Survey:
+) -> StoreSurvey:
     """Lock and compare the drives of a store whose DIR is locked already. Blocks. Raises Refused."""
     state = _read_metadata(directory, cluster_id, verifies=False)
     own = None if state is None else _copy_of(state, cluster_id)
@@ -105,7 +105,7 @@ def survey_store(
     ):
         paths[own] = str(directory)
     try:
-        agreement, is_chosen = _settle(directory, paths, redundancy)
+        agreement, is_chosen = _resolve_history(directory, paths, redundancy)
     except Refused:
         files.release()
         raise
@@ -131,10 +131,12 @@ def survey_store(
         offline=[drive.path for drive in drives if drive.path not in present],
         slots={drive.path: drive.slot for drive in drives},
     )
-    return Survey(files, marked, agreement, is_chosen, max(incarnations, default=0), last_records)
+    return StoreSurvey(
+        files, marked, agreement, is_chosen, max(incarnations, default=0), last_records
+    )
 
 
-def survey_directory(directory: Directory) -> Survey:
+def survey_directory(directory: StoreDirectory) -> StoreSurvey:
     """Survey a locked store for an offline command. Raises Refused if only a start of `serve` can settle it."""
     drives = drive_entries(directory.drives)
     survey = survey_store(directory.path, directory.cluster_id, directory.cluster_key, drives)
@@ -147,18 +149,18 @@ def survey_directory(directory: Directory) -> Survey:
     return survey
 
 
-def _settle(
+def _resolve_history(
     directory: Path, paths: Mapping[Copy, str], redundancy: Redundancy
 ) -> tuple[Agreement, bool]:
     """Return the copies to continue from, and whether an operator chose them. Raises Refused."""
-    verdict = decide(list(paths), redundancy)
+    decision = decide(list(paths), redundancy)
     wanted = read_choice(directory)
     chosen = next((copy for copy, path in paths.items() if os.path.realpath(path) == wanted), None)
-    if not isinstance(verdict, Dispute):
-        return verdict, bool(verdict.rejected) and chosen in verdict.accepted
-    if chosen is not None and (option := verdict.option_of(chosen)) is not None:
+    if not isinstance(decision, Dispute):
+        return decision, bool(decision.rejected) and chosen in decision.accepted
+    if chosen is not None and (option := decision.option_of(chosen)) is not None:
         return option.agreement, True
-    raise Refused(describe_dispute(verdict, paths, directory))
+    raise Refused(describe_dispute(decision, paths, directory))
 
 
 def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> Redundancy:
@@ -217,7 +219,7 @@ class _Inspector:
         self._guard = threading.Lock()
         self._locks: list[DriveLock] | None = []
 
-    def inspect(self, path: str) -> _Inspected | None:
+    def inspect(self, path: str) -> _DriveInspection | None:
         """Lock and read a drive. Return None if it is unreadable or not the expected drive.
 
         Raises Refused if another process holds the drive's lock.
@@ -235,7 +237,7 @@ class _Inspector:
                 if self._locks is not None:
                     self._locks.append(lock)
                     lock = DriveLock(files, path)
-            return _Inspected(identity, records, copy)
+            return _DriveInspection(identity, records, copy)
         except OSError as error:
             if error.errno == errno.EBUSY:
                 raise Refused(in_use_message(path)) from error

@@ -167,7 +167,7 @@ DRIVE = r"drive\d+/"
 KINDS = (
     Kind("marker", r"ostraka\.json", fields_of, refusal=r"ostraka\.json|another cluster"),
     Kind("credentials", r"credentials\.json", fields_of, refusal=r"credentials\.json"),
-    Kind("cluster key", r"cluster\.key", refusal=r"cluster\.key is .*put your copy"),
+    Kind("cluster key", r"cluster\.key", refusal=r"cluster\.key is .*restore it from a copy"),
     Kind("ports", r"run/ports\.json", fields_of),
     Kind("operator's choice", r"run/keep\.json", all_of, left=_left_choice),
     Kind("lock of DIR", r"run/lock"),

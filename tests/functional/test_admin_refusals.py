@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 from ops.cli.admin.client import Refusal, call
 from ops.cli.admin.main import admin
 from ops.config.errors import ConfigError
-from ops.store.running_store import running_stores
+from ops.store.running_store import find_running_stores
 from tests.support.store_process import StoreProcess
 
 
@@ -65,7 +65,7 @@ def test_a_store_of_this_machine_is_asked_where_it_listens(store: StoreProcess) 
     done = CliRunner().invoke(admin, ["status", "--dir", str(store.directory), "--json"])
     assert done.exit_code == 0, done.output
     assert len(json.loads(done.stdout)["drives"]) == 6
-    assert store.directory in running_stores()
+    assert store.directory in find_running_stores()
 
 
 def test_nodes_of_a_cluster_are_not_asked_of_serve(

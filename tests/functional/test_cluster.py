@@ -315,8 +315,8 @@ def test_without_etcd_requests_are_refused_and_nobody_is_put_out(
     at_the_port = ("--url", cluster.admin_urls[0], "--dir", str(cluster.directory))
     with pytest.raises(ClusterFailed, match="ServiceUnavailable: etcd does not answer"):
         admin(cluster, "account", "list", *at_the_port)
-    monkeypatch.setattr(clients_module, "IMPATIENT_SECONDS", 2.0)
-    with pytest.raises(ClusterFailed, match="etcd does not answer at http"):
+    monkeypatch.setattr(clients_module, "COMMAND_TIMEOUT_SECONDS", 2.0)
+    with pytest.raises(ClusterFailed, match="etcd does not respond at http"):
         admin(cluster, "drive", "list")
     cluster.members["etcd1"].start()
     eventually(lambda: fetch(f"{cluster.admin_urls[0]}/health/ready")[0] == 200, 30)
@@ -394,7 +394,7 @@ def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: 
     drive = ("--drive", str(tmp_path / "drive"))
     assert "does not match this cluster" in refused(*drive, key=other_key)
     other_key.chmod(0o644)
-    assert "may be read by others" in refused(*drive, key=other_key)
+    assert "is accessible to other users" in refused(*drive, key=other_key)
     assert "none of the drives is there" in refused(
         "--drive", str(tmp_path / "nothing"), key=cluster.key_file
     )

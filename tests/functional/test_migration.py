@@ -128,10 +128,10 @@ def test_a_store_moves_to_a_cluster_whatever_kills_the_move(
     # All is copied and compared now, and the folder does not know it yet.
     killed = migrate(cluster, store, program=DYING.format(at=10**9))
     assert killed.returncode == -9
-    assert "going on after" in killed.stderr
+    assert "resuming after" in killed.stderr
     refused = migrate(cluster, store, "--cancel")
     assert refused.returncode == 1
-    assert "no way back" in refused.stderr
+    assert "cannot be canceled" in refused.stderr
     done = migrate(cluster, store)
     assert done.returncode == 0, done.stderr
     told = json.loads(done.stdout)

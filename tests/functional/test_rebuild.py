@@ -96,7 +96,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     # Once more: there is metadata now, and it is not thrown away.
     again = rebuild("directory", str(store.directory))
     assert again.returncode == 1
-    assert "there is metadata already" in again.stderr
+    assert "already has metadata" in again.stderr
 
     s3 = store.start().client()
     check(s3)
@@ -116,7 +116,7 @@ def test_lost_metadata_is_rebuilt_from_the_drives(store: StoreProcess) -> None:
     assert (one["key"], one["refused"]) == ("later/small", "")
     assert s3.get_object(Bucket="plain", Key="later/small")["Body"].read() == b"later"
     put_back = rebuild("later", *folder, "--put-back")
-    assert re.match(r"looking at [1-9]\d* shards\n", put_back.stderr)
+    assert re.match(r"scanning [1-9]\d* shards\n", put_back.stderr)
     refused = {
         item["key"]: item["refused"] for item in map(json.loads, put_back.stdout.splitlines())
     }
@@ -198,10 +198,10 @@ def test_a_rebuild_needs_a_store_that_does_not_run(store: StoreProcess, tmp_path
     assert refused.returncode == 1
     assert "in use" in refused.stderr
     refused = rebuild("directory", str(tmp_path / "nothing"))
-    assert "no store" in refused.stderr
+    assert "is not a store" in refused.stderr
     assert not (tmp_path / "nothing").exists()
     refused = rebuild("confirm", "--dir", str(store.directory))
-    assert "no rebuild waits" in refused.stderr
+    assert "no rebuild is waiting" in refused.stderr
 
 
 @pytest.fixture

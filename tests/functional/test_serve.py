@@ -628,7 +628,7 @@ def test_a_gateway_that_waits_for_its_cluster_stops_at_once(tmp_path: Path, numb
     try:
         waiting = StoreProcess(tmp_path, process=gateway)
         eventually(lambda: len(processes_of(waiting, "worker")) == 1, 30)
-        eventually(lambda: "etcd does not answer" in said.read_text(), 30)
+        eventually(lambda: "etcd does not respond" in said.read_text(), 30)
         gateway.send_signal(number)
         assert gateway.wait(15) == 0
     finally:

@@ -59,11 +59,11 @@ def test_a_store_begins_a_cluster_whatever_kills_the_move(
     assert own_store.stop() == 0
     assert up_dying(first, at=20).returncode == -9
     _, output = own_store.run_to_end()
-    assert f"go on with `ostraka up --dir {own_store.directory}`" in output
+    assert f"continue with `ostraka up --dir {own_store.directory}`" in output
     # All is copied and compared now, and the folder does not know it yet.
     killed = up_dying(first, at=10**9)
     assert killed.returncode == -9
-    assert "going on after" in killed.stdout
+    assert "resuming after" in killed.stdout
 
     first.up().await_output("ready http://")
     check(first.client(root))
@@ -72,7 +72,7 @@ def test_a_store_begins_a_cluster_whatever_kills_the_move(
     with pytest.raises(ClientError, match="AccessDenied"):
         own_store.client(*alice).list_objects_v2(Bucket="plain")
     _, output = own_store.run_to_end()
-    assert f"`ostraka up --dir {own_store.directory}` runs it" in output
+    assert f"run it with `ostraka up --dir {own_store.directory}`" in output
 
     second.up("--join", first.invite()).await_output("ready http://")
     eventually(lambda: shards_on("m2", first) > 10, 60)

@@ -17,7 +17,13 @@ from gateway.s3.signature import UNSIGNED_PAYLOAD, VerifiedSignature
 from ops.processes.keeper_command import LedDuties
 from ops.processes.node.drives import UNASSIGNED_SLOT
 from ops.processes.node.process import _register, _tell_until
-from ops.store.clients import Clients, Member, _complete, _reach, _started
+from ops.store.clients import (
+    Clients,
+    ClusterMembership,
+    _build_clients,
+    _start_with_retries,
+    _wait_for_nodes,
+)
 from placement.errors import MetastoreUnavailable
 from placement.membership.leadership import Leadership
 from placement.membership.records import NodeRecord, join_cluster
@@ -172,16 +178,16 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
     metastore = EtcdClient(etcd, process)
     record = await patiently(lambda: join_cluster(metastore, CLUSTER_KEY, process))
     view = MembershipView(metastore, process)
-    await _started(view.start, patient=True)
+    await _start_with_retries(view.start, patient=True)
 
     def dial(node: NodeRecord) -> RemoteNodeClient:
         return RemoteNodeClient(Link(network, process, node.address))  # type: ignore[arg-type]
 
     nodes = NodeDirectory(view, dial)
     topology = Topology(nodes, metastore, process, view=view)
-    await _started(topology.start, patient=True)
-    await _reach(topology, view)
-    return _complete(
+    await _start_with_retries(topology.start, patient=True)
+    await _wait_for_nodes(topology, view)
+    return _build_clients(
         CLUSTER_KEY,
         2,
         clock=process,
@@ -190,7 +196,7 @@ async def connect(process: Process, network: Network, etcd: Etcd) -> Clients:
         nodes=nodes,
         live_nodes=nodes.live,
         topology=topology,
-        member=Member(record, view),
+        member=ClusterMembership(record, view),
         closers=[nodes.close, view.close, metastore.close],
     )
 

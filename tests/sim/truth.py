@@ -12,7 +12,7 @@ from gateway.metadata.records import decode as decode_record
 from gateway.metadata.snapshots import is_copied
 from ops.errors import Refused
 from ops.keeper.repair.shard_scan import blobs
-from ops.rebuild.restore import Identity, restore
+from ops.rebuild.restore import RebuildIdentity, restore
 from placement.cluster_map import DriveState
 from placement.hashing import Placement
 from placement.ids import BlobId, DriveId
@@ -158,7 +158,7 @@ async def untold(world: "World") -> str | None:
     (cluster,) = await etcd.get_many([CLUSTER])
     assert cluster is not None
     record = decode(ClusterRecord, cluster.value)
-    identity = Identity(record.cluster_id, record.incarnation + 1, CLUSTER_KEY)
+    identity = RebuildIdentity(record.cluster_id, record.incarnation + 1, CLUSTER_KEY)
     try:
         await restore(rebuilt, world.observer.live_nodes, identity, lambda _: None)
     except Refused as error:

@@ -12,7 +12,7 @@ from ops.admin.drives.models import DriveChange
 from ops.admin.drives.service import DriveService
 from ops.admin.errors import AdminError
 from ops.errors import Refused
-from ops.store.directory import DirectoryRefused
+from ops.store.directory import StoreDirectoryError
 from placement.map_changes import MapChangeError
 
 
@@ -22,7 +22,7 @@ def drive_map_routes(
     async def apply(request: DriveChange, *, dry_run: bool) -> Any:
         try:
             return msgspec.to_builtins(await drives().apply(request, dry_run=dry_run))
-        except (MapChangeError, AdoptionRefused, DirectoryRefused) as error:
+        except (MapChangeError, AdoptionRefused, StoreDirectoryError) as error:
             raise AdminError.from_coded(
                 409, "DriveChangeRefused", error, "drive_unusable"
             ) from error

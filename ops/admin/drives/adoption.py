@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from ops.errors import Refused
 from ops.runtime.mounts import is_mount_point
-from ops.store.directory import Directory, Stage
-from ops.store.drive_reports import SERVED
+from ops.store.directory import MigrationStage, StoreDirectory
+from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
 from storage_node.drive.supervisor import REOPEN_SECONDS_MAX
@@ -37,7 +37,7 @@ def owner_of(path: Path | str) -> Owner:
 
 def owner_of_store(folder: Path) -> Owner:
     """By its marker: on Kubernetes the folder itself is a volume of root. Raises OSError."""
-    return owner_of(folder / Stage.SERVED.value)
+    return owner_of(folder / MigrationStage.SERVED.value)
 
 
 class DeadDrive(NamedTuple):
@@ -76,7 +76,7 @@ def not_taken(reason: str) -> AdoptionRefused:
     )
 
 
-def slot_of(store: Directory, folder: Path) -> Slot:
+def slot_of(store: StoreDirectory, folder: Path) -> Slot:
     """Which of the store's drives lies there. Raises AdoptionRefused."""
     wanted = os.path.realpath(folder)
     for drive in store.drives:
@@ -110,7 +110,7 @@ def prepare(folder: Path, dead: DeadDrive, *, no_mount: bool) -> DriveId:
 
 def refuse_unfit(folder: Path, dead: DeadDrive, *, no_mount: bool) -> None:
     """Raise AdoptionRefused unless the folder is a new drive, and the old one is gone. Raises OSError."""
-    if dead.condition in SERVED:
+    if dead.condition in USABLE_CONDITIONS:
         raise AdoptionRefused(
             f"the drive {folder} is there, and in use", "drive_already_in_use", path=str(folder)
         )

@@ -6,7 +6,7 @@ from typing import Final
 from ops.admin.drives.free_space import shortfall_notice
 from ops.admin.drives.plans import Plan
 from ops.admin.drives.views import DriveView, find_drives
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError, add_drives, drain, remove, replace, reweight
@@ -66,7 +66,9 @@ def replace_edit(old_name: str, new_name: str) -> Edit:
 
 def reweight_by_size(current: ClusterMap, drives: Sequence[DriveView], _: Records) -> ClusterMap:
     """Return the map with all drives weighted by their current size."""
-    return reweight(current, {d.drive: d.capacity_bytes for d in drives if d.condition in SERVED})
+    return reweight(
+        current, {d.drive: d.capacity_bytes for d in drives if d.condition in USABLE_CONDITIONS}
+    )
 
 
 def require_empty(drive: DriveView) -> None:
@@ -112,7 +114,7 @@ def require_room(current: ClusterMap, plan: Plan, drives: Sequence[DriveView]) -
         {drive.drive_id for drive in cluster.drives if drive.state is DriveState.UP}
         for cluster in (current, plan.new)
     )
-    working = {drive.drive for drive in drives if drive.condition in SERVED}
+    working = {drive.drive for drive in drives if drive.condition in USABLE_CONDITIONS}
     is_remedy = after - before and not (before - after) & working
     if plan.shortfalls and not is_remedy:
         shortfall = shortfall_notice(plan.shortfalls)

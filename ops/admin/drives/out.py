@@ -7,7 +7,7 @@ from typing import Final
 from ops.admin.drives.plans import Plan, plan_change
 from ops.admin.drives.views import DriveView, find_drives
 from ops.admin.errors import Notice, notice
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError, mark_out
@@ -23,7 +23,7 @@ def find_lost_drives(drives: Sequence[DriveView], names: Sequence[str]) -> list[
         name = drive.name
         if drive.slot is None:
             raise MapChangeError(f"drive {name} is not in the map", "drive_not_in_map", drive=name)
-        if drive.condition in SERVED:
+        if drive.condition in USABLE_CONDITIONS:
             raise MapChangeError(
                 f"drive {name} is online: drain it instead", "drive_online", drive=name
             )

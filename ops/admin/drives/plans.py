@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from ops.admin.drives.free_space import DriveSpace, Shortfall, find_shortfalls, shortfall_notice
 from ops.admin.drives.views import DriveView
 from ops.admin.errors import Notice, notice
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import ClusterMap, DriveState
 from placement.hashing import Placement
 from placement.ids import DriveId, Partition
@@ -73,7 +73,7 @@ def plan_change(
                 gained[drive.drive] * used // total,
             )
             for drive in drives
-            if drive.capacity_bytes and drive.condition in SERVED
+            if drive.capacity_bytes and drive.condition in USABLE_CONDITIONS
         ]
     )
     return Plan(

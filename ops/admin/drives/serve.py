@@ -23,7 +23,7 @@ from ops.admin.drives.shares import with_another_drive
 from ops.admin.drives.views import DriveView, find_drives
 from ops.errors import Refused
 from ops.store.clients import Clients
-from ops.store.directory import Directory, load_directory, write_marker
+from ops.store.directory import StoreDirectory, load_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
 from ops.store.serve_map import DRIVES_VERB, DriveSize, next_map
 from placement.cluster_map import ClusterMap, DriveState
@@ -156,7 +156,9 @@ class ServeDriveService(DriveService):
         revision = self._clients.topology.map_revision
         return state is not None and state.is_restorable and state.logged >= revision
 
-    async def _write_list(self, store: Directory, rollback: Directory | None = None) -> None:
+    async def _write_list(
+        self, store: StoreDirectory, rollback: StoreDirectory | None = None
+    ) -> None:
         """Write the list of drives and have the storage process apply it.
 
         If the storage process rejects the list, write `rollback` and raise AdoptionRefused.
@@ -188,7 +190,7 @@ class ServeDriveService(DriveService):
         write_marker(load_directory(self._directory))
 
 
-def _list_with_drive(store: Directory, wanted: str, newest: int) -> Directory:
+def _list_with_drive(store: StoreDirectory, wanted: str, newest: int) -> StoreDirectory:
     """Where an older slot has that folder, and the map does not know it, the drive there had been removed before the
     list was lost: the new one gets a slot of its own. Raises DirectoryRefused."""
     folder = os.path.realpath(wanted)

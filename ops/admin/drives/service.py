@@ -30,7 +30,7 @@ from ops.health.assess import assess
 from ops.health.inputs import Etcd, HealthInputs, LocalMetadata
 from ops.health.keeper_facts import keeper_facts_of
 from ops.store.clients import Clients
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.store.map_store import MapStore
 from ops.text.units import size_text
 from placement.cluster_map import ClusterMap, DriveState
@@ -233,7 +233,7 @@ class DriveService:
             reports=[
                 DriveReport(one.drive, one.path, DriveCondition(one.condition), 0, 0, 0, 0, 0)
                 for one in drives
-                if one.condition in SERVED
+                if one.condition in USABLE_CONDITIONS
             ],
             keeper=keeper_facts_of(jobs),
         )

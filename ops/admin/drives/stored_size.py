@@ -13,7 +13,7 @@ from typing import Any
 from ops.admin.drives.views import DriveView
 from ops.config.process_settings import NODE
 from ops.store.clients import Clients
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from placement.cluster_map import DriveState
 from placement.errors import PlacementError
 from placement.ids import BlobId
@@ -32,7 +32,9 @@ async def estimate_stored_bytes(
     clients: Clients, drives: Sequence[DriveView], progress: Mapping[str, Mapping[str, Any]]
 ) -> int | None:
     """Return the bytes that all shards take, or None if no drive could be sampled."""
-    served = [drive for drive in drives if drive.slot is not None and drive.condition in SERVED]
+    served = [
+        drive for drive in drives if drive.slot is not None and drive.condition in USABLE_CONDITIONS
+    ]
     holding = [drive for drive in served if drive.shards]
     if not holding:
         return 0 if served else None
@@ -45,7 +47,7 @@ async def estimate_stored_bytes(
         return None
     count = sum(drive.shards for drive in holding)
     absent = sum(
-        drive.condition not in SERVED and drive.state != DriveState.OUT.value
+        drive.condition not in USABLE_CONDITIONS and drive.state != DriveState.OUT.value
         for drive in drives
         if drive.slot is not None
     )

@@ -10,7 +10,7 @@ from ops.admin.drives.models import DriveInfo
 from ops.admin.errors import Notice
 from ops.health.inputs import NODE_AWAY
 from ops.store.clients import Clients
-from ops.store.drive_reports import reports_of_nodes
+from ops.store.drive_reports import collect_drive_reports
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId
 from placement.map_changes import MapChangeError
@@ -112,7 +112,7 @@ async def _node_reports(clients: Clients) -> dict[DriveId, DriveReport]:
     records = clients.member.view.drives
     return {
         report.drive: report
-        for name, report in await reports_of_nodes(clients.live_nodes)
+        for name, report in await collect_drive_reports(clients.live_nodes)
         if (record := records.get(report.drive)) is not None and record.node == name
     }
 

@@ -22,8 +22,14 @@ from ops.cli.option_groups import with_option_groups
 from ops.config.environment import CLUSTER_KEY_FILE
 from ops.config.errors import ConfigError
 from ops.errors import Refused
-from ops.rebuild.backup_file import CREDENTIALS_NAME, KEY_NAME, About, BackupFile, write_backup
-from ops.store.directory import DirectoryRefused
+from ops.rebuild.backup_file import (
+    CREDENTIALS_NAME,
+    KEY_NAME,
+    BackupFile,
+    BackupManifest,
+    write_backup,
+)
+from ops.store.directory import StoreDirectoryError
 from ops.store.file_owner import act_as_owner
 from ops.text.units import size_text
 from placement.errors import MetastoreUnavailable
@@ -64,7 +70,7 @@ def register(admin: typer.Typer, ask: Ask) -> None:
             secrets = _secrets_of(store, cluster_key_file, directory)
         except (ConfigError, OSError) as error:
             raise refuse(error) from None
-        about = msgspec.convert(ask(url, directory, "GET", "/api/v1/metadata-copy"), About)
+        about = msgspec.convert(ask(url, directory, "GET", "/api/v1/metadata-copy"), BackupManifest)
 
         def parts() -> Iterator[bytes]:
             for part in about.parts:
@@ -90,7 +96,7 @@ def register(admin: typer.Typer, ask: Ask) -> None:
             backup.close()
         except (Refused, MetastoreUnavailable, OSError) as error:
             raise refuse(error, status=1) from None
-        _show(file, backup.about, written, as_json=as_json)
+        _show(file, backup.manifest, written, as_json=as_json)
 
 
 @backup_app.command()
@@ -115,7 +121,7 @@ def restore(
             lines = [f"{written} keys are back: start the nodes, then gateways and keepers"]
         else:
             document, lines = _restore_directory(file, directory.absolute())
-    except (Refused, DirectoryRefused, ConfigError, MetastoreUnavailable, OSError) as error:
+    except (Refused, StoreDirectoryError, ConfigError, MetastoreUnavailable, OSError) as error:
         raise refuse(error, status=1) from None
     typer.echo(json.dumps(document) if as_json else "\n".join(lines))
 
@@ -178,7 +184,7 @@ def _secrets_of(
 
 
 def write_tried(
-    file: Path, about: About, parts: Iterable[bytes], secrets: Mapping[str, bytes]
+    file: Path, about: BackupManifest, parts: Iterable[bytes], secrets: Mapping[str, bytes]
 ) -> int:
     """Write a backup and try it; how many keys it gives back. One that cannot be restored does not stay.
     Raises Refused and OSError."""
@@ -200,7 +206,7 @@ def _try(file: Path) -> int:
         backup.close()
 
 
-def _show(file: Path, about: About, written: int, *, as_json: bool) -> None:
+def _show(file: Path, about: BackupManifest, written: int, *, as_json: bool) -> None:
     shown: dict[str, Any] = {
         "file": str(file),
         "as_of_ms": about.as_of_ms,

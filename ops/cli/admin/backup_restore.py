@@ -73,7 +73,7 @@ def _require_same_store(
     A store keeps one key for life. So if the ids agree, any other key in the directory is a wrong one.
     """
     if cluster_id is not None:
-        if cluster_id.hex() != backup.about.cluster_id:
+        if cluster_id.hex() != backup.manifest.cluster_id:
             raise Refused(
                 f"{directory} is another store than that of the backup: use a backup of this store"
             )

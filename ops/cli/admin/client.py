@@ -19,7 +19,7 @@ from ops.config.credentials import Credentials, credentials_from
 from ops.config.errors import ConfigError
 from ops.config.gateway import check_address
 from ops.store.root_credentials import load_credentials
-from ops.store.running_store import PORTS_NAME, read_ports, running_stores
+from ops.store.running_store import PORTS_NAME, find_running_stores, read_ports
 
 URL_DEFAULT: Final = "http://127.0.0.1:9001"
 TIMEOUT_SECONDS: Final = 30.0
@@ -63,7 +63,7 @@ def find_admin_port(url: str, directory: Path | None) -> AdminAddress:
             return AdminAddress(url, credentials)
         return AdminAddress(gateway.admin_url, credentials, gateway.tls_cert, s3_url=gateway.s3_url)
     if directory is None:
-        directory = _only_one(running_stores())
+        directory = _only_one(find_running_stores())
     try:
         credentials = load_credentials(directory)
     except ConfigError:
@@ -176,7 +176,7 @@ def connect(
 
 
 def _why_refused(admin: AdminAddress) -> str:
-    if admin.store is not None and admin.store in running_stores():
+    if admin.store is not None and admin.store in find_running_stores():
         return (
             f"{admin.url} cannot be reached: name the admin port of the store in {admin.store} with --url, or"
             f" restart it; its run/{PORTS_NAME}, which tells the ports, is damaged or gone"

@@ -18,7 +18,7 @@ from ops.config.gateway import own_url
 from ops.config.process_settings import ClusterSettings
 from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
 from ops.store.cluster_settings import open_cluster_store
-from ops.store.running_store import running_stores
+from ops.store.running_store import find_running_stores
 from placement.errors import MetastoreUnavailable
 from placement.runtime.clock import SystemClock, SystemRandomness
 
@@ -59,7 +59,7 @@ def cluster_meant(directory: Path | None) -> ClusterGateway | None:
     """The cluster that a command is about which names no other place; None: a store of `serve`. Raises
     ConfigError."""
     is_named = directory is not None or os.environ.get(ETCD) or os.environ.get(DIRECTORY)
-    return find_gateway(directory) if is_named or not running_stores() else None
+    return find_gateway(directory) if is_named or not find_running_stores() else None
 
 
 @cache

@@ -26,8 +26,8 @@ from ops.cli.admin.drives import app as drive_app
 from ops.cli.admin.options import Ask, Dir, Json, Url
 from ops.cli.cluster import refuse
 from ops.config.errors import ConfigError
-from ops.store.directory import DirectoryRefused, load_directory, write_marker
-from ops.store.drive_reports import SERVED
+from ops.store.directory import StoreDirectoryError, load_directory, write_marker
+from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.store.file_owner import act_as_owner
 from placement.ids import DriveId
 
@@ -58,7 +58,7 @@ def register(ask: Ask) -> None:
                 new = _adopt_in_store(ask, url, directory, folder, no_mount=no_mount)
         except ConfigError as error:
             raise refuse(error) from None
-        except (AdoptionRefused, DirectoryRefused) as error:
+        except (AdoptionRefused, StoreDirectoryError) as error:
             raise refuse(error, status=1) from None
         except OSError as error:
             raise refuse(f"{folder} cannot be used: {error.strerror}", status=1) from None
@@ -94,7 +94,7 @@ def _adopt_in_store(
     )
     new = prepare(folder, dead, no_mount=no_mount)
     end = time.monotonic() + TAKEN_SECONDS
-    while not ((now := shown())["state"] in SERVED and now["id"] == new.hex()):
+    while not ((now := shown())["state"] in USABLE_CONDITIONS and now["id"] == new.hex()):
         if time.monotonic() > end:
             raise not_taken(now["reason"])
         time.sleep(0.5)

@@ -18,7 +18,7 @@ from ops.admin.drives.adoption import (
 from ops.admin.drives.views import DriveView, cluster_drives
 from ops.config.process_settings import ClusterSettings
 from ops.store.clients import Clients
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.store.session import cluster_session
 from placement.ids import DriveId
 from placement.membership.drive_paths import last_drive_at
@@ -89,7 +89,7 @@ def _is_at(path: str, folder: Path) -> bool:
 async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Owner:
     """The user whose files lie on the node's other drives; where it has none, who owns the folder, for root."""
     for drive in await cluster_drives(clients):
-        if drive.node == old.node and drive.condition in SERVED:
+        if drive.node == old.node and drive.condition in USABLE_CONDITIONS:
             return owner_of(f"{drive.path}/{IDENTITY_NAME}")
     return owner_of(folder) if os.geteuid() == 0 else Owner(os.geteuid(), os.getegid())
 
@@ -97,5 +97,6 @@ async def _owner_of_drives(clients: Clients, old: DriveView, folder: Path) -> Ow
 async def _is_taken(clients: Clients, new: DriveId) -> bool:
     """Its node puts it into the map first, and then into use."""
     return any(
-        drive.drive == new and drive.condition in SERVED for drive in await cluster_drives(clients)
+        drive.drive == new and drive.condition in USABLE_CONDITIONS
+        for drive in await cluster_drives(clients)
     )

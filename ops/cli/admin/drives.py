@@ -24,9 +24,9 @@ from ops.cli.admin.output import print_json, print_table
 from ops.cli.cluster import refuse
 from ops.cli.cluster_options import ClusterOptions
 from ops.errors import Refused
-from ops.store.directory import DirectoryRefused, open_directory, write_marker
+from ops.store.directory import StoreDirectoryError, open_directory, write_marker
 from ops.store.file_owner import act_as_owner
-from ops.store.running_store import running_stores
+from ops.store.running_store import find_running_stores
 from ops.store.session import cluster_session
 from ops.text.units import size_text
 from placement.runtime.clock import SystemRandomness
@@ -146,7 +146,7 @@ def change_drives(
 ) -> None:
     """Make or plan a drive change in the store that the options select, and print the result."""
     directory = options.directory
-    if change.change == "out" and directory and directory.resolve() not in running_stores():
+    if change.change == "out" and directory and directory.resolve() not in find_running_stores():
         _declare_out_while_stopped(
             directory, change.drives, dry_run=dry_run, as_json=options.as_json
         )
@@ -187,7 +187,7 @@ def _uses_admin_port(options: AdminOptions, cluster: ClusterOptions) -> bool:
         return True
     if cluster.etcd or cluster.cluster_key_file is not None:
         return False
-    return bool(running_stores()) and cluster_meant(None) is None
+    return bool(find_running_stores()) and cluster_meant(None) is None
 
 
 def _absolute_if_path(drive: str) -> str:
@@ -233,7 +233,7 @@ def _mark_lost_in_stopped_store(path: Path, wanted: Sequence[str], *, dry_run: b
     act_as_owner(path)
     try:
         directory = open_directory(path.absolute(), (), SystemRandomness())
-    except DirectoryRefused as error:
+    except StoreDirectoryError as error:
         raise Refused(str(error)) from error
     try:
         named = {os.path.realpath(drive): drive for drive in wanted}

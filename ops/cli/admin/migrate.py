@@ -14,7 +14,7 @@ from ops.cli.cluster_options import ClusterOptions, Etcd, EtcdCa, EtcdCert, Etcd
 from ops.config.errors import ConfigError
 from ops.errors import Refused
 from ops.machine.directory import MachineFolder
-from ops.store.directory import Stage
+from ops.store.directory import MigrationStage
 
 
 def register(admin: typer.Typer) -> None:
@@ -50,7 +50,7 @@ def migrate(
         _keep_store(path)
         _show_cancelled(path, as_json=as_json)
         return
-    if not any((path / stage.value).exists() for stage in Stage):
+    if not any((path / stage.value).exists() for stage in MigrationStage):
         raise refuse(f"{path} is no store of `ostraka serve`")
     settings = settings_of(
         ClusterOptions(
@@ -62,15 +62,15 @@ def migrate(
         )
     )
     if cancel:
-        run(lambda: migration.cancel(path, settings))
+        run(lambda: migration.cancel_migration(path, settings))
         _show_cancelled(path, as_json=as_json)
         return
-    place = migration.Place(host_label or socket.gethostname(), zone)
+    place = migration.FailureDomains(host_label or socket.gethostname(), zone)
     done = run(
         lambda: migration.migrate(path, settings, place, lambda words: typer.echo(words, err=True))
     )
     if as_json:
-        typer.echo(json.dumps(done.shown()))
+        typer.echo(json.dumps(done.to_json()))
         return
     typer.echo(f"{done.keys} keys are in etcd, all compared; the map has epoch {done.epoch}")
     typer.echo("now start, on this host and with the same options of etcd:")

@@ -58,12 +58,12 @@ def restore(
 def resume(cluster: ClusterOptions, directory: Running = None, as_json: Json = False) -> None:
     """Resume a halted sweep. It sets the orphans aside and deletes them after the retention time."""
     from ops.keeper.gc.orphan_ledger import resume_sweep
-    from ops.rebuild.targets import running
+    from ops.rebuild.targets import connect_store
 
     store = find_store(directory, cluster)
 
     async def resume_in_store() -> None:
-        async with running(*store) as clients:
+        async with connect_store(*store) as clients:
             await resume_sweep(clients.metastore)
 
     run(resume_in_store)

@@ -22,7 +22,7 @@ from ops.config.environment import DIRECTORY
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
 from ops.store.file_owner import act_as_owner
-from ops.store.running_store import running_stores
+from ops.store.running_store import find_running_stores
 
 rebuild_app = typer.Typer(help="Metadata from the drives, when it is lost.", no_args_is_help=True)
 Running = Annotated[
@@ -50,7 +50,9 @@ def find_store(
     """
     if directory is None and not cluster.etcd and cluster.cluster_key_file is None:
         named = os.environ.get(DIRECTORY)
-        stores = [s for s in running_stores() if not named or s.resolve() == Path(named).resolve()]
+        stores = [
+            s for s in find_running_stores() if not named or s.resolve() == Path(named).resolve()
+        ]
         directory = stores[0] if len(stores) == 1 else None
     return directory, settings_of(cluster) if directory is None else None
 
@@ -72,7 +74,7 @@ def rebuild_directory(
     from ops.rebuild.targets import rebuild_directory as work
 
     act_as_owner(directory)
-    _show(run(lambda: work(directory.absolute(), missing, _tell)).shown(), as_json=as_json)
+    _show(run(lambda: work(directory.absolute(), missing, _tell)).to_json(), as_json=as_json)
 
 
 @rebuild_app.command("keep")
@@ -115,11 +117,11 @@ def rebuild_cluster(
 
     settings = settings_of(cluster)
     restored = run(lambda: work(settings, drive.absolute(), drives, wait, _tell))
-    _show(restored.shown(), as_json=as_json)
+    _show(restored.to_json(), as_json=as_json)
 
 
 def _show(restored: dict[str, int], *, as_json: bool) -> None:
-    from ops.rebuild.restore import HELD
+    from ops.rebuild.restore import DELETION_HELD_MESSAGE
 
     if as_json:
         typer.echo(json.dumps(restored))
@@ -131,7 +133,7 @@ def _show(restored: dict[str, int], *, as_json: bool) -> None:
     )
     if restored["unreadable_parts"]:
         typer.echo(f"warning: {restored['unreadable_parts']} parts could not be read")
-    typer.echo(HELD)
+    typer.echo(DELETION_HELD_MESSAGE)
 
 
 @rebuild_app.command("later")
@@ -181,21 +183,21 @@ def list_or_restore(
 
     Only objects written since `since_ms` count. The default is the time of the rebuilt metadata.
     """
-    from ops.rebuild.newer_shards import NewerShards, later_shards, put_all_back
-    from ops.rebuild.progress import Progress, shards_in
-    from ops.rebuild.served_node import settled
-    from ops.rebuild.targets import running
+    from ops.rebuild.newer_shards import UnrecordedWrite, find_unrecorded_writes, recover_writes
+    from ops.rebuild.progress import ScanProgress, count_shards
+    from ops.rebuild.served_node import wait_for_recovery
+    from ops.rebuild.targets import connect_store
 
     store = find_store(directory, cluster)
 
     async def work() -> RestoreCounts:
         counts = RestoreCounts()
-        async with running(*store) as clients:
-            found: list[NewerShards] = []
+        async with connect_store(*store) as clients:
+            found: list[UnrecordedWrite] = []
             # A drive that is still rebuilding its index would not list all its shards.
-            await settled(clients.live_nodes, _tell)
-            progress = Progress(await shards_in(clients.nodes), time.monotonic, _tell)
-            async for item in later_shards(clients, progress.looked_at, since_ms):
+            await wait_for_recovery(clients.live_nodes, _tell)
+            progress = ScanProgress(await count_shards(clients.nodes), time.monotonic, _tell)
+            async for item in find_unrecorded_writes(clients, progress.add_scanned, since_ms):
                 if only and f"{item.bucket}/{item.key}" not in only:
                     continue
                 counts.found += 1
@@ -203,11 +205,11 @@ def list_or_restore(
                 if restore:
                     found.append(item)
                 else:
-                    _say(item.shown(), as_json=as_json)
-            async for item, refused in put_all_back(clients, found):
+                    _say(item.to_json(), as_json=as_json)
+            async for item, refused in recover_writes(clients, found):
                 counts.skipped += bool(refused)
                 counts.restored += not refused
-                _say(item.shown() | {"refused": refused}, as_json=as_json)
+                _say(item.to_json() | {"refused": refused}, as_json=as_json)
         return counts
 
     return run(work)
@@ -234,13 +236,13 @@ def confirm(
     as_json: Json = False,
 ) -> None:
     """The rebuilt metadata is right: from now on what it does not name may go from the drives."""
-    from ops.rebuild.restore import confirm as work
-    from ops.rebuild.targets import running
+    from ops.rebuild.restore import confirm_rebuild as work
+    from ops.rebuild.targets import connect_store
 
     store = find_store(directory, cluster)
 
     async def confirmed() -> int:
-        async with running(*store) as clients:
+        async with connect_store(*store) as clients:
             return (await work(clients.metastore)).incarnation
 
     incarnation = run(confirmed)

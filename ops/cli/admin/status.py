@@ -23,7 +23,7 @@ from ops.health.document import health_in
 from ops.health.problems import Code
 from ops.health.result import Health, Problem
 from ops.health.text import headline_of, message_of, tolerance_text
-from ops.store.drive_reports import SERVED
+from ops.store.drive_reports import USABLE_CONDITIONS
 from ops.text.units import duration_text, size_text
 from placement.runtime.clock import SystemClock
 
@@ -160,7 +160,7 @@ def show(document: Mapping[str, Any], now_seconds: float) -> None:
         pad_edge=False,
     )
     for drive in document["drives"]:
-        last_seen = "now" if drive["state"] in SERVED else "unknown"
+        last_seen = "now" if drive["state"] in USABLE_CONDITIONS else "unknown"
         if seen := drive.get("last_seen_seconds"):
             last_seen = f"{duration_text(max(now_seconds - seen, 0))} ago"
         table.add_row(

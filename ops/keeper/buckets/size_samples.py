@@ -7,7 +7,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import encode
 from gateway.metadata.store import Metadata
 from ops.history.sizes import Sample, SizeHistory, is_due, samples_in, thinned
-from ops.store.drive_reports import reports_of_nodes
+from ops.store.drive_reports import collect_drive_reports
 from placement.ids import DriveId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn
 from placement.metastore.pages import all_under
@@ -88,7 +88,9 @@ class SizeSamples:
         """Not while one is away: there would seem to be more room, or less in use."""
         placed = self._placed()
         reports = [
-            report for _, report in await reports_of_nodes(self._nodes) if report.drive in placed
+            report
+            for _, report in await collect_drive_reports(self._nodes)
+            if report.drive in placed
         ]
         if len(reports) < len(placed) or any(report.condition in LOST for report in reports):
             return

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS, reports_of_nodes
+from ops.store.drive_reports import REPORT_TIMEOUT_SECONDS, collect_drive_reports
 from placement.errors import MetastoreUnavailable
 from placement.membership.records import PROGRESS
 from placement.metastore.interface import Metastore, Put, Txn
@@ -87,7 +87,7 @@ class DriveSightings:
                 report.device,
                 report.capacity_bytes,
             )
-            for name, report in await reports_of_nodes(self._nodes)
+            for name, report in await collect_drive_reports(self._nodes)
             if report.condition not in LOST and any(report.drive)
         }
         placed = self._placed()

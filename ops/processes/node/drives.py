@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ops.errors import Refused
 from ops.store.drive_matching import DriveMismatch, require_distinct
-from ops.store.drive_probe import Probe, probe_drives, run_on_drives
+from ops.store.drive_probe import DriveProbe, probe_drives, run_on_drives
 from ops.store.map_store import MapStore
 from placement.cluster_map import ClusterMap
 from placement.errors import MetastoreUnavailable
@@ -123,7 +123,7 @@ async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveCo
     return tuple(_drive_at(*found, missed, before.mapped) for found in identities.items())
 
 
-def _require_no_duplicates(probes: Mapping[str, Probe]) -> None:
+def _require_no_duplicates(probes: Mapping[str, DriveProbe]) -> None:
     """Raise Refused if one drive is given twice, or together with a copy of it."""
     try:
         require_distinct(list(probes), probes)
@@ -161,7 +161,7 @@ class _Unusable(Exception):
     """A folder that says nothing of its drive now."""
 
 
-def _identity_in(path: str, probe: Probe) -> DriveIdentity | None:
+def _identity_in(path: str, probe: DriveProbe) -> DriveIdentity | None:
     """None: no drive was made there. Raises DriveRefused, _Unusable."""
     if not probe.is_responsive:
         raise _Unusable(f"drive {path} does not respond")

@@ -27,7 +27,7 @@ from ops.processes.output import print_status
 from ops.runtime.process_metrics import ProcessWatch
 from ops.store.cluster_settings import open_cluster
 from ops.store.drive_probe import run_on_drives
-from ops.store.metadata_age import MetadataAge
+from ops.store.metadata_age import RollbackDetector
 from placement.errors import MetastoreUnavailable
 from placement.ids import DriveId
 from placement.membership.drive_paths import ServedDrive, record_drive_path
@@ -109,7 +109,7 @@ async def _serve(
     server: RpcServer | None = None
     registrar: Registrar | None = None
     remembering: asyncio.Task[None] | None = None
-    age: MetadataAge | None = None
+    age: RollbackDetector | None = None
     try:
         name = f"{options.host}:{options.listen_port}"
         before = await served_before(metastore, name, options.drives)
@@ -144,7 +144,7 @@ async def _serve(
             boot_id="" if options.wire_only else read_boot_id(),
         )
         health.node, health.name = node, record.name
-        age = MetadataAge(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
+        age = RollbackDetector(metastore, cluster.cluster_id, node.reports, node.is_in_place, clock)
         await _patiently(age.check)
         registrar = await _register(metastore, record, node, clock, cluster.cluster_id)
         health.registered = True

@@ -30,8 +30,8 @@ from ops.processes.storage.metadata_recovery import (
 )
 from ops.processes.storage.store_drives import unneeded_slots
 from ops.store.directory import key_remedy
-from ops.store.metadata_age import hold_if_older, present
-from ops.store.survey import Survey
+from ops.store.metadata_age import hold_if_older, read_metadata_state
+from ops.store.survey import StoreSurvey
 from placement.errors import MetastoreUnavailable
 from placement.membership.records import (
     CLUSTER,
@@ -81,7 +81,7 @@ class _Older(NamedTuple):
 
 
 async def open_metadata(
-    settings: ProcessSettings, survey: Survey, clock: Clock, randomness: Randomness
+    settings: ProcessSettings, survey: StoreSurvey, clock: Clock, randomness: Randomness
 ) -> Opened:
     """Open the metadata of the history that the survey accepted. Raises Refused."""
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
@@ -182,7 +182,7 @@ async def _open(
             await hold_if_older(
                 owner, remembered, is_cut=owner.has_lost_commits and not owner.keeps_log
             )
-        now = await present(owner)
+        now = await read_metadata_state(owner)
         assert now is not None
         held = now.rebuilt
         if held is None or not (held.behind or held.running):
@@ -205,14 +205,14 @@ async def _open(
 
 
 async def _write_anew(
-    settings: ProcessSettings, survey: Survey, path: str, trouble: str, older: _Older
+    settings: ProcessSettings, survey: StoreSurvey, path: str, trouble: str, older: _Older
 ) -> None:
     """Let what the drives know take the place of the metadata, if that is newer. Raises Refused."""
     # Imported here: hardly any start needs it.
-    from ops.rebuild.drive_contents import Unreadable
+    from ops.rebuild.drive_contents import UnreadableBlob
     from ops.rebuild.from_drives import fill_draft
-    from ops.rebuild.restore import find_newest_of
-    from ops.rebuild.served_node import settled
+    from ops.rebuild.restore import find_newest_on_node
+    from ops.rebuild.served_node import wait_for_recovery
 
     tell = tell_supervisor(settings)
     tell(f"the metadata {trouble}: what the drives know is read")
@@ -226,10 +226,10 @@ async def _write_anew(
     others = identities(replace(settings, drives=taken_over))
     trusted = {identity.drive for _, identity in drives} if others else None
     async with node_of(settings, [*drives, *others], survey.files) as (node, nodes):
-        await settled(nodes, tell)
+        await wait_for_recovery(nodes, tell)
         reports = {report.path: report for report in node.reports()}
         try:
-            newest = await find_newest_of(
+            newest = await find_newest_on_node(
                 next(iter(nodes)), node, nodes, settings.cluster_id, tell, trusted
             )
         except Refused as error:
@@ -285,7 +285,7 @@ async def _write_anew(
                 [(CLUSTER, encode_membership(record)), (keys.REBUILT, encode(held))], revision
             )
             draft.finish(path + REPLACED_SUFFIX)
-        except (Unreadable, RecordError, MetastoreUnavailable) as error:
+        except (UnreadableBlob, RecordError, MetastoreUnavailable) as error:
             draft.drop()
             raise Refused(f"the metadata {trouble}, and cannot be written anew: {error}") from error
         except BaseException:

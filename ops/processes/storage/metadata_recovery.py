@@ -55,8 +55,8 @@ async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealF
     if await _is_sound(owner, settings.root_access_key):
         return
     # Imported here: hardly any start needs it.
-    from ops.rebuild.restore import Identity
-    from ops.rebuild.vital_records import mend_vital
+    from ops.rebuild.restore import RebuildIdentity
+    from ops.rebuild.vital_records import repair_vital_records
 
     drives = identities(settings)
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
@@ -66,9 +66,9 @@ async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealF
         async with node_of(settings, drives, files) as (_, clients):
             yield clients
 
-    await mend_vital(
+    await repair_vital_records(
         owner,
-        Identity(settings.cluster_id, incarnation, settings.cluster_key),
+        RebuildIdentity(settings.cluster_id, incarnation, settings.cluster_key),
         settings.root_access_key,
         nodes,
         tell_supervisor(settings),
@@ -131,7 +131,7 @@ async def node_of(
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
     """The drives as their identities say, served for a moment: to read from them what the metadata does not
     tell. Raises Refused."""
-    from ops.rebuild.served_node import served
+    from ops.rebuild.served_node import serve_privately
 
     config = NodeConfig(
         settings.cluster_id,
@@ -149,7 +149,7 @@ async def node_of(
     except DriveRejected as error:
         raise Refused(str(error)) from error
     try:
-        async with served(node, Path(settings.run)) as client:
+        async with serve_privately(node, Path(settings.run)) as client:
             yield node, {NODE: client}
     finally:
         await node.close()
@@ -166,13 +166,13 @@ def tell_supervisor(settings: ProcessSettings) -> Callable[[str], None]:
 
 async def bring_shards(settings: ProcessSettings) -> None:
     """As an operator would, who asks this process."""
-    from ops.rebuild.catch_up import put_back_later
+    from ops.rebuild.catch_up import recover_newer_objects
     from ops.store.clients import connect
 
     tell = tell_supervisor(settings)
     clients = await connect(settings, buffers=1)
     try:
-        await put_back_later(clients, tell)
+        await recover_newer_objects(clients, tell)
         tell(
             "nothing is deleted from the drives until"
             f" `ostraka admin rebuild confirm --dir {settings.directory}`"

@@ -35,7 +35,7 @@ from ops.processes.storage.store_drives import (
 )
 from ops.processes.storage.store_run import begin_run, finish_choice
 from ops.runtime.process_metrics import PROCESS_VERB, CommitFacts, MetadataFacts, ProcessWatch
-from ops.store.directory import DirectoryRefused, raise_format
+from ops.store.directory import StoreDirectoryError, upgrade_marker_format
 from ops.store.serve_map import DRIVES_VERB, next_map
 from ops.store.survey import survey_store
 from placement.cluster_map import ClusterMap, DriveState
@@ -164,7 +164,7 @@ async def _use_log(
     assert now is not None
     copies = log_copies(now)
     try:
-        await asyncio.to_thread(raise_format, Path(settings.directory))
+        await asyncio.to_thread(upgrade_marker_format, Path(settings.directory))
         unsure = owner.unconfirmed_blobs()
         metadata_log = MetadataLog(
             node, derive_log_secret(settings.cluster_key), copies, len(now.drives), run
@@ -173,7 +173,7 @@ async def _use_log(
         await _have_repaired(owner, now, unsure)
         await owner.use_log(metadata_log, place, RunQueueDelay())
         return metadata_log
-    except (MetastoreUnavailable, DirectoryRefused, OSError) as error:
+    except (MetastoreUnavailable, StoreDirectoryError, OSError) as error:
         raise Refused(f"the log of the metadata cannot be begun: {error}") from error
 
 

@@ -14,8 +14,8 @@ import msgspec
 from gateway.metadata import keys
 from ops.config.process_settings import DriveEntry, ProcessSettings, drive_entries
 from ops.processes.storage.metadata_recovery import identities
-from ops.store.directory import DirectoryRefused, load_directory
-from ops.store.map_store import RACES_MAX, MapStore
+from ops.store.directory import StoreDirectoryError, load_directory
+from ops.store.map_store import ATTEMPTS_MAX, MapStore
 from ops.store.serve_map import DriveSize, next_map
 from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import Compacted, MetastoreUnavailable
@@ -50,7 +50,7 @@ def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozense
     supervisor was started."""
     try:
         store = load_directory(Path(settings.directory))
-    except DirectoryRefused:  # a first start writes it last
+    except StoreDirectoryError:  # a first start writes it last
         return settings.drives, frozenset()
     removed = frozenset(Slot(drive.slot) for drive in store.removed if drive.path)
     known = {drive.slot for drive in (*store.drives, *store.removed)}
@@ -160,7 +160,7 @@ class StoreDrives:
         return ""
 
     async def _change_map(self, removed: Collection[Slot]) -> bool:
-        for _ in range(RACES_MAX):
+        for _ in range(ATTEMPTS_MAX):
             now, revision = await self._maps.current()
             # To balance it takes a moment, and clients are to be answered meanwhile.
             new = await asyncio.to_thread(

@@ -6,9 +6,9 @@ from gateway.metadata import keys
 from ops.config.process_settings import ProcessSettings
 from ops.errors import Refused
 from ops.processes.storage.metadata_recovery import tell_supervisor
-from ops.store.history_choice import forget_choice, rejection_reason
-from ops.store.metadata_age import supersede
-from ops.store.survey import Survey
+from ops.store.history_choice import rejection_reason, remove_choice
+from ops.store.metadata_age import supersede_incarnations
+from ops.store.survey import StoreSurvey
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put, Txn
 from placement.metastore.lineage import Point, encode_lineage
@@ -23,7 +23,7 @@ RUN_ID_SIZE_BYTES = 8
 
 async def begin_run(
     settings: ProcessSettings,
-    survey: Survey,
+    survey: StoreSurvey,
     owner: SqliteOwner,
     incarnation: int,
     randomness: Randomness,
@@ -31,7 +31,7 @@ async def begin_run(
     """Write a new run to DIR. Return its incarnation, and the check that drives must pass. Raises Refused."""
     try:
         if survey.is_chosen:
-            incarnation = await supersede(owner, survey.incarnation)
+            incarnation = await supersede_incarnations(owner, survey.incarnation)
         runs = survey.agreement.next_lineage(
             randomness.token(RUN_ID_SIZE_BYTES),
             Point(incarnation, owner.revision),
@@ -50,10 +50,10 @@ async def begin_run(
     )
 
 
-def finish_choice(settings: ProcessSettings, survey: Survey) -> None:
+def finish_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
     """Remove the operator's choice once the drives know of the new run, and name the next step. Raises Refused."""
     try:
-        forget_choice(Path(settings.directory))
+        remove_choice(Path(settings.directory))
     except OSError as error:
         raise Refused(f"{error.filename} cannot be removed: {error.strerror}") from error
     if survey.is_chosen:

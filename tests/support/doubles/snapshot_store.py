@@ -17,7 +17,7 @@ from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper import metadata_snapshots as duty
 from ops.keeper.metadata_snapshots import Snapshot
-from ops.rebuild.restore import Identity, Restored, claim_store, restore
+from ops.rebuild.restore import RebuildIdentity, RestoreResult, claim_store, restore
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
 from placement.membership.records import CLUSTER, cluster_record
@@ -34,7 +34,7 @@ from tests.unit.ops.keeper.repair.test_scrub_duty import HandClock
 
 DRIVES = [DriveId(bytes([n]) * 16) for n in range(1, 7)]
 CLUSTER_ID, CLUSTER_KEY = b"c" * 16, b"k" * 32
-IDENTITY = Identity(CLUSTER_ID, 2, CLUSTER_KEY)
+IDENTITY = RebuildIdentity(CLUSTER_ID, 2, CLUSTER_KEY)
 
 
 class Store:
@@ -107,7 +107,7 @@ class Store:
                 place[1].append((drive.drive_id, shard))
         return found
 
-    async def rebuilt(self) -> tuple[dict[bytes, bytes], Restored]:
+    async def rebuilt(self) -> tuple[dict[bytes, bytes], RestoreResult]:
         """Rebuild the metadata from the drives into an empty metastore, and return its contents."""
         fresh = MemoryMetastore(self.clock)
         await claim_store(fresh, IDENTITY)

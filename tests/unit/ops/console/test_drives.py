@@ -16,7 +16,7 @@ from ops.config.serve import DriveSetting
 from ops.console.errors import notice_text
 from ops.console.views.drives import machines_of, names_of
 from ops.console.views.ring import ring_of
-from ops.store.directory import DirectoryRefused, refuse_unfit
+from ops.store.directory import StoreDirectoryError, require_usable_drive
 from ops.text.language import FIRST, say, speak
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import DriveId, Epoch, Slot
@@ -121,8 +121,8 @@ def test_what_the_store_says_of_drives_is_notice_text(tmp_path: Path) -> None:
     said = [*map_warnings(lone), *map_warnings(dataclasses.replace(lone, scheme=Scheme(6, 0)))]
     (tmp_path / "file").touch()
     for path in (tmp_path / "nowhere", tmp_path):
-        with pytest.raises(DirectoryRefused) as refused:
-            refuse_unfit(DriveSetting(str(path), may_adopt=False))
+        with pytest.raises(StoreDirectoryError) as refused:
+            require_usable_drive(DriveSetting(str(path), may_adopt=False))
         said.append(Notice(refused.value.code, str(refused.value), refused.value.values))
     seen = [
         DriveView(one.drive_id, one.slot, "", "", "", "/d", "up", condition, 9, 9, 9)

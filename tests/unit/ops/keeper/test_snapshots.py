@@ -27,9 +27,9 @@ from ops.keeper.blob_usage import Usage, usage_of
 from ops.keeper.jobs import Duties
 from ops.keeper.metadata_snapshots import Snapshot
 from ops.keeper.repair.shard_scan import blobs
-from ops.rebuild.plan import plans
-from ops.rebuild.restore import Identity, claim_store, confirm, restore
-from ops.store.metadata_age import MetadataGuard
+from ops.rebuild.plan import candidate_plans
+from ops.rebuild.restore import RebuildIdentity, claim_store, confirm_rebuild, restore
+from ops.store.metadata_age import DeletionGuard
 from placement.errors import PeerUnavailable
 from placement.ids import BucketId, DriveId
 from placement.membership.records import CLUSTER, cluster_record, node_key
@@ -183,7 +183,7 @@ def test_what_was_read_of_an_earlier_life_is_not_written_into_the_next(
         await store.put({CLUSTER: encode_membership(record)})
         await store.work()
         fresh = MemoryMetastore(store.clock)
-        later = Identity(CLUSTER_ID, 3, CLUSTER_KEY)
+        later = RebuildIdentity(CLUSTER_ID, 3, CLUSTER_KEY)
         await claim_store(fresh, later)
         await restore(fresh, store.nodes, later, lambda _: None)
         assert await content(fresh) == await store.content()
@@ -347,7 +347,7 @@ def test_up_to_m_damaged_shards_of_each_part_do_no_harm(monkeypatch: pytest.Monk
         assert (await store.rebuilt())[0] == await store.content()
         for _, shards in store.parts().values():
             _damage(store, shards[2:])
-        with pytest.raises(Refused, match="no whole snapshot"):
+        with pytest.raises(Refused, match="no complete, readable snapshot"):
             await store.rebuilt()
 
     run(story, monkeypatch)
@@ -568,16 +568,19 @@ def test_a_rebuild_wants_an_empty_store_and_the_right_key(monkeypatch: pytest.Mo
     async def story(store: Store) -> None:
         await store.fill(50)
         await store.work()
-        with pytest.raises(Refused, match="metadata already"):
+        with pytest.raises(Refused, match="already has metadata"):
             await claim_store(store.metastore, IDENTITY)
         empty = MemoryMetastore(store.clock)
-        other, same = Identity(CLUSTER_ID, 2, b"x" * 32), Identity(CLUSTER_ID, 1, CLUSTER_KEY)
+        other, same = (
+            RebuildIdentity(CLUSTER_ID, 2, b"x" * 32),
+            RebuildIdentity(CLUSTER_ID, 1, CLUSTER_KEY),
+        )
         with pytest.raises(Refused, match="cluster key"):
             await restore(empty, store.nodes, other, lambda _: None)
         with pytest.raises(Refused, match="incarnation 1"):
             await restore(empty, store.nodes, same, lambda _: None)
         with pytest.raises(Refused, match="no rebuild"):
-            await confirm(store.metastore)
+            await confirm_rebuild(store.metastore)
 
     run(story, monkeypatch)
 
@@ -590,11 +593,11 @@ def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) 
         await claim_store(fresh, IDENTITY)
         await fresh.txn(Txn((), (Put(b"j/left-over", b"x"), Put(b"z/left-over", b"x"))))
         with pytest.raises(Refused, match="not finished"):
-            await confirm(fresh)
+            await confirm_rebuild(fresh)
         await claim_store(fresh, IDENTITY)
         await restore(fresh, store.nodes, IDENTITY, lambda _: None)
         assert await content(fresh) == await store.content()
-        assert (await confirm(fresh)).incarnation == 2
+        assert (await confirm_rebuild(fresh)).incarnation == 2
         # The next life's snapshots are told from the last one's, and newer.
         topology = Topology(store.nodes, fresh, store.clock)
         await topology.refresh()
@@ -602,7 +605,7 @@ def test_a_rebuild_that_broke_off_begins_again(monkeypatch: pytest.MonkeyPatch) 
         objects = ObjectStore(store.nodes, topology, store.clock, SeededRandomness(8), buffers=1)
         await store.work(Snapshot(fresh, objects, store.clock, SeededRandomness(9)))
         await objects.close()
-        newest = next(plans(part for part, _ in store.parts().values()))
+        newest = next(candidate_plans(part for part, _ in store.parts().values()))
         assert newest.end.incarnation == 2
         assert newest.parts[0].number == 2
 
@@ -641,7 +644,7 @@ def test_the_status_line_says_how_old_and_whether_to_confirm(
 def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(store: Store) -> None:
         duties = object.__new__(Duties)
-        duties.guard = MetadataGuard(store.metastore)
+        duties.guard = DeletionGuard(store.metastore)
         clients: Any = SimpleNamespace(metastore=store.metastore)
         duties._clients = clients
         ran: list[bool] = []
@@ -656,7 +659,7 @@ def test_garbage_and_sweep_wait_for_the_operator(monkeypatch: pytest.MonkeyPatch
         assert not await gated()
         assert not ran
         assert duties.guard.is_held is True
-        await confirm(store.metastore)
+        await confirm_rebuild(store.metastore)
         assert await gated()
         assert ran
         assert duties.guard.is_held is False

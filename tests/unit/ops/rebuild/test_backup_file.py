@@ -15,7 +15,7 @@ from ops.cli.admin.backup import write_tried
 from ops.cli.admin.main import admin
 from ops.errors import Refused
 from ops.machine.directory import MachineFolder, MachineSettings
-from ops.rebuild.backup_file import KEY_NAME, About, BackupFile, Part, write_backup
+from ops.rebuild.backup_file import KEY_NAME, BackupFile, BackupManifest, BackupPart, write_backup
 from ops.rebuild.from_backup import put_backup
 from ops.store.directory import open_directory, write_marker
 from placement.ids import Epoch
@@ -48,10 +48,12 @@ def written(folder: Path) -> Path:
         first_revision=1, last_revision=9, whole=True, as_of_ms=5, keys=4, digest=digest_of(data),
         before=b"", changes_before=b"", data=ref,
     )  # fmt: skip
-    named = Part(7, 0, digest_of(data).hex(), encode(part).hex())
-    about = About(cluster_id=CLUSTER_ID.hex(), incarnation=4, revision=9, as_of_ms=5, parts=[named])
+    named = BackupPart(7, 0, digest_of(data).hex(), encode(part).hex())
+    about = BackupManifest(
+        cluster_id=CLUSTER_ID.hex(), incarnation=4, revision=9, as_of_ms=5, parts=[named]
+    )
     file = folder / "backup.tar"
-    with pytest.raises(Refused, match="came damaged"):
+    with pytest.raises(Refused, match="damaged in transfer"):
         write_backup(file, about, [data + b"x"], {KEY_NAME: KEY})
     assert list(folder.iterdir()) == [], "whole, or not at all"
     write_backup(file, about, [data], {KEY_NAME: KEY})
@@ -67,7 +69,7 @@ def test_a_cluster_gets_its_metadata_back_and_deletes_nothing(tmp_path: Path) ->
             [b"b/bucket", keys.MAP_CURRENT, keys.REBUILT, keys.snapshot_part(7, 0), CLUSTER]
         )
         assert all(found)
-        with pytest.raises(Refused, match="metadata already"):
+        with pytest.raises(Refused, match="already has metadata"):
             await put_backup(backup, metastore, KEY)
         backup.close()
 
@@ -91,13 +93,13 @@ def test_a_backup_that_would_not_open_is_refused(tmp_path: Path) -> None:
         backup.restore(target, KEY, keep=True)
     backup.close()
     file.write_bytes(b"no archive")
-    with pytest.raises(Refused, match=r"no backup[^\n]+$"):
+    with pytest.raises(Refused, match=r"not an Ostraka backup[^\n]+$"):
         BackupFile(file)
 
 
 def test_a_backup_that_cannot_be_restored_does_not_stay(tmp_path: Path) -> None:
     backup = BackupFile(written(tmp_path))
-    about, parts = backup.about, [backup.read("parts/0")]
+    about, parts = backup.manifest, [backup.read("parts/0")]
     backup.close()
     file = tmp_path / "new.tar"
     with pytest.raises(Refused, match="cluster key is not the one"):

@@ -1,33 +1,33 @@
 """What `ostraka admin rebuild later` brings back, in which order, and what it says meanwhile."""
 
-from ops.rebuild.newer_shards import PUT_AT_ONCE, NewerShards, in_turns
-from ops.rebuild.progress import TELL_SECONDS, Progress
+from ops.rebuild.newer_shards import PUT_AT_ONCE, UnrecordedWrite, ordered_batches
+from ops.rebuild.progress import REPORT_SECONDS, ScanProgress
 from storage_node.formats.shard import ShardEnvelope
 
 
-def item(key: str, created_ms: int) -> NewerShards:
+def item(key: str, created_ms: int) -> UnrecordedWrite:
     envelope = ShardEnvelope(
         blob=bytes(16), group=bytes(16), index=0, k=1, m=0, stripe_size_bytes=1, size_bytes=1,
         created_ms=created_ms, owner_key=b"", record=b"",
     )  # fmt: skip
-    return NewerShards("object", "bucket", key, 1, created_ms, True, envelope)
+    return UnrecordedWrite("object", "bucket", key, 1, created_ms, True, envelope)
 
 
 def test_many_are_put_back_at_once_and_those_of_one_key_in_their_order() -> None:
     newest, oldest, other = item("a", 3), item("a", 1), item("b", 2)
-    assert list(in_turns([newest, other, oldest])) == [[oldest, other], [newest]]
+    assert list(ordered_batches([newest, other, oldest])) == [[oldest, other], [newest]]
     many = [item(str(number), number) for number in range(PUT_AT_ONCE + 1)]
-    assert [len(batch) for batch in in_turns(many)] == [PUT_AT_ONCE, 1]
-    assert list(in_turns([])) == []
+    assert [len(batch) for batch in ordered_batches(many)] == [PUT_AT_ONCE, 1]
+    assert list(ordered_batches([])) == []
 
 
 def test_a_long_look_says_how_far_it_is() -> None:
     told: list[str] = []
     seconds = 0.0
-    progress = Progress(4000, lambda: seconds, told.append)
-    progress.looked_at(500)
-    seconds = TELL_SECONDS
+    progress = ScanProgress(4000, lambda: seconds, told.append)
+    progress.add_scanned(500)
+    seconds = REPORT_SECONDS
     progress.found += 1
-    progress.looked_at(500)
-    progress.looked_at(500)
-    assert told == ["looking at 4,000 shards", "1,000 of 4,000 looked at, 1 found"]
+    progress.add_scanned(500)
+    progress.add_scanned(500)
+    assert told == ["scanning 4,000 shards", "1,000 of 4,000 shards scanned, 1 found"]

@@ -16,14 +16,14 @@ from gateway.metadata.records import MapCurrent, encode
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
 from ops.rebuild import migration
-from ops.rebuild.migration import MIGRATION, MigrationRecord, Place
+from ops.rebuild.migration import MIGRATION, FailureDomains, MigrationRecord
 from ops.rebuild.restore import BATCH_KEYS
 from ops.store.directory import (
-    Directory,
-    DirectoryRefused,
-    Stage,
+    MigrationStage,
+    StoreDirectory,
+    StoreDirectoryError,
     open_directory,
-    open_moving,
+    open_for_migration,
     write_marker,
 )
 from placement.cluster_map import ClusterMap, MapDrive
@@ -45,7 +45,7 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 from placement.schemes import Scheme
 from tests.support.doubles.metadata_doubles import FaultyMetastore
 
-PLACE = Place("first", "here")
+PLACE = FailureDomains("first", "here")
 KEYS = 450
 
 
@@ -56,7 +56,7 @@ class Move:
         made = open_directory(folder, (), SystemRandomness())
         write_marker(made)
         self.folder = folder
-        self.directory: Directory = made
+        self.directory: StoreDirectory = made
         self.clock = SystemClock()
         self.source = SqliteOwner(
             str(made.metadata / "metadata.sqlite"), self.clock, cluster_id=made.cluster_id
@@ -91,7 +91,7 @@ class Move:
 
     def once(self) -> migration._Migration:
         """A run of the command, which finds the folder as the one before left it."""
-        (stage,) = [stage for stage in Stage if (self.folder / stage.value).exists()]
+        (stage,) = [stage for stage in MigrationStage if (self.folder / stage.value).exists()]
         self.directory = dataclasses.replace(self.directory, stage=stage)
         return migration._Migration(
             self.source, self.faulty, self.directory, PLACE, self.clock, self.told.append
@@ -215,7 +215,7 @@ def test_only_an_etcd_of_its_own_takes_a_store(tmp_path: Path) -> None:
         await move.target.txn(Txn((), (Put(b"q/other", b"x"),)))
         with pytest.raises(Refused, match="not empty"):
             await move.once().run()
-        assert move.directory.stage is Stage.SERVED
+        assert move.directory.stage is MigrationStage.SERVED
         assert (move.folder / "ostraka.json").exists()
         other = MigrationRecord(cluster_id=b"o" * 16, revision=3)
         await move.target.txn(Txn((), (Put(MIGRATION, encode(other)),)))
@@ -241,12 +241,12 @@ def test_an_etcd_that_is_not_there_is_told_soon_and_in_one_sentence(
         work: Awaitable[object] = (
             migration.migrate(move.folder, settings, PLACE, move.told.append)
             if command == "migrate"
-            else migration.cancel(move.folder, settings)
+            else migration.cancel_migration(move.folder, settings)
         )
         with pytest.raises(Refused, match=f"etcd cannot be reached at {url}"):
             await work
         assert (move.folder / "ostraka.json").exists()  # nothing has happened to it
-        move.directory = open_moving(move.folder)
+        move.directory = open_for_migration(move.folder)
 
     run(tmp_path, story)
 
@@ -279,14 +279,17 @@ def test_a_folder_that_moves_is_not_served(tmp_path: Path) -> None:
     made = open_directory(tmp_path, (), SystemRandomness())
     write_marker(made)
     before = json.loads((tmp_path / "ostraka.json").read_text())
-    for stage, words in ((Stage.MOVING, "being moved"), (Stage.MOVED, "has moved")):
-        made.enter(stage)
+    for stage, words in (
+        (MigrationStage.MOVING, "being moved"),
+        (MigrationStage.MOVED, "has moved"),
+    ):
+        made.set_stage(stage)
         os.close(made.lock)
-        with pytest.raises(DirectoryRefused, match=words):
+        with pytest.raises(StoreDirectoryError, match=words):
             open_directory(tmp_path, (), SystemRandomness())
-        made = open_moving(tmp_path)
+        made = open_for_migration(tmp_path)
         assert (made.stage, made.cluster_id.hex()) == (stage, before["cluster_id"])
-    made.enter(Stage.SERVED)
+    made.set_stage(MigrationStage.SERVED)
     os.close(made.lock)
     assert json.loads((tmp_path / "ostraka.json").read_text()) == before
     os.close(open_directory(tmp_path, (), SystemRandomness()).lock)

@@ -8,7 +8,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import PartRecord, decode
-from ops.rebuild.newer_shards import NewerShards, put_back
+from ops.rebuild.newer_shards import UnrecordedWrite, recover_write
 from ops.store.clients import Clients
 from placement.ids import UploadId
 from placement.metastore.interface import DeleteRange, Put, Txn
@@ -31,7 +31,7 @@ async def set_away(service: Service, count: int) -> None:
     await service.topology.poll()
 
 
-def told_of(service: Service, kind: str, part: int = 0) -> NewerShards:
+def told_of(service: Service, kind: str, part: int = 0) -> UnrecordedWrite:
     """What the only blob's shards tell."""
     envelopes: list[ShardEnvelope] = [
         decode_envelope(envelope)
@@ -39,7 +39,7 @@ def told_of(service: Service, kind: str, part: int = 0) -> NewerShards:
         for _, envelope in drive.shards.values()
     ]
     assert len({envelope.blob for envelope in envelopes}) == 1
-    return NewerShards(kind, "bucket", "key", len(BODY), 0, True, envelopes[0], part)
+    return UnrecordedWrite(kind, "bucket", "key", len(BODY), 0, True, envelopes[0], part)
 
 
 def clients_of(service: Service) -> Clients:
@@ -66,7 +66,7 @@ def test_an_object_that_is_put_back_narrow_is_queued_for_reencoding(
         await set_away(service, 0)
         entry = await service.context.metadata.buckets.read_unasked("bucket")
         await lose(service, entry.object_key("key"))
-        assert await put_back(clients_of(service), told_of(service, "object")) == ""
+        assert await recover_write(clients_of(service), told_of(service, "object")) == ""
         assert await service.body() == BODY
         assert len(await service.under(keys.NARROW)) == queued
 
@@ -82,7 +82,7 @@ def test_so_is_what_a_part_that_is_put_back_becomes(run: Run, away: int, queued:
         await set_away(service, 0)
         upload_key = await service.upload_key(upload)
         await lose(service, keys.part(UploadId(upload_key[-16:]), 1))
-        assert await put_back(clients_of(service), told_of(service, "part", 1)) == ""
+        assert await recover_write(clients_of(service), told_of(service, "part", 1)) == ""
         (part,) = await service.under(keys.PARTS)
         assert decode(PartRecord, part).narrow == bool(queued)
         await service.complete(upload, [(1, etag)])
@@ -101,6 +101,6 @@ def test_a_damaged_record_refuses_its_own_part_and_ends_nothing_else(run: Run) -
         upload_key = await service.upload_key(upload)
         await lose(service, keys.part(UploadId(upload_key[-16:]), 1))
         await service.rig.memory.txn(Txn((), (Put(upload_key, b"\xff"),)))
-        assert await put_back(clients_of(service), told_of(service, "part", 1))
+        assert await recover_write(clients_of(service), told_of(service, "part", 1))
 
     run(scenario)

@@ -10,7 +10,7 @@ import msgspec
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode, encode
 from gateway.metadata.snapshots import RebuiltRecord
-from ops.rebuild.newer_shards import NewerShards, later_shards, put_back
+from ops.rebuild.newer_shards import UnrecordedWrite, find_unrecorded_writes, recover_write
 from ops.store.clients import Clients
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, BucketId, DriveId
@@ -66,10 +66,10 @@ class Decaying(MemoryNode):
         )
 
 
-def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[NewerShards]:
+def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[UnrecordedWrite]:
     """What is told of one object whose copies bear these envelopes."""
 
-    async def main() -> list[NewerShards]:
+    async def main() -> list[UnrecordedWrite]:
         node = Decaying(DRIVES)
         node.decayed = frozenset(decayed)
         puts = [
@@ -94,10 +94,10 @@ def told(envelopes: Sequence[ShardEnvelope], decayed: Sequence[int]) -> list[New
             "Clients",
             SimpleNamespace(metastore=metastore, nodes={"n": node}, clock=SystemClock()),
         )
-        found = [item async for item in later_shards(clients, lambda _: None)]
+        found = [item async for item in find_unrecorded_writes(clients, lambda _: None)]
         for item in found:
             if not item.readable:
-                assert await put_back(clients, item) == "too few of its shards are whole"
+                assert await recover_write(clients, item) == "too few of its shards are intact"
         return found
 
     return asyncio.run(main())

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import msgspec
 
-from ops.rebuild.targets import gathered, identity_after
+from ops.rebuild.targets import next_identity, wait_for_drives
 from placement.ids import DriveId, Slot
 from storage_node.formats.identity import create_identity
 from storage_node.formats.metadata_mark import MARK_NAME, MetadataMark, encode_mark
@@ -31,7 +31,7 @@ class Starting(MemoryNode):
 def test_a_drive_that_failed_or_does_not_know_all_yet_is_waited_for() -> None:
     async def main() -> None:
         node, said = Starting(DRIVES), list[str]()
-        waiting = asyncio.create_task(gathered({"n": node}, 3, said.append))
+        waiting = asyncio.create_task(wait_for_drives({"n": node}, 3, said.append))
         await eventually_async(lambda: "2 of 3 drives can be read: start the nodes" in said)
         node.last = DriveCondition.RECOVERING
         await eventually_async(lambda: "waiting for /d3" in said)
@@ -53,6 +53,6 @@ def test_a_life_that_began_while_the_nodes_ran_is_over_with_a_rebuild(tmp_path: 
         incarnation=1,
         adopted_by_drives_flag=False,
     )
-    assert identity_after(tmp_path, b"k" * 32).incarnation == 2
+    assert next_identity(tmp_path, b"k" * 32).incarnation == 2
     (tmp_path / MARK_NAME).write_bytes(encode_mark(MetadataMark(b"c" * 16, 2, 900, 3, 4)))
-    assert identity_after(tmp_path, b"k" * 32).incarnation == 3
+    assert next_identity(tmp_path, b"k" * 32).incarnation == 3

@@ -11,7 +11,7 @@ from ops.config.credentials import Secret, credentials_from
 from ops.config.errors import ConfigError
 from ops.config.gateway import GatewayConfig, own_url
 from ops.config.serve import drive_settings, scheme_for
-from ops.store.directory import DirectoryRefused, open_directory, write_marker
+from ops.store.directory import StoreDirectoryError, open_directory, write_marker
 from ops.store.root_credentials import root_credentials
 from placement.runtime.clock import SystemRandomness
 from placement.schemes import Scheme
@@ -103,13 +103,13 @@ def test_a_new_store_replaces_no_cluster_key_and_lies_in_no_drive(tmp_path: Path
     assert opened.cluster_key == (tmp_path / "cluster.key").read_bytes() == b"k" * 32
     (tmp_path / "mount").mkdir()
     (tmp_path / "mount" / "ostraka.drive").touch()
-    with pytest.raises(DirectoryRefused, match="is a drive of a store"):
+    with pytest.raises(StoreDirectoryError, match="is a drive of a store"):
         open_directory(tmp_path / "mount", (), RANDOM)
 
 
 def test_a_second_process_cannot_open_the_folder(tmp_path: Path) -> None:
     directory = open_directory(tmp_path, (), RANDOM)
-    with pytest.raises(DirectoryRefused, match="in use"):
+    with pytest.raises(StoreDirectoryError, match="in use"):
         open_directory(tmp_path, (), RANDOM)
     assert directory.lock >= 0
 
@@ -133,7 +133,7 @@ def test_drives_keep_their_slots_and_can_only_be_added(tmp_path: Path) -> None:
     assert len(more.drives) == 5  # type: ignore[attr-defined]
     write_marker(more)  # type: ignore[arg-type]
     with pytest.raises(
-        DirectoryRefused, match=r"can be added, not left out.*drive add.*drive drain"
+        StoreDirectoryError, match=r"can be added, not left out.*drive add.*drive drain"
     ):
         _reopen(more, tmp_path, drive_settings(tmp_path, 4, ()))
 
@@ -145,7 +145,7 @@ def test_a_folder_of_a_newer_format_is_refused(tmp_path: Path) -> None:
     content = json.loads(marker.read_text())
     content["min_reader_version"] = 3
     marker.write_text(json.dumps(with_checksum(content)))
-    with pytest.raises(DirectoryRefused, match="newer version"):
+    with pytest.raises(StoreDirectoryError, match="newer version"):
         _reopen(first, tmp_path)
 
 
@@ -179,7 +179,7 @@ def test_garbled_credentials_are_refused(text: str, tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "d", (), RANDOM)
     path = tmp_path / "d" / "credentials.json"
     path.write_bytes(text.encode(errors="surrogateescape"))
-    with pytest.raises(DirectoryRefused, match=r"credentials\.json"):
+    with pytest.raises(StoreDirectoryError, match=r"credentials\.json"):
         root_credentials(directory, None, RANDOM)
     os.close(directory.lock)
 
@@ -194,7 +194,7 @@ def test_a_garbled_marker_is_refused(change: dict[str, object] | None, tmp_path:
     marker = tmp_path / "d" / "ostraka.json"
     content = json.loads(marker.read_text())
     marker.write_text("[" if change is None else json.dumps(content | change))
-    with pytest.raises(DirectoryRefused, match=r"ostraka\.json"):
+    with pytest.raises(StoreDirectoryError, match=r"ostraka\.json"):
         open_directory(tmp_path / "d", (), RANDOM)
 
 

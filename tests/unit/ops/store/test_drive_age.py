@@ -4,7 +4,7 @@ import asyncio
 import shutil
 
 from ops.store.map_store import MapStore
-from ops.store.metadata_age import MetadataAge, present
+from ops.store.metadata_age import RollbackDetector, read_metadata_state
 from placement.balance import balance_map
 from placement.cluster_map import ClusterMap, MapDrive
 from placement.ids import Epoch, Slot
@@ -37,13 +37,13 @@ def test_deletion_is_held_once_restored_drives_exceed_the_tolerance(tmp_path):
 
         async def is_held_after_running(*hosts):
             for host in hosts:
-                age = MetadataAge(
+                age = RollbackDetector(
                     store, CLUSTER_ID, reports[host].copy, lambda _: True, SystemClock()
                 )
                 await age.check()
                 age.start()
                 await age.close()
-            now = await present(store)
+            now = await read_metadata_state(store)
             return now is not None and now.rebuilt is not None
 
         def restore(host):

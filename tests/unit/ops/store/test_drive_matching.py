@@ -10,7 +10,7 @@ import pytest
 from ops.config.serve import drive_settings
 from ops.store import drive_probe
 from ops.store.directory import (
-    DirectoryRefused,
+    StoreDirectoryError,
     keep_secrets_on_drives,
     load_directory,
     open_directory,
@@ -70,7 +70,7 @@ class Store:
 
     def refusal(self, drives=""):
         before = self.files()
-        with pytest.raises(DirectoryRefused) as refused:
+        with pytest.raises(StoreDirectoryError) as refused:
             self.open(drives)
         assert self.files() == before
         return str(refused.value).replace(f"{self.root}/", "")
@@ -122,7 +122,7 @@ def test_an_empty_folder_does_not_replace_a_drive_that_is_still_there(store):
 def test_folders_of_the_drives_option_do_not_replace_unmounted_drives(store):
     for slot in range(4):
         store.erase(f"d{slot}")
-    with pytest.raises(DirectoryRefused, match="d0 is not among those given"):
+    with pytest.raises(StoreDirectoryError, match="d0 is not among those given"):
         open_store(store.path, count=4)
 
 
@@ -147,7 +147,7 @@ def test_dir_moves_together_with_the_drives_inside_it(tmp_path):
 
 def test_a_drive_given_twice_or_with_its_copy_is_refused(store):
     (store.root / "link").symlink_to("d1")
-    assert "d1 and link are the same folder" in store.refusal("d0 d1 d2 d3 link")
+    assert "d1 and link are the same directory" in store.refusal("d0 d1 d2 d3 link")
     shutil.copytree(store.root / "d1", store.root / "copy")
     assert "d1 and copy are two copies of drive 2" in store.refusal("d0 d1 d2 d3 copy")
     shutil.copytree(store.root / "d1", store.root / "d2", dirs_exist_ok=True)
@@ -174,7 +174,7 @@ def test_a_removed_drive_is_skipped_at_any_path(store):
     store.move(d1="elsewhere", d2="d1")
     opened = store.open("d0 d1 d3 elsewhere")
     assert names(opened) == ["d0", "d1", "d3"]
-    assert opened.passed_over == (str(store.root / "elsewhere"),)
+    assert opened.skipped_paths == (str(store.root / "elsewhere"),)
 
 
 def test_a_drive_added_by_command_may_be_named_at_a_new_path(store):

@@ -11,7 +11,7 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.records import decode, encode
 from gateway.metadata.snapshots import RebuiltRecord, SnapshotState
-from ops.store.metadata_age import hold, hold_if_older, present
+from ops.store.metadata_age import hold_deletion, hold_if_older, read_metadata_state
 from placement.ids import DriveId, Slot
 from placement.membership.records import CLUSTER, cluster_record
 from placement.membership.records import encode as encode_membership
@@ -102,7 +102,7 @@ def run(scenario: Callable[[MemoryMetastore], Awaitable[None]]) -> None:
 
 
 async def mark_of(store: MemoryMetastore) -> MetadataMark:
-    now = await present(store)
+    now = await read_metadata_state(store)
     assert now is not None
     return now.mark
 
@@ -142,7 +142,7 @@ def test_metadata_that_is_as_new_or_of_another_cluster_is_not_held() -> None:
 
 def test_metadata_that_others_may_have_known_better_is_held() -> None:
     async def scenario(store: MemoryMetastore) -> None:
-        await hold(store)
+        await hold_deletion(store)
         (held,) = await store.get_many([keys.REBUILT])
         assert held is not None
         assert decode(RebuiltRecord, held.value).behind

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ops.store.run_directory import run_folder
+from ops.store.run_directory import temporary_run_directory
 
 
 def test_what_a_killed_gateway_left_is_cleared_away_and_nothing_else(
@@ -20,8 +20,8 @@ def test_what_a_killed_gateway_left_is_cleared_away_and_nothing_else(
         (folder / "worker-0.sock").touch()
     hour_ago = time.time() - 3600
     os.utime(left, (hour_ago, hour_ago))
-    with run_folder() as first:
+    with temporary_run_directory() as first:
         os.utime(first, (hour_ago, hour_ago))
-        with run_folder() as second:
+        with temporary_run_directory() as second:
             assert sorted(tmp_path.iterdir()) == sorted([young, Path(first), Path(second)])
     assert list(tmp_path.iterdir()) == [young]

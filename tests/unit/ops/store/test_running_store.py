@@ -33,7 +33,7 @@ def test_a_running_store_whose_ports_are_not_known_is_not_called_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     address = client.AdminAddress("http://a:1", Credentials("a", Secret("b")), store=tmp_path)
-    monkeypatch.setattr(client, "running_stores", list)
+    monkeypatch.setattr(client, "find_running_stores", list)
     assert "does not run, start it" in client._why_refused(address)
-    monkeypatch.setattr(client, "running_stores", lambda: [tmp_path])
+    monkeypatch.setattr(client, "find_running_stores", lambda: [tmp_path])
     assert "ports.json, which tells the ports, is damaged or gone" in client._why_refused(address)

@@ -9,14 +9,14 @@ import pytest
 from ops.config.errors import ConfigError
 from ops.config.serve import DriveSetting
 from ops.store.directory import (
-    DirectoryRefused,
+    StoreDirectoryError,
     keep_secrets_on_drives,
     load_directory,
     open_directory,
     write_marker,
 )
-from ops.store.lost_directory import SECRETS_NAME, drop_secrets
-from ops.store.root_credentials import credentials_shown, load_credentials, root_credentials
+from ops.store.drive_secrets import SECRETS_NAME, delete_secrets
+from ops.store.root_credentials import load_credentials, mark_credentials_printed, root_credentials
 from placement.ids import DriveId, Slot
 from placement.runtime.clock import SystemRandomness
 from storage_node.formats.identity import IDENTITY_NAME, DriveIdentity
@@ -34,7 +34,7 @@ def test_the_key_on_another_stores_drive_is_left_there(tmp_path: Path) -> None:
         (drive / IDENTITY_NAME).write_bytes(replace(IDENTITY, cluster_id=cluster).encode())
         (drive / SECRETS_NAME).touch()
         drives.append(DriveSetting(str(drive), may_adopt=False))
-    assert drop_secrets(drives, CLUSTER) == []
+    assert delete_secrets(drives, CLUSTER) == []
     assert [Path(drive.path, SECRETS_NAME).exists() for drive in drives] == [False, True]
 
 
@@ -43,7 +43,7 @@ def test_roots_new_key_is_to_be_shown_until_a_start_has_shown_it(tmp_path: Path)
     made, fresh = root_credentials(directory, None, SystemRandomness())
     assert fresh
     assert root_credentials(directory, None, SystemRandomness()) == (made, True)
-    credentials_shown(directory)
+    mark_credentials_printed(directory)
     assert root_credentials(directory, None, SystemRandomness()) == (made, False)
 
 
@@ -60,7 +60,7 @@ def test_a_damaged_marker_is_written_anew_as_the_drives_tell(tmp_path: Path) -> 
     write_marker(made)
     os.close(made.lock)
     flip_digit(path / "ostraka.json", "cluster_id")
-    with pytest.raises(DirectoryRefused, match=r"ostraka\.json is damaged"):
+    with pytest.raises(StoreDirectoryError, match=r"ostraka\.json is damaged"):
         load_directory(path)
     for slot, drive in enumerate(made.drives):
         identity = replace(
@@ -70,14 +70,14 @@ def test_a_damaged_marker_is_written_anew_as_the_drives_tell(tmp_path: Path) -> 
     again = open_directory(path, (), SystemRandomness())
     assert (again.cluster_id, again.drives) == (made.cluster_id, made.drives)
     assert not again.is_new
-    assert not again.is_recorded
+    assert not again.has_marker
 
 
 def test_a_flipped_bit_gives_root_no_other_key(tmp_path: Path) -> None:
     directory = open_directory(tmp_path / "store", (), SystemRandomness())
     root_credentials(directory, None, SystemRandomness())
     flip_digit(directory.path / "credentials.json", "secret_key")
-    with pytest.raises(DirectoryRefused, match=r"credentials\.json is damaged"):
+    with pytest.raises(StoreDirectoryError, match=r"credentials\.json is damaged"):
         root_credentials(directory, None, SystemRandomness())
     with pytest.raises(ConfigError, match=r"credentials\.json holds no credentials"):
         load_credentials(directory.path)
@@ -90,7 +90,7 @@ def test_keys_of_an_earlier_version_get_a_checksum(tmp_path: Path) -> None:
     stored, _ = root_credentials(directory, None, SystemRandomness())
     assert (stored.access_key, str(stored.secret_key)) == ("ROOTKEY", "long-enough")
     flip_digit(file, "checksum")
-    with pytest.raises(DirectoryRefused, match=r"credentials\.json is damaged"):
+    with pytest.raises(StoreDirectoryError, match=r"credentials\.json is damaged"):
         root_credentials(directory, None, SystemRandomness())
 
 
@@ -99,10 +99,14 @@ def test_who_has_no_cluster_key_is_told_to_put_it_back(tmp_path: Path) -> None:
     write_marker(made)
     key = made.path / "cluster.key"
     key.write_bytes(made.cluster_key[:20])
-    with pytest.raises(DirectoryRefused, match=r"cluster\.key is damaged.*put your copy"):
+    with pytest.raises(
+        StoreDirectoryError, match=r"cluster\.key is damaged.*restore it from a copy"
+    ):
         load_directory(made.path)
     key.unlink()
-    with pytest.raises(DirectoryRefused, match=r"cluster\.key is gone: put your copy"):
+    with pytest.raises(
+        StoreDirectoryError, match=r"cluster\.key is missing: restore it from a copy"
+    ):
         load_directory(made.path)
 
 
@@ -137,8 +141,8 @@ def test_drives_of_a_running_store_are_said_to_be_in_use(tmp_path: Path) -> None
     (drive / IDENTITY_NAME).write_bytes(IDENTITY.encode())
     drives, files = (DriveSetting(str(drive), may_adopt=False),), RealFiles()
     lock = files.lock(str(drive / IDENTITY_NAME))
-    with pytest.raises(DirectoryRefused, match=f"{drive} is in use by another ostraka process"):
+    with pytest.raises(StoreDirectoryError, match=f"{drive} is in use by another ostraka process"):
         open_directory(tmp_path / "store", drives, SystemRandomness())
     files.close(lock)
-    with pytest.raises(DirectoryRefused, match="whose folder is lost"):
+    with pytest.raises(StoreDirectoryError, match="whose directory is lost"):
         open_directory(tmp_path / "other", drives, SystemRandomness())

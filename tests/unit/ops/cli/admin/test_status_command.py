@@ -64,10 +64,10 @@ def test_the_command_to_confirm_finds_the_store_of_this_machine(
     nothing = ClusterOptions(
         etcd=None, etcd_ca=None, etcd_cert=None, etcd_key=None, cluster_key_file=None
     )
-    monkeypatch.setattr(rebuild_cli, "running_stores", lambda: [tmp_path])
+    monkeypatch.setattr(rebuild_cli, "find_running_stores", lambda: [tmp_path])
     monkeypatch.setattr(rebuild_cli, "settings_of", lambda cluster: None)
     assert rebuild_cli.find_store(None, nothing)[0] == tmp_path
     named = dataclasses.replace(nothing, etcd=["http://e:2379"])
     assert rebuild_cli.find_store(None, named)[0] is None
-    monkeypatch.setattr(rebuild_cli, "running_stores", lambda: [tmp_path, tmp_path / "b"])
+    monkeypatch.setattr(rebuild_cli, "find_running_stores", lambda: [tmp_path, tmp_path / "b"])
     assert rebuild_cli.find_store(None, nothing)[0] is None

@@ -18,7 +18,7 @@ from ops.processes.storage.metadata_opening import _bring_log, _open
 from ops.processes.storage.metadata_recovery import identities, node_of, read_drives_log
 from ops.processes.storage.process import _have_repaired
 from ops.rebuild import migration
-from ops.store.directory import Directory
+from ops.store.directory import StoreDirectory
 from ops.store.serve_map import next_map
 from placement.errors import MetastoreFull
 from placement.ids import DriveId, Slot
@@ -228,11 +228,11 @@ def test_an_older_file_is_not_moved_to_a_cluster(store: Store) -> None:
             await owner.close()
         drives = drive_settings(Path(), None, tuple(store.roots))
         folder = Path(store.settings.directory)
-        directory = Directory(folder, CLUSTER, KEY, False, numbered(drives), -1)
-        await migration._owner(directory, SystemClock()).close()
+        directory = StoreDirectory(folder, CLUSTER, KEY, False, numbered(drives), -1)
+        await migration._open_metadata(directory, SystemClock()).close()
         store.put_back(before)
-        with pytest.raises(Refused, match="did not stop in order"):
-            migration._owner(directory, SystemClock())
+        with pytest.raises(Refused, match="did not stop cleanly"):
+            migration._open_metadata(directory, SystemClock())
 
     asyncio.run(scene())
 

@@ -13,7 +13,7 @@ import pytest
 from ops.config.process_settings import DriveEntry, ProcessSettings
 from ops.config.serve import drive_settings
 from ops.processes.storage.store_drives import StoreDrives, not_forgotten
-from ops.store.directory import DirectoryRefused, load_directory, open_directory, write_marker
+from ops.store.directory import StoreDirectoryError, load_directory, open_directory, write_marker
 from ops.store.drive_list import with_drive, without_drives
 from ops.store.map_store import MapStore
 from ops.store.serve_map import next_map
@@ -158,7 +158,7 @@ def test_the_list_of_drives_keeps_the_slots_of_those_that_were_removed(tmp_path:
         settings = drive_settings(path, None, given(*wanted))
         opened = open_directory(path, settings, SystemRandomness())
         os.close(opened.lock)
-        found.append(opened.passed_over)
+        found.append(opened.skipped_paths)
         return {drive.slot: drive.path for drive in opened.drives}
 
     found: list[tuple[str, ...]] = []
@@ -177,5 +177,5 @@ def test_the_list_of_drives_keeps_the_slots_of_those_that_were_removed(tmp_path:
     assert reopened(*mounts[:3]) == {**left, 3: str(mounts[1])}
     known = load_directory(path)
     assert with_drive(known, mounts[0]) is known
-    with pytest.raises(DirectoryRefused, match=r"d3 is not among those given.*drive drain"):
+    with pytest.raises(StoreDirectoryError, match=r"d3 is not among those given.*drive drain"):
         reopened(mounts[0])

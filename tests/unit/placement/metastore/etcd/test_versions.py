@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ops.store.clients import _warn_of_etcd
+from ops.store.clients import _warn_about_etcd_version
 from placement.metastore.etcd.versions import fault_of, forgets_when_killed
 from tests.support.local_cluster import force_log_replay
 
@@ -61,7 +61,7 @@ def test_a_keeper_says_so(caplog: pytest.LogCaptureFixture) -> None:
         async def status() -> Any:
             return SimpleNamespace(version=version)
 
-        await _warn_of_etcd(SimpleNamespace(status=status))  # type: ignore[arg-type]
+        await _warn_about_etcd_version(SimpleNamespace(status=status))  # type: ignore[arg-type]
         return caplog.text
 
     assert asyncio.run(told("3.5.28")) == ""

@@ -16,7 +16,7 @@ SECRETS_NAME = "ostraka.key"
 _SIZE_BYTES_MAX = 64 << 10
 
 
-class Secrets(NamedTuple):
+class StoreSecrets(NamedTuple):
     """The secrets kept on drives. `credentials` is the content of credentials.json, if it
     exists.
     """
@@ -25,26 +25,28 @@ class Secrets(NamedTuple):
     credentials: bytes | None
 
 
-def keep_secrets(drives: Sequence[DriveSetting], cluster_id: bytes, kept: Secrets) -> list[str]:
+def write_secrets(
+    drives: Sequence[DriveSetting], cluster_id: bytes, secrets: StoreSecrets
+) -> list[str]:
     """Write the secrets to each drive of the store that lacks them. Return the drives that
     failed.
     """
     fields: dict[str, Any] = {
         "cluster_id": cluster_id.hex(),
-        "cluster_key": kept.cluster_key.hex(),
-        "credentials": None if kept.credentials is None else kept.credentials.decode(),
+        "cluster_key": secrets.cluster_key.hex(),
+        "credentials": None if secrets.credentials is None else secrets.credentials.decode(),
     }
     data = json.dumps(with_checksum(fields), indent=1).encode()
 
     def keep(root: str) -> None:
-        if _cluster_of(root) == cluster_id and _read(root) != data:
+        if _read_cluster_id(root) == cluster_id and _read(root) != data:
             write_atomically(RealFiles(), root, SECRETS_NAME, data)
             fsync_directory(RealFiles(), root)
 
-    return _failures(keep, drives)
+    return _run_and_collect_failures(keep, drives)
 
 
-def drop_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[str]:
+def delete_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[str]:
     """Delete the secrets from the drives, and return the drives on which that failed.
 
     Another store's drive keeps its copy, which may be the only one.
@@ -52,13 +54,18 @@ def drop_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> list[str]
 
     def drop(root: str) -> None:
         # Check first: on a frozen filesystem, unlink blocks even if there is no such file.
-        if os.path.lexists(f"{root}/{SECRETS_NAME}") and _cluster_of(root) in (None, cluster_id):
+        if os.path.lexists(f"{root}/{SECRETS_NAME}") and _read_cluster_id(root) in (
+            None,
+            cluster_id,
+        ):
             os.unlink(f"{root}/{SECRETS_NAME}")
 
-    return _failures(drop, drives)
+    return _run_and_collect_failures(drop, drives)
 
 
-def _failures(work: Callable[[str], None], drives: Sequence[DriveSetting]) -> list[str]:
+def _run_and_collect_failures(
+    work: Callable[[str], None], drives: Sequence[DriveSetting]
+) -> list[str]:
     """Run `work` on each drive, and return the drives on which it failed or timed out."""
 
     def attempt(root: str) -> bool:
@@ -73,20 +80,21 @@ def _failures(work: Callable[[str], None], drives: Sequence[DriveSetting]) -> li
     return [path for path in paths if not succeeded.get(path)]
 
 
-def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> Secrets | None:
+def read_secrets(drives: Sequence[DriveSetting], cluster_id: bytes) -> StoreSecrets | None:
     """Return the first intact copy of the store's secrets on these drives, or None."""
     for data in run_on_drives(_read, [drive.path for drive in drives]).values():
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             fields = json.loads(data)
             if is_intact(fields) and fields["cluster_id"] == cluster_id.hex():
-                kept = fields["credentials"]
-                return Secrets(
-                    bytes.fromhex(fields["cluster_key"]), None if kept is None else kept.encode()
+                credentials = fields["credentials"]
+                return StoreSecrets(
+                    bytes.fromhex(fields["cluster_key"]),
+                    None if credentials is None else credentials.encode(),
                 )
     return None
 
 
-def _cluster_of(root: str) -> bytes | None:
+def _read_cluster_id(root: str) -> bytes | None:
     with contextlib.suppress(DriveRejected, OSError):
         identity = read_identity(RealFiles(), root)
         return None if identity is None else identity.cluster_id
