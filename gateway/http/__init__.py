@@ -1,1 +1,1 @@
-"""HTTP/1.1 on the S3 port: protocol class, bodies, admission, access log."""
+"""The HTTP/1.1 server of the S3 port: connections, parsing, admission control and logs."""

@@ -23,20 +23,24 @@ _FLUSH_SECONDS = 0.5
 _FLUSH_LINES = 512
 _WAITING_BYTES_MAX = 8 * 1024 * 1024
 _PIPE_WRITE_BYTES = 4096
-"""PIPE_BUF: several workers on one pipe do not mix their lines below it."""
+"""PIPE_BUF. Writes up to this size are atomic, so workers that share a pipe do not mix their
+lines.
+"""
 _AGENT_CHARACTERS_MAX = 256
 _TARGET_CHARACTERS_MAX = 2048
 _CLOSE_SECONDS = 5.0
 _REOPEN = b""
-"""In the thread's queue: no lines, but the wish for a new file."""
+"""A marker in the writer thread's queue that tells it to reopen the file."""
 _STDOUT = 1
 _KEY_SAFE = "!$&'()*+,-./:;=@_~"
 _PLAIN = re.compile(rf"[A-Za-z0-9{re.escape(_KEY_SAFE)}]*", re.ASCII)
-"""What `quote` would leave as it is."""
+"""Matches text that needs no percent-encoding."""
 
 
 def format_line(request: HttpRequest, *, at_ns: int) -> str:
-    """The line of a finished request, line feed included. Secrets and queries never appear."""
+    """Format a finished request as an access log line, including the newline. Secrets and query
+    strings are never logged.
+    """
     seconds, nanoseconds = divmod(at_ns, 1_000_000_000)
     agent = request.headers.get("user-agent", "")[:_AGENT_CHARACTERS_MAX]
     return (
@@ -67,14 +71,15 @@ def _quoted(text: str) -> str:
 
 
 _recurring = lru_cache(maxsize=256)(_quoted)
-"""The same of what comes again and again: buckets and access keys."""
+"""A cached `_quoted` for values that repeat: bucket names and access keys."""
 
 
 class AccessLog:
-    """Collects lines and hands them to a thread, at most half a second later.
+    """Buffers log lines for up to half a second and writes them in a thread.
 
-    A full disk or a reader of stdout that stalls costs lines, never requests: beyond 8 MiB of
-    waiting lines new ones are counted in `lost_total` and dropped. `path` None writes to stdout.
+    A full disk or a stalled reader of stdout loses lines but never blocks requests: once 8 MiB are
+    pending, new lines are dropped and counted in `lost_total`. If `path` is None, the log goes to
+    stdout.
     """
 
     def __init__(self, path: Path | None, *, clock: Clock) -> None:
@@ -88,16 +93,16 @@ class AccessLog:
         self._queue: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._descriptor = self._open()
         self._is_cut = False
-        """The file ends within a line."""
+        """Whether the file ends with an incomplete line."""
         self._thread = threading.Thread(target=self._run, name="access-log", daemon=True)
         self._thread.start()
 
     def write(self, request: HttpRequest) -> None:
-        """Log a finished request; on the event loop."""
+        """Log a finished request. Call this on the event loop."""
         self.write_line(format_line(request, at_ns=self._clock.now_ns()))
 
     def write_line(self, line: str) -> None:
-        """Add a line, its line feed included; on the event loop."""
+        """Log a line that ends with a newline. Call this on the event loop."""
         self._lines.append(line)
         if len(self._lines) >= _FLUSH_LINES:
             self.flush()
@@ -105,7 +110,7 @@ class AccessLog:
             self._timer = asyncio.get_running_loop().call_later(_FLUSH_SECONDS, self.flush)
 
     def flush(self) -> None:
-        """Hand the collected lines to the thread."""
+        """Pass the buffered lines to the writer thread."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -123,12 +128,12 @@ class AccessLog:
             self._queue.put(block)
 
     def reopen(self) -> None:
-        """After rotation: what is logged from now on goes to a new file of the same name."""
+        """Reopen the log file after it has been rotated."""
         self.flush()
         self._queue.put(_REOPEN)
 
     async def close(self) -> None:
-        """Write what is left, waiting a few seconds at most."""
+        """Write the remaining lines, waiting at most a few seconds."""
         self.flush()
         self._queue.put(None)
         await asyncio.to_thread(self._thread.join, _CLOSE_SECONDS)
@@ -154,14 +159,16 @@ class AccessLog:
         try:
             descriptor = self._open()
         except OSError as error:
-            logger.warning("access log: cannot reopen: %s", error)
+            logger.warning("cannot reopen the access log: %s", error)
             return
         os.close(self._descriptor)
         self._descriptor, self._is_cut = descriptor, False
 
     def _write_block(self, block: bytes) -> None:
-        """Write it whole; to a pipe in pieces that end with a line. A disk that becomes full may take a
-        part of a line: what comes after that begins with a new one."""
+        """Write a block of lines. Writes to a pipe are split at line boundaries.
+
+        If a full disk leaves an incomplete line, the next write starts with a newline.
+        """
         start = 0
         try:
             if self._is_cut:
@@ -179,4 +186,4 @@ class AccessLog:
         except OSError as error:
             self._is_cut = self._is_cut or (start > 0 and block[start - 1 : start] != b"\n")
             self.lost_total += block.count(b"\n", start)
-            logger.warning("access log: %s", error)
+            logger.warning("cannot write to the access log: %s", error)

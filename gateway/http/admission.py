@@ -1,16 +1,16 @@
-"""Admission control: limits the concurrent requests of a worker and their buffers."""
+"""Admission control: limits a worker's concurrent requests and the memory for their bodies."""
 
 from dataclasses import dataclass
 
 
 @dataclass(slots=True)
 class Admission:
-    """Counts requests and the memory their bodies may need; refuses what exceeds the bounds.
+    """Limits the number of concurrent requests and the memory that their bodies may need.
 
-    A body counts with its length up to `body_request_bytes_max`, the longest that an operation
-    takes into memory whole; a chunked one counts with that. A longer body can only stream, through
-    buffers that have a bound of their own: it counts with `body_stream_bytes`. Refused requests are
-    to be answered with SlowDown.
+    A body is charged its length, up to `body_request_bytes_max`, the largest body that an operation
+    buffers completely. A chunked body is charged that maximum. A larger body is streamed through
+    separately bounded buffers and charged `body_stream_bytes`. Rejected requests get a SlowDown
+    response.
     """
 
     requests_max: int
@@ -22,13 +22,15 @@ class Admission:
     refused_total: int = 0
 
     def cost_bytes(self, size_bytes: int | None) -> int:
-        """What a body of that length counts for."""
+        """Return the memory charged for a body of this length, which is None for a chunked body."""
         if size_bytes is None:
             return self.body_request_bytes_max
         return size_bytes if size_bytes <= self.body_request_bytes_max else self.body_stream_bytes
 
     def enter(self, cost_bytes: int) -> bool:
-        """Admit a request; `leave` must follow when this is True."""
+        """Admit a request if it fits within the limits. If this returns True, `leave` must
+        follow.
+        """
         if self.requests >= self.requests_max or self.body_bytes + cost_bytes > self.body_bytes_max:
             self.refused_total += 1
             return False
@@ -37,7 +39,7 @@ class Admission:
         return True
 
     def leave(self, cost_bytes: int) -> None:
-        """The request is over."""
+        """Release the capacity of a finished request."""
         self.requests -= 1
         self.body_bytes -= cost_bytes
         assert self.requests >= 0

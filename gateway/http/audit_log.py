@@ -1,5 +1,6 @@
-"""The audit log: who did what to which bucket, object or identity, from where, as JSON lines in a file or at
-a webhook (format: ops/docs/audit-log.md)."""
+"""The audit log: JSON lines, written to a file or a webhook, that record who did what to which
+bucket, object or identity. See ops/docs/audit-log.md for the format.
+"""
 
 import asyncio
 import json
@@ -15,7 +16,7 @@ from gateway.s3.message import ObjectAccess
 from placement.runtime.clock import Clock
 
 WAITING_BYTES_MAX: Final = 8 << 20
-"""Of lines that a webhook has not taken yet: further ones are counted and dropped."""
+"""Limit on the lines queued for a webhook. Further lines are dropped and counted."""
 MESSAGE_LINES_MAX: Final = 500
 _GATHER_SECONDS: Final = 0.5
 _PAUSE_SECONDS_MAX: Final = 30.0
@@ -32,37 +33,37 @@ _UNPROVED: Final = frozenset(
         "SignatureDoesNotMatch",
     }
 )
-"""Errors of requests whose access key nobody has proved to have."""
+"""Error codes that mean the request did not prove possession of its access key."""
 SUBJECTS: Final = ("UserName", "RoleName", "GroupName", "PolicyArn", "PolicyName", "AccessKeyId")
-"""Parameters of IAM's actions that name identities. None of them is secret."""
+"""The parameters of IAM actions that name identities. None of them is secret."""
 
 log = logging.getLogger("ostraka.audit")
 
 
 class Lines(Protocol):
-    """Where lines go: an `AccessLog` or `WebhookLines`."""
+    """A destination for audit log lines: an `AccessLog` or a `WebhookLines`."""
 
     lost_total: int
 
     def write_line(self, line: str) -> None:
-        """Add a line, its line feed included; on the event loop. Never waits."""
+        """Queue a line that ends with a newline, without blocking. Call this on the event loop."""
         ...
 
     async def close(self) -> None:
-        """Write what is left, waiting a few seconds at most."""
+        """Write the remaining lines, waiting at most a few seconds."""
         ...
 
 
 class Fields(Protocol):
-    """Parameters of an action."""
+    """The parameters of an IAM action."""
 
     def get(self, name: str, /) -> str | None:
-        """None for one that is not there."""
+        """Return a parameter's value, or None if it is absent."""
         ...
 
 
 def subject_of(fields: Fields) -> str:
-    """The identities that an action of IAM is about."""
+    """Return the identities that an IAM action refers to, as space-separated `name=value` pairs."""
     return " ".join(f"{name}={value}" for name in SUBJECTS if (value := fields.get(name)))
 
 
@@ -82,7 +83,9 @@ def audit_line(
     error_code: str = "",
     user_agent: str = "",
 ) -> str:
-    """One JSON object in ASCII: what users say can neither begin a line nor steer a terminal."""
+    """Format an audit event as one line of ASCII-only JSON, so that user input cannot inject lines
+    or terminal escapes.
+    """
     fields: dict[str, Any] = {
         "time": round(at_ns / 1e9, 3),
         "source": source,
@@ -102,7 +105,9 @@ def audit_line(
 
 
 class AuditLog:
-    """Of one process. `requester_of` tells the ARN of an access key, "" for one that is not known."""
+    """Writes one process's audit events. `requester_of` maps an access key to its ARN, or to "" if
+    it is unknown.
+    """
 
     def __init__(self, lines: Lines, clock: Clock, requester_of: Callable[[str], str]) -> None:
         self.lines = lines
@@ -111,11 +116,11 @@ class AuditLog:
 
     @property
     def lost_total(self) -> int:
-        """Lines that were dropped."""
+        """The number of lines that were dropped."""
         return self.lines.lost_total
 
     def write(self, request: HttpRequest) -> None:
-        """A finished request; of a batch of deletions each key has its line."""
+        """Log a finished S3 request. A multi-object delete gets an additional line per key."""
         self._write(request)
         for access in request.deletes:
             self._write(request, access)
@@ -143,7 +148,7 @@ class AuditLog:
     def write_action(
         self, *, remote: str, access_key: str, operation: str, identity: str, status: int
     ) -> None:
-        """An action of the admin port."""
+        """Log a request to the admin port."""
         self.lines.write_line(
             audit_line(
                 at_ns=self._clock.now_ns(),
@@ -159,7 +164,9 @@ class AuditLog:
 
 
 class WebhookLines:
-    """Posts lines in batches, the oldest first, again while the webhook does not take them."""
+    """Posts audit log lines to a webhook in order and in batches, retrying until they are
+    accepted.
+    """
 
     def __init__(self, webhook: Webhook, clock: Clock) -> None:
         self.lost_total = 0
@@ -173,7 +180,6 @@ class WebhookLines:
         self._closing = False
 
     def write_line(self, line: str) -> None:
-        """See Lines."""
         if self._closing or self._waiting_bytes + len(line) > WAITING_BYTES_MAX:
             self.lost_total += 1
             return
@@ -183,10 +189,9 @@ class WebhookLines:
             self._sending = asyncio.get_running_loop().create_task(self._send())
 
     async def close(self) -> None:
-        """See Lines."""
         self._closing = True
         if self._pause is not None:
-            self._pause.cancel()  # the webhook may be there again: there is no later try
+            self._pause.cancel()  # Retry immediately, because this is the last chance.
         if self._sending is not None:
             _, late = await asyncio.wait({self._sending}, timeout=_CLOSE_SECONDS)
             for task in late:
@@ -205,7 +210,7 @@ class WebhookLines:
                 await self._webhooks.post(self._webhook, "".join(batch).encode())
             except DeliveryFailed as error:
                 if pause == _GATHER_SECONDS:
-                    log.warning("audit log: the webhook takes no lines: %s", error)
+                    log.warning("cannot deliver the audit log to the webhook (retrying): %s", error)
                 pause = min(pause * 2, _PAUSE_SECONDS_MAX)
                 await self._rest(pause)
                 continue
@@ -215,7 +220,7 @@ class WebhookLines:
                 self._waiting_bytes -= len(line)
 
     async def _rest(self, seconds: float) -> None:
-        """So long, or until `close`; from then on briefly."""
+        """Sleep for `seconds` or until `close` is called. After that, sleep only briefly."""
         if self._closing:
             seconds = min(seconds, _GATHER_SECONDS)
         self._pause = asyncio.ensure_future(self._clock.sleep(seconds))

@@ -1,4 +1,4 @@
-"""A request body: buffers bytes between the socket and the reader."""
+"""Request bodies, which pass bytes from the socket to the application."""
 
 import asyncio
 from typing import Protocol
@@ -11,36 +11,36 @@ _PIECE_BYTES = 64 * 1024
 
 
 class Source(Protocol):
-    """The connection, as its body sees it."""
+    """The connection that a request body is received from."""
 
     def body_wanted(self) -> None:
-        """A reader waits: let the client send, and read."""
+        """Send 100 Continue if it is due and resume reading, because a reader is waiting for
+        data.
+        """
         ...
 
 
 class NoBody:
-    """The body of a request that has none; one serves all."""
+    """The `RawBody` of requests without a body. All such requests share one instance."""
 
     size_bytes: int | None = 0
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Nothing, ever."""
         return 0
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """Nothing, ever."""
         return b""
 
     def take_now(self) -> bytes | None:
-        """Nothing, at once."""
         return b""
 
 
 class RequestBody:
-    """Implements `RawBody` for the application; the protocol feeds it.
+    """The `RawBody` that the HTTP protocol fills and the application reads.
 
-    While a reader waits for a body of known length, the socket writes straight into the reader's
-    buffer (`direct_buffer`, `received_directly`). Otherwise bytes pass through `feed` and wait.
+    While a reader waits for a body of known length, the socket writes directly into the reader's
+    buffer (`direct_buffer`, `received_directly`). Otherwise bytes are passed to `feed` and
+    buffered.
     """
 
     __slots__ = (
@@ -64,7 +64,7 @@ class RequestBody:
     ) -> None:
         self.size_bytes = size_bytes
         self.complete = size_bytes == 0
-        """All of it left the socket, though perhaps not this object."""
+        """Whether the whole body has been received. Part of it may still be unread."""
         self.received_bytes = 0
         self._source = source
         self._loop = loop
@@ -77,10 +77,9 @@ class RequestBody:
         self._failed = False
         self._discarding = False
 
-    # For the application.
+    # Called by the application.
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes than its length only at the body's end, 0 after it."""
         assert self._waiter is None, "a body has one reader at a time"
         buffered = self._buffered
         count = min(len(buffered), len(buffer))
@@ -98,12 +97,11 @@ class RequestBody:
         try:
             await self._waiter
         finally:
-            # Also when cancelled: from here on nothing may be written into the buffer.
+            # After a cancellation, too, nothing more may be written into the buffer.
             self._target = self._waiter = None
         return self._filled_bytes
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The rest of the body; BodyTooLargeError when it is longer than the limit."""
         if self.size_bytes is not None and self.size_bytes > limit_bytes:
             raise BodyTooLargeError
         now = self.take_now()
@@ -124,38 +122,37 @@ class RequestBody:
         return bytes(pieces)
 
     def take_now(self) -> bytes | None:
-        """The rest of the body if all of it was received already, else None."""
         if not self.complete:
             return None
         buffered, self._buffered = self._buffered, b""
         return buffered
 
-    # For the protocol.
+    # Called by the protocol.
 
     @property
     def waiting(self) -> bool:
-        """Whether a reader waits for the client."""
+        """Whether a reader is waiting for data from the client."""
         return self._waiter is not None
 
     @property
     def buffered_bytes(self) -> int:
-        """Received and not yet read."""
+        """The number of bytes received but not yet read."""
         return len(self._buffered)
 
     @property
     def missing_bytes(self) -> int | None:
-        """Not yet received; None when that is not known."""
+        """The number of bytes still to be received, or None for a chunked body."""
         return None if self._decoder is not None else self._missing_bytes
 
     def direct_buffer(self) -> memoryview | None:
-        """Where the socket may write the next bytes of the body, if a reader waits for them."""
+        """Return the part of a waiting reader's buffer that the socket can write into, or None."""
         if self._target is None or self._decoder is not None:
             return None
         start = self._filled_bytes
         return self._target[start : start + self._missing_bytes]
 
     def received_directly(self, count: int) -> None:
-        """The socket wrote that many bytes into `direct_buffer`."""
+        """Record that the socket wrote `count` bytes into `direct_buffer`."""
         assert self._target is not None
         self.received_bytes += count
         self._filled_bytes += count
@@ -164,9 +161,9 @@ class RequestBody:
         self._wake_when_served()
 
     def feed(self, data: bytes) -> bytes:
-        """Bytes from the connection; what lies behind the body is returned.
+        """Consume bytes from the connection and return any that follow the end of the body.
 
-        RefusedError when the chunked coding is not valid.
+        Raise RefusedError if the chunked coding is invalid.
         """
         decoder = self._decoder
         surplus = b""
@@ -196,12 +193,12 @@ class RequestBody:
         return surplus
 
     def discard(self) -> None:
-        """Nobody will read the rest."""
+        """Drop the rest of the body, because nobody will read it."""
         self._discarding = True
         self._buffered = b""
 
     def fail(self) -> None:
-        """The rest will not come: the reader, now or later, gets ClientDisconnected."""
+        """Mark an incomplete body as failed, so that reads raise ClientDisconnected."""
         if self.complete:
             return
         self._failed = True
@@ -213,7 +210,7 @@ class RequestBody:
         assert self._target is not None
         if self._filled_bytes < len(self._target) and not self.complete:
             return
-        # Taken at once: later bytes wait in `_buffered`, not in a buffer that is spoken for.
+        # Release the reader's buffer now, so that later bytes go to `_buffered`.
         self._target = None
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)

@@ -1,12 +1,12 @@
-"""The chunked transfer coding (RFC 9112, 7.1): a strict decoder without I/O.
+"""A strict decoder for HTTP's chunked transfer coding (RFC 9112, 7.1). No I/O.
 
-Not to be mistaken for aws-chunked, which is inside the payload.
+This is not aws-chunked, which is a separate encoding inside the payload.
 """
 
 from gateway.http.error_responses import BAD_CHUNK, RefusedError
 
 _LINE_BYTES_MAX = 4096
-"""A size with its extensions, or one trailer field."""
+"""Limit on a chunk size line, including extensions, and on each trailer field."""
 _TRAILERS_BYTES_MAX = 8192
 _SIZE_DIGITS_MAX = 15
 _HEX = frozenset(b"0123456789abcdefABCDEF")
@@ -14,12 +14,12 @@ _TOKEN = frozenset(b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyzABCDEFGH
 
 
 class ChunkedDecoder:
-    """Decodes a body fed in pieces of any size. HTTP trailers are checked and dropped."""
+    """Decodes a chunked body incrementally. HTTP trailers are validated and discarded."""
 
     def __init__(self) -> None:
         self.finished = False
         self.surplus = b""
-        """What came after the body; only when `finished`."""
+        """The bytes that followed the body. Valid once `finished` is set."""
         self._line = b""
         self._missing_bytes = 0
         self._after_data = False
@@ -27,7 +27,9 @@ class ChunkedDecoder:
         self._trailers_bytes = 0
 
     def decode(self, data: bytes) -> bytes:
-        """The payload in these bytes, perhaps none. RefusedError when the coding is not valid."""
+        """Decode received bytes and return the payload that they contain. Raise RefusedError if the
+        coding is invalid.
+        """
         already_finished = self.finished
         assert not already_finished
         payload: list[bytes] = []
@@ -46,7 +48,9 @@ class ChunkedDecoder:
         return payload[0] if len(payload) == 1 else b"".join(payload)
 
     def _take_line(self, data: bytes, position: int) -> int:
-        """Collect up to a line feed, act on the line when it is whole; the new position."""
+        """Consume bytes up to a line feed, process the line if it is complete, and return the new
+        position.
+        """
         end = data.find(b"\n", position)
         stop = len(data) if end < 0 else end + 1
         line = self._line + data[position:stop]

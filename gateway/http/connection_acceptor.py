@@ -1,4 +1,4 @@
-"""Accepts a port's connections, directly or from another worker."""
+"""Accepts a port's connections, either directly or from another worker."""
 
 import asyncio
 import errno
@@ -14,11 +14,11 @@ from gateway.http.trusted_proxies import TrustedProxies
 
 BACKLOG = 4096
 ACCEPTS_MAX = 64
-"""Connections a turn of the loop."""
+"""Maximum number of connections accepted per event loop iteration."""
 PAUSE_SECONDS = 0.1
-"""Of accepting, when there are no descriptors left."""
+"""How long accepting pauses after the process runs out of descriptors or memory."""
 LOOK_SECONDS = 0.25
-"""How often a worker looks for others that are away, to accept what waits for them."""
+"""How often a worker checks for offline workers, whose pending connections it then accepts."""
 
 _SCARCE = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
@@ -26,8 +26,9 @@ logger = logging.getLogger("ostraka.http")
 
 
 class ConnectionAcceptor:
-    """Gives each connection a protocol, and counts those that have none yet. uvicorn treats it as it
-    does the servers of asyncio."""
+    """Accepts connections, completes their PROXY and TLS handshakes, and attaches a protocol to
+    each. uvicorn uses it in place of an `asyncio.Server`.
+    """
 
     def __init__(
         self,
@@ -40,9 +41,10 @@ class ConnectionAcceptor:
         neighbours: ConnectionBalancer | None,
         proxies: TrustedProxies | None = None,
     ) -> None:
-        """`connected` tells how many connections have their protocol; `make_room` closes idle ones.
-        `proxies` may begin theirs with a header of the PROXY protocol, which `protocol` is told as
-        `proxy_header`."""
+        """`connected` returns the number of established connections, and `make_room` closes idle
+        ones. Connections from `proxies` may start with a PROXY protocol header, which is passed to
+        `protocol` as `proxy_header`.
+        """
         self._listener = listener
         self._protocol = protocol
         self._tls = tls
@@ -54,11 +56,11 @@ class ConnectionAcceptor:
         self._pause: asyncio.TimerHandle | None = None
         self._look: asyncio.TimerHandle | None = None
         self._standing_in: set[socket.socket] = set()
-        """Listening sockets of other workers."""
+        """The listening sockets of offline workers on which this worker accepts."""
         self._loop = asyncio.get_running_loop()
 
     def open(self) -> None:
-        """Let them in."""
+        """Start accepting connections."""
         self._listener.setblocking(False)
         self._listener.listen(BACKLOG)
         self._loop.add_reader(self._listener, self._accept, self._listener)
@@ -67,12 +69,12 @@ class ConnectionAcceptor:
             self._loop.add_reader(self._neighbours.socket, self._take_over)
 
     def tell(self) -> None:
-        """A connection came or ended: let the neighbours know."""
+        """Publish this worker's connection count to the other workers."""
         if self._neighbours is not None:
             self._neighbours.tell(self._held())
 
     def close(self) -> None:
-        """Let nobody in any more."""
+        """Stop accepting connections."""
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._listener)
@@ -87,7 +89,7 @@ class ConnectionAcceptor:
             self._neighbours = None
 
     async def wait_closed(self) -> None:
-        """Cut off those that are not through with their greeting."""
+        """Cancel the handshakes in progress and wait for them to end."""
         for task in self._greeting:
             task.cancel()
         if self._greeting:
@@ -97,7 +99,7 @@ class ConnectionAcceptor:
         return self._connected() + len(self._greeting)
 
     def _look_around(self, neighbours: ConnectionBalancer) -> None:
-        self.tell()  # whoever took this worker for one that is away knows better now
+        self.tell()  # This also clears a mark that wrongly shows this worker as offline.
         self._stand_in(neighbours.abandoned())
         self._look = self._loop.call_later(LOOK_SECONDS, self._look_around, neighbours)
 
@@ -111,19 +113,20 @@ class ConnectionAcceptor:
     def _accept(self, listener: socket.socket) -> None:
         neighbours = self._neighbours
         if neighbours is not None:
-            self._take_over()  # so that all are counted that this worker has
+            self._take_over()  # Include handed-over connections in this worker's count.
         for _ in range(ACCEPTS_MAX):
             try:
                 connection, _ = listener.accept()
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                if error.errno == errno.EINVAL:  # shut down: the whole port is about to stop
+                # The socket was shut down because the port is stopping.
+                if error.errno == errno.EINVAL:
                     self._loop.remove_reader(listener)
                     return
                 if error.errno not in _SCARCE:
                     raise
-                logger.warning("no connection can be accepted: %s", error)
+                logger.warning("cannot accept a connection: %s", error)
                 self._make_room()
                 self._stand_in(set())
                 self._loop.remove_reader(self._listener)
@@ -164,8 +167,8 @@ class ConnectionAcceptor:
                 protocol = functools.partial(protocol, proxy_header=header)
             await self._loop.connect_accepted_socket(protocol, connection, ssl=self._tls)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
-            logger.debug("a client did not get through its greeting: %s", error)
+            logger.debug("a client failed its PROXY or TLS handshake: %s", error)
             connection.close()
-        except asyncio.CancelledError:  # the port stops
+        except asyncio.CancelledError:  # The port is stopping.
             connection.close()
             raise

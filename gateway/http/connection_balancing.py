@@ -1,10 +1,12 @@
 """Balances connections across the workers of a port.
 
-The kernel spreads connections by chance, so all four of a client may meet one worker while the others
-idle. Each worker therefore tells in shared memory how many it holds, and one that holds more than
-another passes a new connection on, through the other's Unix socket. Whom that does not reach (it
-restarts, or its queue is full) is given none until it tells its count again. The kernel gives it some all
-the same: they wait at its own listening socket, and the others take them from there meanwhile.
+The kernel distributes connections randomly, so all of a client's few connections may reach one
+worker while the others are idle. Each worker therefore publishes its connection count in shared
+memory, and hands a new connection to a less loaded worker through that worker's Unix socket.
+
+A worker that cannot be reached, because it is restarting or its queue is full, is marked offline
+until it publishes its count again. The kernel still queues connections on its listening socket, and
+the other workers accept those in the meantime.
 """
 
 import array
@@ -15,32 +17,41 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 
 TOLERANCE = 8
-"""Passing a connection on costs about as much as a small request, so with many connections a worker
-may hold one eighth more than another."""
+"""A worker may hold one eighth more connections than another, because a handover costs about as
+much as a small request.
+"""
 AWAY = 0xFFFFFFFF
-"""The count of a worker that takes none."""
+"""The connection count that marks a worker as offline."""
 
 
 def shared_counts(workers: int) -> int:
-    """The descriptor of memory for the counts of so many workers. It is inherited."""
+    """Create shared memory for the workers' connection counts and return its inheritable
+    descriptor.
+    """
     descriptor = os.memfd_create("ostraka-connections", 0)
     os.ftruncate(descriptor, 4 * workers)
     return descriptor
 
 
 def mark_away(counts: int, number: int) -> None:
-    """For the supervisor, when a worker has ended or stands still. `counts` is the descriptor."""
+    """Mark a worker that has exited or hung as offline. `counts` is the descriptor from
+    `shared_counts`.
+    """
     os.pwrite(counts, AWAY.to_bytes(4, sys.byteorder), 4 * number)
 
 
 def who_takes(held: int, counts: Sequence[int]) -> int | None:
-    """The worker that should take a new connection from one that holds so many; None: itself."""
+    """Return the worker that should take a new connection, or None if the current worker, which has
+    `held` connections, should keep it.
+    """
     fewest = min(counts)
     return counts.index(fewest) if held - fewest > fewest // TOLERANCE else None
 
 
 class ConnectionBalancer:
-    """The workers of a port, seen by one of them."""
+    """One worker's side of connection balancing: it publishes its count and hands connections to
+    other workers.
+    """
 
     def __init__(
         self,
@@ -49,32 +60,36 @@ class ConnectionBalancer:
         path_of: Callable[[int], str],
         listeners: Mapping[int, socket.socket] | None = None,
     ) -> None:
-        """`counts` is the descriptor of `shared_counts`, `path_of` tells a worker's socket. `listeners`
-        are the listening sockets of the others, by their numbers. Raises OSError."""
+        """`counts` is the descriptor from `shared_counts`. `path_of` returns a worker's Unix socket
+        path. `listeners` maps the other workers' numbers to their listening sockets. Raise OSError
+        on failure.
+        """
         self._listeners = listeners or {}
         self._counts = memoryview(mmap.mmap(counts, 0)).cast("I")
         os.close(counts)
         self._number = number
         self._path_of = path_of
         path = path_of(number)
-        if os.path.lexists(path):  # of a worker that ended
+        if os.path.lexists(path):  # left by a previous worker
             os.unlink(path)
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        """Readable when another worker passed a connection on."""
+        """Becomes readable when another worker hands over a connection."""
         self.socket.setblocking(False)
         self.socket.bind(path)
 
     def tell(self, held: int) -> None:
-        """How many connections this worker has."""
+        """Publish this worker's connection count."""
         self._counts[self._number] = held
 
     def abandoned(self) -> set[socket.socket]:
-        """The listening sockets at which nobody accepts."""
+        """Return the listening sockets of the workers that are offline."""
         counts = self._counts.tolist()
         return {listener for number, listener in self._listeners.items() if counts[number] == AWAY}
 
     def pass_on(self, connection: socket.socket, held: int) -> bool:
-        """Give a new connection to who has fewer, if anybody does and can be reached."""
+        """Hand a new connection to a reachable worker with fewer connections. Return False if there
+        is none.
+        """
         rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [connection.fileno()]))
         while (to := who_takes(held, self._counts.tolist())) is not None:
             try:
@@ -82,14 +97,14 @@ class ConnectionBalancer:
             except OSError:
                 self._counts[to] = AWAY
                 continue
-            # Until it tells by itself: a worker that hangs must not seem empty for ever.
+            # Count it for the receiver, so that a hung worker does not appear idle forever.
             self._counts[to] = min(self._counts[to] + 1, AWAY)
             connection.close()
             return True
         return False
 
     def passed_on(self) -> socket.socket | None:
-        """A connection that another worker passed on, if there is one."""
+        """Return the next connection that another worker has handed over, or None."""
         try:
             _, descriptors, _, _ = socket.recv_fds(self.socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
         except OSError:
@@ -97,12 +112,12 @@ class ConnectionBalancer:
         return socket.socket(fileno=descriptors[0]) if descriptors else None
 
     def leave(self) -> None:
-        """Nobody passes anything on to this worker from now on; what is on its way is still there."""
+        """Stop further handovers to this worker. Connections already sent can still be received."""
         self._counts[self._number] = AWAY
         os.unlink(self._path_of(self._number))
 
     def close(self) -> None:
-        """After `leave`."""
+        """Close the sockets. Call `leave` first."""
         self.socket.close()
         for listener in self._listeners.values():
             listener.close()

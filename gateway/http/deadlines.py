@@ -1,8 +1,8 @@
-"""Deadlines: a state expires when it lasts too long without progress. No I/O."""
+"""Detects connections that stay in one state too long without making progress. No I/O."""
 
 
 class Deadline:
-    """Remembers since when the watched state and its progress have been the same."""
+    """Tracks how long a connection has been in the same state without progress."""
 
     __slots__ = ("_progress_bytes_min", "_seen", "_since")
 
@@ -12,7 +12,9 @@ class Deadline:
         self._since = 0.0
 
     def passed(self, now: float, state: object, progress_bytes: int, limit_seconds: float) -> bool:
-        """Whether the state has lasted for the limit with less than the least progress."""
+        """Record the current state, and return whether it has lasted `limit_seconds` without the
+        minimum progress.
+        """
         seen = self._seen
         if (
             seen is None
@@ -25,9 +27,9 @@ class Deadline:
         return now - self._since >= limit_seconds
 
     def since(self, state: object) -> float | None:
-        """Since when it has been so, as far as `passed` has seen it."""
+        """Return when `passed` first saw this state, or None if it last saw a different one."""
         return self._since if self._seen is not None and self._seen[0] == state else None
 
     def rest(self) -> None:
-        """Nothing is being waited for."""
+        """Stop timing, because the connection is not waiting for the client."""
         self._seen = None

@@ -1,18 +1,18 @@
-"""Errors that the HTTP layer answers itself, without the application."""
+"""Error responses that the HTTP layer sends without involving the application."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """An S3 error whose text holds nothing of the request, so that nothing needs escaping."""
+    """A fixed S3 error response. It contains nothing from the request, so it needs no escaping."""
 
     status: int
     code: str
     message: str
 
     def document(self, request_id: str, host_id: str) -> bytes:
-        """The XML that S3 clients expect."""
+        """Return the S3 error document as XML."""
         return (
             '<?xml version="1.0" encoding="UTF-8"?>\n'
             f"<Error><Code>{self.code}</Code><Message>{self.message}</Message>"
@@ -21,14 +21,14 @@ class Refusal:
 
 
 class RefusedError(Exception):
-    """The bytes on the connection cannot be served: answer with the refusal, then close."""
+    """A connection received invalid HTTP. The server sends the attached error and closes it."""
 
     def __init__(self, refusal: Refusal) -> None:
         super().__init__(refusal.code)
         self.refusal = refusal
 
 
-# Codes and messages: Amazon S3 API Reference, "Error responses", where it has one.
+# Codes and messages follow the Amazon S3 API Reference, "Error responses", where it defines them.
 BAD_REQUEST = Refusal(400, "BadRequest", "An error occurred when parsing the HTTP request.")
 BAD_CONTENT_LENGTH = Refusal(400, "BadRequest", "The Content-Length header is not valid.")
 TWO_FRAMINGS = Refusal(
@@ -36,7 +36,7 @@ TWO_FRAMINGS = Refusal(
 )
 BAD_HOST = Refusal(400, "BadRequest", "The Host header is missing, repeated or not valid.")
 FORWARDED = Refusal(
-    400, "BadRequest", "What the proxies tell of the client is not valid, or contradicts itself."
+    400, "BadRequest", "The Forwarded or X-Forwarded headers are invalid or contradict each other."
 )
 BAD_TARGET = Refusal(400, "InvalidURI", "Couldn't parse the specified URI.")
 BAD_CHUNK = Refusal(400, "BadRequest", "The chunked transfer coding of the body is not valid.")

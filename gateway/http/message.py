@@ -1,4 +1,4 @@
-"""HTTP requests as values, and the interface between the HTTP layer and the application."""
+"""The HTTP request type, and the interface between the HTTP layer and the application."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
@@ -9,44 +9,48 @@ from gateway.s3.message import ObjectAccess, S3Response
 
 
 class BodyTooLargeError(Exception):
-    """The body is longer than the reader's limit: answer with EntityTooLarge or the like."""
+    """A request body exceeds the reader's limit. The caller responds with an error such as
+    EntityTooLarge.
+    """
 
 
 class RawBody(Protocol):
-    """A request body as framed by HTTP (Content-Length or chunked), before aws-chunked.
+    """A request body after HTTP framing is removed but before aws-chunked decoding.
 
-    Every read raises `ClientDisconnected` once the client left, stalled past its deadline or broke
-    the framing; the protocol has then answered already, and what the application returns is
-    dropped. One reader at a time.
+    Reads raise `ClientDisconnected` once the client has disconnected, timed out or broken the
+    framing. The protocol has then already responded and discards the application's response. Only
+    one task may read at a time.
     """
 
     size_bytes: int | None
-    """Content-Length; 0 without a body, None when chunked."""
+    """The Content-Length: 0 if there is no body, and None if it is chunked."""
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes than its length only at the body's end, 0 after it.
+        """Fill the buffer and return the number of bytes read, which is smaller only at the body's
+        end.
 
-        The buffer belongs to the socket until this returns or is cancelled.
+        The socket may write into the buffer until this call returns or is cancelled.
         """
         ...
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The rest of the body; BodyTooLargeError when it is longer than the limit."""
+        """Read the rest of the body. Raise BodyTooLargeError if it exceeds `limit_bytes`."""
         ...
 
     def take_now(self) -> bytes | None:
-        """The rest of the body if all of it was received already, else None (nothing is taken)."""
+        """Return the rest of the body if it has been fully received. Otherwise return None and
+        consume nothing.
+        """
         ...
 
 
 class HttpRequest(msgspec.Struct, eq=False):
-    """One request, and the notes from which its access log line and its metrics are made.
+    """An HTTP request, with the fields that are filled in for its access log line and metrics.
 
-    `target` is the raw path and query as received. `headers` has lower-case names and values
-    decoded as latin-1 (so every byte survives), repeated ones joined with ",". `remote` is the
-    client's address without port ("" on a Unix socket). `request_id` and `host_id` go out as
-    x-amz-request-id and x-amz-id-2, and belong into error documents. `tls_version` is "1.2" or the
-    like, "" without TLS.
+    `target` is the raw path and query. `headers` has lowercase names and Latin-1 values, which
+    preserves every byte; repeated headers are joined with ",". `remote` is the client's IP address,
+    or "" on a Unix socket. `request_id` and `host_id` are sent as x-amz-request-id and x-amz-id-2
+    and appear in error documents. `tls_version` is a string such as "1.2", or "" without TLS.
     """
 
     method: str
@@ -59,19 +63,19 @@ class HttpRequest(msgspec.Struct, eq=False):
     request_id: str
     host_id: str = ""
     tls_version: str = ""
-    # Noted by the application on its way, for the log line.
+    # Set by the application for the logs.
     operation: str = ""
     bucket: str = ""
     key: str = ""
     access_key: str = ""
     identity: str = ""
-    """Whom an action of IAM was about."""
+    """The identities that an IAM action referred to."""
     error_code: str = ""
     met_bug: bool = False
     met_unreadable: bool = False
-    """Data that it needed cannot be read."""
+    """Whether the request needed data that could not be read."""
     deletes: Sequence[ObjectAccess] = ()
-    # Noted by the protocol; complete when `Finished` is called. Status 0: no answer was sent.
+    # Set by the protocol before `Finished` is called. Status 0 means that no response was sent.
     status: int = 0
     bytes_in: int = 0
     bytes_out: int = 0
@@ -80,12 +84,16 @@ class HttpRequest(msgspec.Struct, eq=False):
 
 
 Application = Callable[[HttpRequest], S3Response | Awaitable[S3Response]]
-"""Answers a request: at once when nothing has to be waited for, which saves a task. Errors are
-answers; an exception it lets out is a bug, logged, and a 500. `ClientDisconnected` may pass through.
+"""The request handler. It returns the response directly if it need not wait, which saves a task.
+
+Errors must be returned as responses. Any exception except `ClientDisconnected` is logged as a bug
+and results in a 500.
 """
 
 Finished = Callable[[HttpRequest], None]
-"""Called once for each request, also refused and broken ones, after its last byte went out."""
+"""A callback that runs once per request, including rejected and aborted ones, after its last byte
+is sent.
+"""
 
 Overloaded = Callable[[HttpRequest], S3Response]
-"""Makes the answer to a request that admission control turned away."""
+"""A function that builds the response to a request rejected by admission control."""

@@ -1,8 +1,8 @@
-"""HTTP/1.1 on one connection: parses requests and writes responses, in order and bounded.
+"""The server side of an HTTP/1.1 connection: parses requests and writes responses in order.
 
-One request is served at a time. A response that cannot be finished cuts the connection. Deadlines
-are kept by `sweep`, which compares what it sees with what it saw before, so that the hot path
-sets no timer.
+One request is served at a time, with bounded buffers. If a response cannot be completed, the
+connection is aborted. The periodic `sweep` enforces timeouts by comparing the connection's state
+with the previous sweep, so the hot path sets no timers.
 """
 
 import asyncio
@@ -32,26 +32,27 @@ _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 
 class Phase(Enum):
-    """What a connection is doing."""
+    """The state of a server connection."""
 
     HEAD = "waiting for a request or for the rest of its head"
-    SERVING = "a request is with the application or its response is being sent"
-    QUEUED = "the next request, or its start, is here and waits for its turn of the loop"
-    DRAINING = "swallowing the rest of a body that nobody read"
-    LINGERING = "answered for the last time; swallowing what the client still sends"
-    CLOSED = "closed, or closing once the last bytes are out"
+    SERVING = "the application is handling a request, or its response is being sent"
+    QUEUED = "the next request has started to arrive and waits for the next loop iteration"
+    DRAINING = "discarding the rest of an unread body"
+    LINGERING = "the last response is sent; discarding what the client still sends"
+    CLOSED = "closed, or closing once the last bytes are sent"
 
 
 class ServerState(Protocol):
-    """What uvicorn keeps of its protocols: it asks `connections` to shut down and waits for both
-    sets to empty, then cancels `tasks`."""
+    """uvicorn's record of connections and tasks. At shutdown it calls `shutdown` on each
+    connection, waits for both sets to empty, and then cancels the remaining tasks.
+    """
 
     connections: set[Any]
     tasks: set[asyncio.Task[None]]
 
 
 class HttpProtocol(asyncio.BufferedProtocol):
-    """One connection. uvicorn calls the factory with its own keyword arguments."""
+    """Serves one HTTP/1.1 connection. The constructor accepts uvicorn's protocol arguments."""
 
     __slots__ = (
         "_body",
@@ -96,7 +97,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         _loop: asyncio.AbstractEventLoop | None = None,
         proxy_header: ProxyHeader = NO_HEADER,
     ) -> None:
-        """`proxy_header` is what a trusted proxy said of the connection."""
+        """`proxy_header` is the PROXY protocol header that a trusted proxy sent, if any."""
         self._worker = worker
         self._server_state = server_state
         self._loop = _loop or asyncio.get_running_loop()
@@ -106,7 +107,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._client = Origin("", False)
         self._proxy_header = proxy_header
         self._proxies: TrustedProxies | None = None
-        """Of a connection from one that is believed."""
+        """Set only if the peer is a trusted proxy, whose forwarding headers are then used."""
         self._pending = b""
         self._body: RequestBody | None = None
         self._request: HttpRequest | None = None
@@ -127,7 +128,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
     # Called by the transport.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """A client connected."""
+        """Register the connection, or reject it with SlowDown if the worker has no room."""
         # Neither uvloop's transports nor its TLS ones derive from asyncio.Transport.
         self._transport = transport = cast("asyncio.Transport", transport)
         tls = transport.get_extra_info("ssl_object")
@@ -149,7 +150,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._refuse(error_responses.SLOW_DOWN)
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where the transport shall put the next bytes: the waiting reader's buffer if possible."""
+        """Return the buffer for the next read: a waiting body reader's buffer if possible, else
+        scratch space.
+        """
         body = self._body
         if body is not None:
             buffer = body.direct_buffer()
@@ -160,7 +163,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return self._scratch
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Bytes arrived in the buffer."""
+        """Process received bytes according to the connection's phase."""
         self._received_bytes += nbytes
         body = self._body
         if self._direct:
@@ -194,8 +197,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 self._pause_reading()
 
     def eof_received(self) -> bool:
-        """The client sends no more. Whole requests are still answered, except under TLS, where a
-        connection cannot be half open."""
+        """Handle the client's end of stream. Complete requests are still answered, except under
+        TLS, which has no half-open connections.
+        """
         while self._phase is Phase.QUEUED:
             self._go_on()
         if self._phase is not Phase.SERVING:
@@ -208,8 +212,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return not self._secure
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """The connection is gone; whoever waits for it learns so. The application is not
-        cancelled: what it began to commit is decided by it."""
+        """Wake everything that waits on the connection. The application's task is not cancelled, so
+        that it can finish a commit that it has started.
+        """
         self._phase = Phase.CLOSED
         self._worker.connections.discard(self)
         self._worker.departed()
@@ -220,35 +225,38 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._writer.lose()
 
     def pause_writing(self) -> None:
-        """Bytes wait in the transport."""
         self._writer.pause()
 
     def resume_writing(self) -> None:
-        """The transport is empty."""
         self._writer.resume()
 
     # Called by the server.
 
     def shutdown(self) -> None:
-        """Close after the request at hand, at once when there is none. Who has only just connected has
-        sent one, most likely, and no answer yet that would tell him to try again: it is waited for."""
+        """Close the connection after the current request, or immediately if it is idle.
+
+        A new connection gets time for its first request, which has probably been sent already and
+        which the client might not retry.
+        """
         self._close_after = True
         if self._endless:
             self._writer.lose()
         if self._task is not None:
-            # uvicorn cancels what is in this set when its patience ends.
+            # uvicorn cancels the tasks in this set when the drain timeout expires.
             self._server_state.tasks.add(self._task)
             self._task.add_done_callback(self._server_state.tasks.discard)
         elif self._phase is Phase.HEAD and not self._pending and self._serial:
             self._close()
 
     def abort(self) -> asyncio.Task[None] | None:
-        """Cut the connection; the task that still runs for it, if any."""
+        """Abort the connection and return its running task, if any."""
         self._abort()
         return self._task
 
     def sweep(self, now: float) -> None:
-        """Close the connection if its client stalled; called about once a second."""
+        """Close the connection if its client has stalled. The worker calls this about once per
+        second.
+        """
         settings = self._worker.settings
         unsent = self._writer.unsent_bytes()
         body = self._body
@@ -270,27 +278,29 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._expire(unsent=bool(unsent))
 
     def _state(self) -> object:
-        """What must not last too long."""
+        """Return a value that identifies the connection's current state for timeout tracking."""
         unsent, pending = bool(self._writer.unsent_bytes()), bool(self._pending)
         return self._phase, self._serial, unsent, pending, self._close_after
 
     def idle_since(self) -> float | None:
-        """Since when it waits for another request, of which nothing has come: infinity where `sweep` has
-        not seen that yet. None while it does not, or was only just opened."""
+        """Return the time at which the connection became idle, or None if it is busy or was just
+        opened.
+
+        Return infinity if it became idle after the last `sweep`.
+        """
         if self._phase is not Phase.HEAD or self._pending or self._writer.unsent_bytes():
             return None
         since = self._deadline.since(self._state())
         return math.inf if since is None and self._serial else since
 
     def dismiss(self) -> None:
-        """Close an idle connection before its time: its client opens another when it needs one."""
+        """Close an idle connection early to make room. The client reconnects when it needs to."""
         assert self._phase is Phase.HEAD
         self._close()
 
     # Called by the body.
 
     def body_wanted(self) -> None:
-        """A reader waits for the client."""
         if self._continue_due:
             self._continue_due = False
             self._writer.write(_CONTINUE)
@@ -389,9 +399,11 @@ class HttpProtocol(asyncio.BufferedProtocol):
         response: S3Response,
         cost_bytes: int | None,
     ) -> None:
-        """Send an answer that needed no waiting; without a task, unless the client is slow. The
-        request stays admitted until then, for its answer is held in memory; `cost_bytes` None: it
-        was not admitted."""
+        """Send a response that is already complete. A task is created only if the client is slow.
+
+        The request stays admitted until the response has been sent, because it occupies memory.
+        `cost_bytes` is None if the request was not admitted.
+        """
         self._write_whole(request, response)
         if self._writer.is_drained:
             if cost_bytes is not None:
@@ -403,7 +415,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
     async def _finish(
         self, request: HttpRequest, body: RequestBody | None, cost_bytes: int | None
     ) -> None:
-        """Go on to the next request when the client took the answer."""
+        """Wait until the response has been sent, then continue with the next request."""
         sent = False
         try:
             await self._writer.drained()
@@ -422,7 +434,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         answer: S3Response | Awaitable[S3Response],
         cost_bytes: int,
     ) -> None:
-        """Wait for the answer to an admitted request, send it, go on to the next request."""
+        """Await the application's response to an admitted request, send it, and continue with the
+        next request.
+        """
         sent = False
         try:
             try:
@@ -440,12 +454,14 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._end(request, body, sent=sent)
 
     def _not_answered(self, request: HttpRequest) -> S3Response:
-        """The application let an exception out, which is being handled."""
-        logger.exception("request %s was not answered", request.request_id)  # noqa: LOG004
+        """Log the exception that the application raised and return a 500 response. Call this in an
+        `except` block.
+        """
+        logger.exception("request %s failed with an unhandled exception", request.request_id)  # noqa: LOG004
         return self._bug(request)
 
     def _end(self, request: HttpRequest, body: RequestBody | None, *, sent: bool) -> None:
-        """The request is over: note it, and keep or cut the connection."""
+        """Log a finished request, then reuse, drain or close the connection."""
         self._task = self._request = None
         if body is not None:
             request.bytes_in = body.received_bytes
@@ -471,14 +487,14 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if self._reading_paused:
             self._resume_reading()
         if self._pending:
-            # Other connections come first, and a row of pipelined requests is no recursion.
+            # Defer, so that other connections get a turn and pipelined requests do not recurse.
             self._phase = Phase.QUEUED
             self._loop.call_soon(self._go_on)
         elif self._ended:
             self._close()
 
     def _go_on(self) -> None:
-        """The next request's turn."""
+        """Start the pipelined request that was deferred to this loop iteration."""
         if self._phase is Phase.QUEUED:
             self._phase = Phase.HEAD
             self._advance()
@@ -490,13 +506,13 @@ class HttpProtocol(asyncio.BufferedProtocol):
         try:
             self._worker.finished(request)
         except Exception:
-            # The connection has to go on, or to be closed, in any case.
-            logger.exception("request %s was not logged", request.request_id)
+            # The connection must continue or close regardless.
+            logger.exception("request %s could not be logged", request.request_id)
 
     # Responses.
 
     async def _send(self, request: HttpRequest, response: S3Response) -> bool:
-        """Write the response and wait until the client took it; whether it is whole."""
+        """Write a response and wait until it has been sent. Return whether it was complete."""
         body = response.body
         if not isinstance(body, bytes) and has_body(request.method, response.status):
             chunked = body.size_bytes == UNSIZED and self._takes_chunks
@@ -512,7 +528,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return True
 
     def _write_whole(self, request: HttpRequest, response: S3Response) -> None:
-        """Write a response that is all there, or whose body is not sent."""
+        """Write a response whose body is in memory or is not sent at all."""
         head = self._head_of(request, response)
         if head is None:
             response = self._unsafe(request)
@@ -527,7 +543,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._writer.write_whole(head, body)
 
     def _head_of(self, request: HttpRequest, response: S3Response) -> bytes | None:
-        """The head to write now; None when a header is unsafe."""
+        """Encode the response head and decide on keep-alive. Return None if a header is unsafe."""
         length = response.content_length
         if length is None:
             body = response.body
@@ -553,7 +569,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         return head
 
     def _unsafe(self, request: HttpRequest) -> S3Response:
-        """A header would end its line: that is our mistake."""
+        """Log that a response header contained a line break or NUL, and return a 500 response."""
         logger.error("request %s: unsafe response header", request.request_id)
         return self._bug(request)
 
@@ -572,9 +588,11 @@ class HttpProtocol(asyncio.BufferedProtocol):
         )
 
     def _settle_expectation(self, status: int) -> None:
-        """The client expects 100 for a body of no bytes. RFC 9110 lets a server leave it out, but
-        the AWS SDK for Python then misreads the next answer on the connection: so the interim
-        answer precedes a success, and a refusal ends the connection."""
+        """Handle `Expect: 100-continue` on a request with an empty body.
+
+        RFC 9110 allows omitting 100 Continue, but the AWS SDK for Python then misreads the next
+        response. So send it before a success, and close the connection after an error.
+        """
         self._continue_due = False
         if status < 300:
             self._writer.write(_CONTINUE)
@@ -582,22 +600,24 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._close_after = True
 
     def _rest_is_drainable(self) -> bool:
-        """Whether so little of the body is missing that swallowing it keeps the connection."""
+        """Return whether the unreceived part of the body is small enough to discard and keep the
+        connection.
+        """
         body = self._body
         if body is None or body.complete:
             return True
         missing = body.missing_bytes
-        # A client that was not told to continue may or may not send the body: nobody knows.
+        # A client that has not received 100 Continue may or may not send the body.
         return (
             not self._continue_due
             and missing is not None
             and missing <= self._worker.settings.drain_bytes_max
         )
 
-    # Ends.
+    # Errors and closing.
 
     def _refuse(self, refusal: Refusal) -> None:
-        """Answer what never became a request, for the last time."""
+        """Send an error for input that is not a valid request, and close the connection."""
         request = HttpRequest(
             "-", b"-", {}, self._worker.no_body, self._client.secure, self._client.remote,
             self._worker.clock.monotonic(), self._worker.new_request_id(), self._worker.host_id,
@@ -606,7 +626,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._note(request)
 
     def _fail_body(self, refusal: Refusal) -> None:
-        """The body will not be whole: answer in the application's place, if it did not yet."""
+        """Fail an incomplete body and send an error, or abort if the response has already
+        started.
+        """
         if self._body is not None:
             self._body.fail()
         if self._phase is not Phase.SERVING or self._responding:
@@ -627,8 +649,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._close_after_answer(unread=True)
 
     def _close_after_answer(self, *, unread: bool = False) -> None:
-        """Close so that the client can read the answer: bytes that it still sends would turn the
-        close into a reset, so they are swallowed for a while."""
+        """Close the connection without losing the response. Unread input would turn the close into
+        a TCP reset, so it is discarded for a while first.
+        """
         body = self._body
         unread = unread or bool(self._pending) or (body is not None and not body.complete)
         self._pending = b""
@@ -642,7 +665,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._resume_reading()
 
     def _expire(self, *, unsent: bool) -> None:
-        """The client stalled."""
+        """Handle a client timeout by sending RequestTimeout or closing the connection."""
         if unsent or self._phase in (Phase.LINGERING, Phase.CLOSED, Phase.DRAINING):
             self._abort()
         elif self._phase is Phase.HEAD and not self._pending:

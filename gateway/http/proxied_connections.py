@@ -1,4 +1,6 @@
-"""Receives the header that a proxy puts before the bytes of a connection, TLS's included."""
+"""Receives the PROXY protocol header that precedes a connection's data, including its TLS
+handshake.
+"""
 
 import asyncio
 import socket
@@ -7,25 +9,29 @@ from typing import Final
 from gateway.http.proxy_protocol import SIZE_BYTES_MAX, ProxyHeader, read_proxy_header
 
 _SILENT_SECONDS: Final = 75.0
-"""A connection that a proxy opens ahead may wait this long for its first bytes."""
+"""Time limit for the first byte. Proxies may open connections in advance."""
 _WHOLE_SECONDS: Final = 3.0
-"""From the first byte of a header to its end. Proxies send it at once."""
+"""Time limit from the header's first byte to its last. Proxies send it in one piece."""
 _LOOK_SECONDS: Final = 0.01
 
 
 def peer_of(connection: socket.socket) -> str:
-    """The address at the other end; "" of a Unix socket. Raises OSError."""
+    """Return the peer's IP address, or "" for a Unix socket. Raise OSError if it has
+    disconnected.
+    """
     peer = connection.getpeername()
     return str(peer[0]) if isinstance(peer, tuple) else ""
 
 
 async def receive_proxy_header(connection: socket.socket) -> ProxyHeader:
-    """Take the header off the connection, and nothing behind it. Raises ValueError for one that is not
-    valid, OSError when the connection ends or stalls before."""
+    """Read exactly the PROXY header, if there is one, from a connection.
+
+    Raise ValueError if it is invalid, or OSError if the connection closes or times out first.
+    """
     async with asyncio.timeout(_SILENT_SECONDS):
         await _readable(connection)
     async with asyncio.timeout(_WHOLE_SECONDS):
-        # What was looked at stays readable, so that there is no event to wait for.
+        # Poll, because peeked data stays readable and there is no event to wait for.
         while (header := read_proxy_header(_look(connection))) is None:  # noqa: ASYNC110
             await asyncio.sleep(_LOOK_SECONDS)
     if header.size_bytes:

@@ -1,4 +1,4 @@
-"""The PROXY protocol: what a proxy says of a connection before it passes on its bytes. Pure.
+"""Parses the PROXY protocol header, in which a proxy describes the client's connection.
 
 Source: HAProxy, "The PROXY protocol", versions 1 and 2.
 """
@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from gateway.http.trusted_proxies import Origin
 
 SIZE_BYTES_MAX: Final = 4096
-"""Longer headers are refused; the addresses and what is told of TLS take some hundred bytes."""
+"""Longer headers are rejected. The addresses and TLS details take a few hundred bytes."""
 _WORD: Final = b"PROXY "
 _LINE_SIZE_BYTES_MAX: Final = 107
 _LINE: Final = re.compile(
@@ -22,15 +22,18 @@ _HEAD_SIZE_BYTES: Final = 16
 _LOCAL: Final = 0x20
 _PROXY: Final = 0x21
 _ADDRESSES: Final = {0x11: (4, 12), 0x21: (16, 36)}
-"""By family and transport: the size of an address, and of both with their ports."""
+"""Maps the family and transport byte to the size of one address and of the whole address block."""
 _TLS: Final = 0x20
 _TLS_VERSION: Final = 0x21
 _OVER_TLS: Final = 0x01
 
 
 class ProxyHeader(NamedTuple):
-    """What was said, in `size_bytes`; 0: the bytes begin otherwise. `remote` is the client's address,
-    "" where the connection is the proxy's own. `secure` None: nothing was said of TLS."""
+    """A parsed PROXY protocol header. `size_bytes` is 0 if the connection has none.
+
+    `remote` is the client's address, or "" for the proxy's own connections. `secure` is None if the
+    header says nothing about TLS.
+    """
 
     size_bytes: int
     remote: str = ""
@@ -38,7 +41,9 @@ class ProxyHeader(NamedTuple):
     tls_version: str = ""
 
     def client(self, connection: Origin) -> Origin:
-        """Who is at the other end of a connection that begins with this."""
+        """Return the client's address and TLS state, using the connection's where the header has
+        none.
+        """
         return Origin(
             self.remote or connection.remote,
             connection.secure if self.secure is None else self.secure,
@@ -50,8 +55,9 @@ NO_HEADER: Final = ProxyHeader(0)
 
 
 def read_proxy_header(data: bytes) -> ProxyHeader | None:
-    """The header at the beginning of a connection; None when more bytes are needed to tell. Raises
-    ValueError for one that is not valid."""
+    """Parse the PROXY header at the start of a connection. Return None if more bytes are needed,
+    and raise ValueError if it is invalid.
+    """
     if data.startswith(_WORD):
         return _read_line(data)
     if data.startswith(_SIGNATURE):
@@ -63,16 +69,16 @@ def _read_line(data: bytes) -> ProxyHeader | None:
     end = data.find(b"\n", 0, _LINE_SIZE_BYTES_MAX) + 1
     if not end:
         if len(data) >= _LINE_SIZE_BYTES_MAX:
-            raise ValueError("the line is too long")
+            raise ValueError("the PROXY header line is too long")
         return None
     found = _LINE.fullmatch(data[:end])
     if found is None:
-        raise ValueError("the line is not valid")
+        raise ValueError("the PROXY header line is not valid")
     if found[1] is None:
         return ProxyHeader(end)
     source = ip_address(found[2].decode())
     if source.version != int(found[1]):
-        raise ValueError("the address is of another family")
+        raise ValueError("the address in the PROXY header does not match its address family")
     return ProxyHeader(end, str(source))
 
 
@@ -82,27 +88,27 @@ def _read_binary(data: bytes) -> ProxyHeader | None:
     command, kind = data[12], data[13]
     end = _HEAD_SIZE_BYTES + int.from_bytes(data[14:16], "big")
     if command not in (_LOCAL, _PROXY) or end > SIZE_BYTES_MAX:
-        raise ValueError("the header is of another version, or too long")
+        raise ValueError("the PROXY header has an unsupported version or is too long")
     if len(data) < end:
         return None
     if command == _LOCAL:
         return ProxyHeader(end)
-    if kind not in _ADDRESSES:  # not of TCP: nothing that could be told of a client here
+    if kind not in _ADDRESSES:  # Not TCP, so there is no usable client address.
         return ProxyHeader(end)
     size_bytes, both_size_bytes = _ADDRESSES[kind]
     told = data[_HEAD_SIZE_BYTES:end]
     if len(told) < both_size_bytes:
-        raise ValueError("the addresses are cut off")
+        raise ValueError("the addresses in the PROXY header are truncated")
     secure, version = _read_tls(_values(told[both_size_bytes:]).get(_TLS))
     return ProxyHeader(end, str(ip_address(told[:size_bytes])), secure, version)
 
 
 def _read_tls(value: bytes | None) -> tuple[bool | None, str]:
-    """Whether the client came over TLS, and the version as "1.3"."""
+    """Parse the TLS field into whether the client used TLS and a version such as "1.3"."""
     if value is None:
         return None, ""
     if len(value) < 5:
-        raise ValueError("what is told of TLS is cut off")
+        raise ValueError("the TLS field in the PROXY header is truncated")
     if not value[0] & _OVER_TLS:
         return False, ""
     version = _values(value[5:]).get(_TLS_VERSION, b"").decode("latin-1")
@@ -110,12 +116,12 @@ def _read_tls(value: bytes | None) -> tuple[bool | None, str]:
 
 
 def _values(data: bytes) -> dict[int, bytes]:
-    """Values by type: a byte, two of length, the value."""
+    """Parse type-length-value fields, each with a one-byte type and a two-byte length."""
     values: dict[int, bytes] = {}
     while data:
         end = 3 + int.from_bytes(data[1:3], "big")
         if len(data) < end:
-            raise ValueError("a value is cut off")
+            raise ValueError("a field in the PROXY header is truncated")
         values[data[0]] = data[3:end]
         data = data[end:]
     return values

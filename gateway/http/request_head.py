@@ -18,7 +18,9 @@ _CONTENT_LENGTH_MAX = (1 << 63) - 1
 _HOST = re.compile(r"[A-Za-z0-9._~%:\[\]-]*")
 _FIRST_BYTES = frozenset(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ\r")
 _HASH = ord("#")
-"""As a number: to look for bytes in bytes, Python first tries whether they are one."""
+"""An int, because `in` on bytes first tries to convert its operand to an int and is slower
+otherwise.
+"""
 _LINES_MAX = 512
 _LINE_CHARACTERS_MAX = 256
 _STEADY = frozenset(
@@ -27,12 +29,16 @@ _STEADY = frozenset(
         *("x-amz-content-sha256", "x-amz-date"),
     }
 )
-"""Headers that clients send alike with all requests, or with many of a second."""
+"""Headers whose values repeat across many requests, so that their parsed lines are worth
+caching.
+"""
 _HOSTS_MAX = 512
 
 
 class RequestHead(msgspec.Struct, eq=False, gc=False):
-    """A head that may be served. `content_length` None and not `chunked`: there is no body."""
+    """A validated request line and headers. There is no body if `content_length` is None and
+    `chunked` is false.
+    """
 
     method: str
     target: bytes
@@ -42,11 +48,11 @@ class RequestHead(msgspec.Struct, eq=False, gc=False):
     keep_alive: bool
     expects_continue: bool
     takes_chunks: bool
-    """The client knows chunked answers."""
+    """Whether the client supports chunked responses."""
 
 
 class HeadParser:
-    """Parses whole heads; keeps nothing of one but common header lines and hosts, to know them again."""
+    """Parses complete request heads, caching common header lines and valid hosts."""
 
     def __init__(self, headers_max: int) -> None:
         self._headers_max = headers_max
@@ -55,7 +61,9 @@ class HeadParser:
         self._hosts: set[str] = set()
 
     def parse(self, data: bytes) -> RequestHead:
-        """The head in `data`, which ends with the blank line. RefusedError when it is not valid."""
+        """Parse a request head that ends with the blank line. Raise RefusedError if it is
+        invalid.
+        """
         line = data[: data.index(b"\r\n")]
         parts = line.split(b" ")
         if len(parts) != 3:
@@ -97,7 +105,7 @@ class HeadParser:
         )
 
     def _headers(self, data: bytes) -> dict[str, str]:
-        """The header lines: httptools vouches for their grammar, then they are simply cut."""
+        """Validate the header lines with httptools, then split them into a dictionary."""
         self._grammar.check(data)
         lines = data.decode("latin-1").split("\r\n")
         if len(lines) - 3 > self._headers_max:
@@ -108,7 +116,9 @@ class HeadParser:
         return headers if len(headers) == len(pairs) else _joined(pairs)
 
     def _cut(self, line: str) -> tuple[str, str]:
-        """The name in lower case, and the value."""
+        """Split a header line into its lowercase name and its value, and cache it if it is
+        common.
+        """
         name, _, value = line.partition(":")
         name, value = name.lower(), value.strip(" \t")
         if name in _STEADY and len(line) <= _LINE_CHARACTERS_MAX:
@@ -127,8 +137,9 @@ class HeadParser:
 
 
 class Grammar:
-    """Checks heads by a parser of httptools, the same one for as long as it ends where it began:
-    after a request without a body, on a connection that goes on."""
+    """Validates the syntax of request heads with httptools. The parser is reused after keep-alive
+    requests without a body, which leave it in its initial state.
+    """
 
     __slots__ = ("_goes_on", "_head_ended", "_message_ended", "_parser")
 
@@ -139,26 +150,26 @@ class Grammar:
         self._parser = httptools.HttpRequestParser(self)
 
     def on_headers_complete(self) -> None:
-        """Called by the parser."""
         self._head_ended = True
 
     def on_message_complete(self) -> None:
-        """Called by the parser, after a head too when no body follows. What the client wants of the
-        connection is known here only: the parser forgets it after the call."""
+        """Record the keep-alive flag, which the parser forgets after this callback."""
         self._message_ended = True
         self._goes_on = self._parser.should_keep_alive()
 
     def check(self, data: bytes) -> None:
-        """RefusedError unless the head is what RFC 9112 allows, without folded lines or bare CR, LF."""
+        """Raise RefusedError unless the head conforms to RFC 9112 and has no folded lines or bare
+        CR or LF.
+        """
         self._head_ended = self._message_ended = self._goes_on = False
         reusable = False
         try:
             self._parser.feed_data(data)
             reusable = self._message_ended and self._goes_on
         except httptools.HttpParserUpgrade:
-            pass  # Upgrades are not offered; the request is served as if it had not asked.
+            pass  # Upgrades are not supported, so serve the request normally.
         except httptools.HttpParserError:
-            # Past the blank line it objects to codings that `_framing` has an answer for.
+            # Errors after the blank line concern the transfer coding, which `_framing` reports.
             if not self._head_ended:
                 raise RefusedError(error_responses.BAD_REQUEST) from None
         finally:
@@ -169,7 +180,7 @@ class Grammar:
 
 
 def _joined(pairs: list[tuple[str, str]]) -> dict[str, str]:
-    """Headers of which some are given more than once."""
+    """Build the header dictionary, joining repeated headers with commas. Reject a repeated Host."""
     headers: dict[str, str] = {}
     for name, value in pairs:
         if name not in headers:
@@ -182,12 +193,16 @@ def _joined(pairs: list[tuple[str, str]]) -> dict[str, str]:
 
 
 def cannot_become_head(data: bytes) -> bool:
-    """Whether an unfinished head is already hopeless: another protocol, or bare line feeds."""
+    """Return whether an incomplete request head is already invalid: not HTTP, or with bare line
+    feeds.
+    """
     return data[0] not in _FIRST_BYTES or b"\n\n" in data
 
 
 def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
-    """The path of an absolute-form target, whose authority replaces Host (RFC 9112, 3.2.2)."""
+    """Return the path and query of an absolute-form target, and set Host from it (RFC 9112,
+    3.2.2).
+    """
     scheme, separator, rest = target.partition(b"://")
     if not separator or scheme.lower() not in (b"http", b"https") or b"#" in rest:
         raise RefusedError(error_responses.BAD_TARGET)
@@ -204,7 +219,9 @@ def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
 
 
 def _framing(headers: dict[str, str], modern: bool) -> tuple[int | None, bool]:
-    """Content-Length, and whether the body is chunked: one of them at most (RFC 9112, 6.3)."""
+    """Return the Content-Length and whether the body is chunked. Reject a request with both (RFC
+    9112, 6.3).
+    """
     length = headers.get("content-length")
     coding = headers.get("transfer-encoding")
     if coding is not None:

@@ -1,7 +1,7 @@
-"""Lets operators watch requests as they finish. Costs nothing while nobody does.
+"""Lets operators trace requests as they finish. It costs nothing while nobody is watching.
 
-Each watcher has its own filter and its own bounded list, which it empties by asking again; one that asks no
-more is forgotten. What does not fit is counted and dropped.
+Each watcher has its own filter and a bounded buffer, which it empties by polling. Requests that do
+not fit are dropped and counted. A watcher that stops polling is removed.
 """
 
 from collections import deque
@@ -13,19 +13,21 @@ from gateway.http.message import HttpRequest
 from placement.runtime.clock import Clock
 
 WATCH_VERB: Final = 98
-"""Of a gateway process: a `Question`, answered by a `Sight`."""
+"""The gateway's RPC verb for polling a trace. It takes a `Question` and returns a `Sight`."""
 PATIENCE_SECONDS: Final = 10.0
-"""A watcher that has not asked for so long has gone."""
+"""A watcher that has not polled for this long is removed."""
 WATCHERS_MAX: Final = 8
 SEEN_MAX: Final = 2000
 PLACES_MAX: Final = 1000
 OTHERS: Final = "…"
-"""Where what is counted apart is too much."""
+"""The operation and bucket name under which requests are counted once `PLACES_MAX` is reached."""
 _KEY_CHARACTERS_MAX: Final = 1024
 
 
 class Filter(msgspec.Struct, frozen=True, array_like=True):
-    """What is shown: "" and 0 mean everything. `status`: `404`, or `5` for all that begin so."""
+    """Selects the requests to trace. Empty and zero fields match everything. `status` is a prefix,
+    such as `404` or `5`.
+    """
 
     bucket: str = ""
     key_prefix: str = ""
@@ -33,7 +35,7 @@ class Filter(msgspec.Struct, frozen=True, array_like=True):
     slower_ms: float = 0.0
 
     def takes(self, request: HttpRequest) -> bool:
-        """Whether this request is wanted."""
+        """Return whether a request passes the filter."""
         return (
             (not self.bucket or request.bucket == self.bucket)
             and request.key.startswith(self.key_prefix)
@@ -43,7 +45,7 @@ class Filter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SeenRequest(msgspec.Struct, frozen=True):
-    """A finished request. No header, query or secret is in it."""
+    """The trace record of a finished request. It contains no headers, query or secrets."""
 
     at_ms: int
     request_id: str
@@ -61,7 +63,7 @@ class SeenRequest(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, array_like=True):
-    """What was done since the last question, by one operation on one bucket."""
+    """Request statistics for one operation on one bucket since the previous poll."""
 
     requests: int = 0
     errors: int = 0
@@ -72,7 +74,9 @@ class Place(msgspec.Struct, array_like=True):
 
 
 class Question(msgspec.Struct, frozen=True, array_like=True):
-    """Of the watcher with this name. `counts`: not the requests, but how many of what."""
+    """A named watcher's poll for traced requests. With `counts`, it asks for statistics instead of
+    individual requests.
+    """
 
     watcher: str
     counts: bool = False
@@ -80,7 +84,9 @@ class Question(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sight(msgspec.Struct, array_like=True):
-    """What happened since the question before. `places` are (operation, bucket, …)."""
+    """The requests or statistics collected since a watcher's previous poll. `places` holds
+    (operation, bucket, statistics).
+    """
 
     requests: list[SeenRequest] = []
     places: list[tuple[str, str, Place]] = []
@@ -119,7 +125,9 @@ class _Watcher:
 
 
 class RequestWatch:
-    """The watchers of one gateway process. Call `note` only while `is_on`."""
+    """Collects finished requests for the watchers of one gateway process. Call `note` only while
+    `is_on` is set.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self.is_on = False
@@ -127,7 +135,7 @@ class RequestWatch:
         self._watchers: dict[str, _Watcher] = {}
 
     def note(self, request: HttpRequest) -> None:
-        """A finished request, on the event loop."""
+        """Pass a finished request to all watchers. Call this on the event loop."""
         now, at_ms = self._clock.monotonic(), self._clock.now_ms()
         for name, watcher in tuple(self._watchers.items()):
             if now - watcher.asked_at > PATIENCE_SECONDS:
@@ -137,7 +145,9 @@ class RequestWatch:
                 watcher.note(request, at_ms)
 
     def answer(self, question: Question) -> Sight:
-        """What that watcher has not seen yet; the first question begins to watch."""
+        """Return and clear what was collected for a watcher. Its first poll starts the
+        collection.
+        """
         watcher = self._watchers.get(question.watcher)
         if watcher is None or watcher.question != question:
             if len(self._watchers) >= WATCHERS_MAX:

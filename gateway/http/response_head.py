@@ -15,16 +15,18 @@ _BODILESS = frozenset((204, 304))
 
 
 class UnsafeHeaderError(Exception):
-    """A response header holds a line break or NUL: a bug above, and never sent."""
+    """A response header contains a line break or NUL. This is an application bug, and the header is
+    never sent.
+    """
 
 
 def has_body(method: str, status: int) -> bool:
-    """Whether the bytes of a body follow such a head (RFC 9110, 6.4.1)."""
+    """Return whether a response with this status to this method has a body (RFC 9110, 6.4.1)."""
     return method != "HEAD" and status not in _BODILESS
 
 
 def fixed_headers(*, now_seconds: float, host_id: str) -> str:
-    """The lines that are the same for all responses of a second."""
+    """Return the header lines that all responses share within one second."""
     date = formatdate(now_seconds, usegmt=True)
     return f"Date: {date}\r\nServer: {SERVER_NAME}\r\nx-amz-id-2: {host_id}\r\n"
 
@@ -32,15 +34,18 @@ def fixed_headers(*, now_seconds: float, host_id: str) -> str:
 def encode_head(
     response: S3Response, *, fixed: str, request_id: str, length: int | None, keep_alive: bool
 ) -> bytes:
-    """Status line and headers, blank line included; `length` is that of the body as it would be
-    sent to a GET, None when nobody knows it. UnsafeHeaderError when a header would end its line."""
+    """Encode the status line, the headers and the final blank line.
+
+    `length` is the body length that a GET would return, or None if it is unknown. Raise
+    UnsafeHeaderError if a header contains a line break or NUL.
+    """
     headers = response.headers
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers])
     if lines.count("\n") != len(headers) or lines.count("\r") != len(headers) or "\0" in lines:
         raise UnsafeHeaderError
     status = response.status
     start = _STATUS_LINES.get(status) or f"HTTP/1.1 {status} \r\n"
-    # A 204 must not have a length; that of a 304 is optional and easily wrong.
+    # A 204 must not have a Content-Length. For a 304 it is optional and easy to get wrong.
     size = "" if length is None or status in _BODILESS else f"Content-Length: {length}\r\n"
     end = "\r\n" if keep_alive else "Connection: close\r\n\r\n"
     try:
@@ -54,7 +59,9 @@ def encode_head(
 
 
 def _encode_line(name: str, value: str) -> bytes:
-    """Latin-1 where it fits, so that received bytes go back unchanged; UTF-8 otherwise."""
+    """Encode a header line as Latin-1, so that received bytes round-trip, or as UTF-8 if that is
+    impossible.
+    """
     line = f"{name}: {value}\r\n"
     try:
         return line.encode("latin-1")

@@ -1,4 +1,4 @@
-"""Writes responses to a connection: whole or streamed, with back-pressure."""
+"""Writes complete or streamed responses to a connection, with backpressure."""
 
 import asyncio
 import fcntl
@@ -15,16 +15,18 @@ from gateway.s3.message import ENDLESS, UNSIZED, Buffer, DataUnreadable, Respons
 logger = logging.getLogger("ostraka.http")
 
 _JOIN_BYTES_MAX = 64 * 1024
-"""Larger bodies are not copied behind their head."""
+"""Larger bodies are written separately from the head, to avoid copying them."""
 _GATHERED_BYTES_MAX = 4096
-"""Smaller answers leave at the end of the loop's turn, one after another: a client that wakes may take the
-processor from those who wait for theirs."""
+"""Smaller responses stay in the transport until the end of the loop iteration. Sending them earlier
+would wake a client, which could take the CPU while other responses are still pending.
+"""
 _LAST_CHUNK = b"0\r\n\r\n"
 
 
 class ResponseWriter:
-    """Writes to one transport; `pause`, `resume` and `lose` are what the transport tells its
-    protocol."""
+    """Writes responses to one transport. The protocol forwards the transport's events to `pause`,
+    `resume` and `lose`.
+    """
 
     __slots__ = ("_gathers", "_handed_bytes", "_loop", "_lost", "_paused", "_transport", "_waiter")
 
@@ -38,35 +40,37 @@ class ResponseWriter:
         self._gathers = False
 
     def limit(self, *, secure: bool) -> None:
-        """Set the transport's buffer limits. It may tell its protocol at once that bytes wait: those
-        that end a handshake of TLS."""
-        # Under TLS bytes are copied when encrypted, and a high mark of 0 would pause for ever.
+        """Set the transport's write buffer limits. This may pause writing immediately if the end of
+        the TLS handshake is still buffered.
+        """
+        # TLS copies the bytes when it encrypts them, and a high-water mark of 0 would pause it
+        # forever.
         self._gathers = not secure
         self._transport.set_write_buffer_limits(high=1 if secure else _GATHERED_BYTES_MAX, low=0)
 
     def pause(self) -> None:
-        """Bytes wait in the transport."""
+        """Record that the transport's buffer is above its limit."""
         self._paused = True
 
     def resume(self) -> None:
-        """The transport is empty."""
+        """Record that the transport's buffer is empty, and wake a waiting writer."""
         self._paused = False
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
     def lose(self) -> None:
-        """The connection is gone, or given up: nothing more can be sent."""
+        """Record that the connection is closed or aborted, and fail a waiting writer."""
         self._lost = True
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_exception(ClientDisconnected())
 
     def write(self, data: bytes) -> None:
-        """Hand over bytes that are known to be few."""
+        """Write a small amount of data without waiting."""
         self._handed_bytes += len(data)
         self._transport.write(data)
 
     def write_whole(self, head: bytes, body: bytes) -> None:
-        """Hand over a response, in one write."""
+        """Write a response's head and body in one call."""
         self._handed_bytes += len(head) + len(body)
         if len(body) <= _JOIN_BYTES_MAX:
             self._transport.write(head + body)
@@ -75,11 +79,13 @@ class ResponseWriter:
 
     @property
     def is_drained(self) -> bool:
-        """Whether all that was written has left the transport, or is so little that it need not be waited for."""
+        """Whether the transport's buffer is empty, or so small that there is no need to wait."""
         return not self._paused
 
     async def drained(self) -> None:
-        """Return when the transport is empty; ClientDisconnected when it will never be."""
+        """Wait until the transport's buffer has drained. Raise ClientDisconnected if the connection
+        is lost.
+        """
         if not self._paused:
             return
         if self._lost:
@@ -93,10 +99,15 @@ class ResponseWriter:
     async def write_stream(
         self, request: HttpRequest, head: bytes, stream: ResponseStream, *, chunked: bool = False
     ) -> bool:
-        """Hand over group by group, each as a chunk if `chunked`, the next when the transport is empty;
-        False when the stream broke off, after which the connection must be cut."""
+        """Write a streamed response, waiting for the transport to drain after each group of
+        buffers.
+
+        With `chunked`, each group is one HTTP chunk. Return False if the response is incomplete, in
+        which case the caller must abort the connection.
+        """
         if self._gathers:
-            # Buffers of a stream are reused once the transport is empty, so "drained" must mean that.
+            # A stream reuses its buffers after each drain, so the transport must then be completely
+            # empty.
             self._gathers = False
             self._transport.set_write_buffer_limits(high=0, low=0)
         chunks = stream.chunks()
@@ -111,12 +122,12 @@ class ResponseWriter:
         except ClientDisconnected:
             return False
         except DataUnreadable as error:
-            logger.warning("request %s: the response broke off: %s", request.request_id, error)
+            logger.warning("request %s: the response was aborted: %s", request.request_id, error)
             request.met_unreadable = True
             request.error_code = ErrorCode.SERVICE_UNAVAILABLE.code
             return False
         except Exception:
-            logger.exception("request %s: the response broke off", request.request_id)
+            logger.exception("request %s: the response was aborted", request.request_id)
             request.error_code = INTERNAL_ERROR.code
             return False
         finally:
@@ -128,14 +139,17 @@ class ResponseWriter:
         if chunked:
             self.write(_LAST_CHUNK)
         if stream.size_bytes not in (request.bytes_out, ENDLESS, UNSIZED):
-            logger.error("request %s: the response has a wrong length", request.request_id)
+            logger.error(
+                "request %s: the response body does not match its Content-Length",
+                request.request_id,
+            )
             request.met_bug = True
             request.error_code = INTERNAL_ERROR.code
             return False
         return True
 
     def _write_group(self, head: bytes, group: Sequence[Buffer], *, chunked: bool) -> int:
-        """The bytes of the group, without the head."""
+        """Write a group of buffers, preceded by `head`, and return the number of body bytes."""
         size = 0
         for buffer in group:
             size += memoryview(buffer).nbytes
@@ -146,11 +160,13 @@ class ResponseWriter:
         return size
 
     def unsent_bytes(self) -> int:
-        """What the kernel did not take yet."""
+        """Return the number of bytes still buffered in the transport."""
         return self._transport.get_write_buffer_size()
 
     def accepted_bytes(self) -> int:
-        """What the client's kernel acknowledged: ours takes new bytes only in large steps."""
+        """Return the number of bytes that the client has acknowledged. This shows slow progress
+        better than the transport's buffer, which the kernel empties only in large steps.
+        """
         queued = bytearray(4)
         descriptor = self._transport.get_extra_info("socket").fileno()
         if descriptor >= 0:

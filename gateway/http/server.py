@@ -1,4 +1,6 @@
-"""Runs the S3 port: uvicorn handles sockets, TLS and draining, our protocol class the rest."""
+"""Runs the S3 port. uvicorn provides the server life cycle and draining, and `HttpProtocol` serves
+the connections.
+"""
 
 import asyncio
 import contextlib
@@ -25,19 +27,21 @@ _CANCELLED_SECONDS = 2.0
 
 
 class PatientServer(uvicorn.Server):
-    """uvicorn that waits for its end, instead of looking for it ten times a second."""
+    """A uvicorn server that waits on an event for shutdown instead of polling ten times per
+    second.
+    """
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
         self._stopped = asyncio.Event()
 
     def stop(self) -> None:
-        """Answer what is open, then end."""
+        """Start a graceful shutdown, in which pending requests are completed."""
         self.should_exit = True
         self._stopped.set()
 
     async def main_loop(self) -> None:
-        """Once a second uvicorn renews the date that it sends."""
+        """Wait for shutdown, letting uvicorn update its Date header once per second."""
         while not await self.on_tick(0):
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(1.0):
@@ -45,8 +49,9 @@ class PatientServer(uvicorn.Server):
 
 
 class _Server(PatientServer):
-    """uvicorn that accepts connections by our `ConnectionAcceptor`, leaves signals to the worker, and tells
-    when it is up."""
+    """A uvicorn server that accepts through `ConnectionAcceptor`, installs no signal handlers and
+    sets an event once it is listening.
+    """
 
     def __init__(
         self,
@@ -102,13 +107,12 @@ async def serve_http(
     started: asyncio.Event | None = None,
     proxies: TrustedProxies | None = None,
 ) -> None:
-    """Serve on a listening socket until `shutdown` is set, then drain and return.
+    """Serve HTTP on a listening socket until `shutdown` is set, then drain and return.
 
-    The socket is closed here (in this process only), and so are `neighbours`, the other workers of the
-    port, with which connections are shared. Requests that are not answered within
-    `drain_seconds` are cancelled and their connections cut. OSError or ssl.SSLError when the
-    certificate or key cannot be used. `started` is set once connections are accepted. `proxies` are
-    believed when they tell whom they bring.
+    This function closes its copy of the socket, and `neighbours`, which balances connections with
+    the port's other workers. Requests still running after `drain_seconds` are cancelled and their
+    connections aborted. `started` is set once connections are accepted. `proxies` are trusted to
+    report client addresses. Raise OSError or ssl.SSLError if the certificate or key is unusable.
     """
     worker = WorkerState(
         application,
@@ -133,8 +137,9 @@ async def serve_http(
 
 
 def serve_renewed(config: uvicorn.Config) -> None:
-    """Have the certificate read again when its files change; uvicorn reads them once. Raises OSError,
-    ValueError for files that cannot be used."""
+    """Make a uvicorn server reload its certificate when the files change. Raise OSError or
+    ValueError if they are unusable.
+    """
     if not config.ssl_certfile:
         return
     config.load()
@@ -144,7 +149,7 @@ def serve_renewed(config: uvicorn.Config) -> None:
 def _config(tls_cert: str | None, tls_key: str | None, drain_seconds: float) -> uvicorn.Config:
     return uvicorn.Config(
         _never_called,
-        http=asyncio.Protocol,  # `ConnectionAcceptor` makes ours; uvicorn's own would only be loaded
+        http=asyncio.Protocol,  # A placeholder; `ConnectionAcceptor` creates the real protocol.
         ws="none",
         interface="asgi3",
         lifespan="off",
@@ -163,7 +168,7 @@ def _config(tls_cert: str | None, tls_key: str | None, drain_seconds: float) -> 
 
 
 async def _never_called(_scope: Any, _receive: Any, _send: Any) -> NoReturn:
-    """Uvicorn wants an ASGI application; our protocol class calls ours instead."""
+    """Stand in for the ASGI application that uvicorn requires. `HttpProtocol` never calls it."""
     raise AssertionError
 
 
@@ -174,7 +179,9 @@ async def _stop_when(shutdown: asyncio.Event, server: PatientServer, worker: Wor
 
 
 async def _cut(worker: WorkerState) -> None:
-    """Cut what the drain left, and let cancelled requests come to their end."""
+    """Abort the connections that remain after draining, and wait briefly for their cancelled
+    requests.
+    """
     tasks = [connection.abort() for connection in list(worker.connections)]
     running = [task for task in tasks if task is not None and not task.done()]
     for task in running:

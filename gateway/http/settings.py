@@ -1,41 +1,49 @@
-"""Limits and deadlines of the HTTP port."""
+"""Limits and timeouts of the HTTP server."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HttpSettings:
-    """All of them hold for each worker process. Deadlines are checked once a second."""
+    """The HTTP server's limits and timeouts, per worker process. Timeouts are checked once per
+    second.
+    """
 
     head_bytes_max: int = 16 * 1024
     headers_max: int = 100
     receive_buffer_bytes: int = 64 * 1024
-    """Unread bytes held for a connection before reading pauses; one read may overshoot it."""
+    """Reading pauses when a connection has this many unread bytes. One read may exceed the
+    limit.
+    """
     drain_bytes_max: int = 256 * 1024
-    """A body left unread is swallowed up to this size, so that the connection lives on."""
+    """An unread body up to this size is discarded, so that the connection can be reused."""
     linger_bytes_max: int = 16 * 1024 * 1024
-    """What is swallowed after the last answer, so that the client can still read it."""
+    """Maximum number of bytes discarded after the last response, while the client reads that
+    response.
+    """
     connections_max: int = 8192
-    """Beyond it idle ones give way, and who finds none idle is turned away."""
+    """Above this limit, idle connections are closed. If none is idle, the new connection is
+    rejected.
+    """
     descriptors_max: int = 1 << 20
-    """Of the process; a quarter is kept for files and other sockets."""
+    """The process's descriptor limit. A quarter is reserved for files and other sockets."""
     requests_max: int = 1024
     body_memory_bytes_max: int = 256 * 1024 * 1024
     body_memory_request_bytes_max: int = 4 * 1024 * 1024
-    """The longest document that an operation takes: CompleteMultipartUpload's."""
+    """The largest body that an operation buffers completely, which is CompleteMultipartUpload's."""
     body_memory_stream_bytes: int = 1024 * 1024
-    """What a longer body holds beside the buffers that large writes share."""
+    """The memory charged for a streamed body, apart from the buffers that large writes share."""
 
     head_seconds: float = 20.0
-    """From the first byte of a head to its end."""
+    """Time limit from the first byte of a request head to its end."""
     idle_seconds: float = 75.0
-    """A connection between requests."""
+    """How long a connection may be idle between requests."""
     farewell_seconds: float = 1.0
-    """While the port stops: for the first request of a client that has just connected."""
+    """During shutdown, how long a new connection may take to send its first request."""
     body_stall_seconds: float = 30.0
     write_stall_seconds: float = 60.0
     progress_bytes_min: int = 1024
-    """What a stalling client has to send or accept for its deadline to start anew."""
+    """A slow client must send or receive this many bytes to restart its timeout."""
     drain_seconds: float = 10.0
     linger_seconds: float = 3.0
 

@@ -1,7 +1,7 @@
-"""Where a request comes from that proxies pass on, by what those say that an operator named. Pure.
+"""Determines a request's real client from the forwarding headers of trusted proxies.
 
-What everybody else says counts for nothing. Sources: RFC 7239 (Forwarded); X-Forwarded-For, -Proto and
--Host as nginx, HAProxy and the load balancers of clouds send them.
+Headers from any other peer are ignored. Sources: RFC 7239 (Forwarded), and X-Forwarded-For, -Proto
+and -Host as nginx, HAProxy and cloud load balancers send them.
 """
 
 import re
@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 from gateway.http.error_responses import FORWARDED, RefusedError
 
 UNKNOWN: Final = "unknown"
-"""The address of a client that a proxy knows and does not tell. No policy's networks hold it."""
+"""The address used when a proxy hides the client's. It matches no network in a policy."""
 _HOPS_MAX: Final = 32
-"""Proxies one behind the other."""
+"""Maximum number of chained proxies that are followed."""
 _NODE: Final = re.compile(r"(?:\[([0-9A-Fa-f:.]+)\]|([0-9.]+))(?::[0-9]{1,5})?", re.ASCII)
 _ADDRESS_CHARACTERS_MAX: Final = 45
 _PAIR: Final = re.compile(
@@ -26,8 +26,10 @@ _DEFAULT_PORTS: Final = {True: "443", False: "80"}
 
 
 class Origin(NamedTuple):
-    """Who a request comes from: address, and whether its own connection has TLS (of which version, if
-    that is known). `host` is the one that it asked for, "" when the Host header tells."""
+    """The client that sent a request: its address, and whether and with which version it used TLS.
+
+    `host` is the host that the client requested, or "" if the Host header is correct.
+    """
 
     remote: str
     secure: bool
@@ -36,7 +38,9 @@ class Origin(NamedTuple):
 
 
 class _Told(NamedTuple):
-    """What one kind of header says: the client, and the protocol and host that it used ("": nothing)."""
+    """The client address, protocol and host from one kind of forwarding header. Missing values are
+    "".
+    """
 
     remote: str
     proto: str
@@ -44,23 +48,23 @@ class _Told(NamedTuple):
 
 
 class TrustedProxies:
-    """Addresses and networks of proxies that are believed."""
+    """The addresses and networks of the proxies whose forwarding headers are trusted."""
 
     def __init__(self, networks: Sequence[str]) -> None:
-        """Raises ValueError for what is neither an address nor a network."""
+        """Raise ValueError if an entry is neither an IP address nor a network."""
         self._networks = tuple(ip_network(each.strip(), strict=False) for each in networks)
         self.trusts = lru_cache(maxsize=4096)(self._trusts)
 
     def _trusts(self, address: str) -> bool:
-        """Whether what comes from there is believed."""
+        """Return whether an address belongs to a trusted proxy."""
         plain = address_of(address)
         return plain is not None and any(ip_address(plain) in each for each in self._networks)
 
     def origin(self, headers: Mapping[str, str], connection: Origin) -> Origin:
-        """Who a request comes from that a trusted proxy brought over this connection.
+        """Return the real client of a request that arrived from a trusted proxy.
 
-        Raises RefusedError when Forwarded cannot be read, or names another client than X-Forwarded-For:
-        many a proxy writes one of them and passes on the other as the client sent it.
+        Raise RefusedError if Forwarded is malformed or disagrees with X-Forwarded-For. Many proxies
+        set only one of these headers and pass the other through from the client.
         """
         by_list = self._by_list(headers, connection.remote)
         told = by_list
@@ -80,7 +84,7 @@ class TrustedProxies:
         )
 
     def _by_list(self, headers: Mapping[str, str], peer: str) -> _Told:
-        """What the X-Forwarded- headers say."""
+        """Determine the client from the X-Forwarded-* headers."""
         remote, hop = peer, 0
         if "x-forwarded-for" in headers:
             remote, hop = self._client(headers["x-forwarded-for"].split(","))
@@ -91,18 +95,20 @@ class TrustedProxies:
         )
 
     def _by_elements(self, text: str, peer: str) -> _Told:
-        """What Forwarded says. Raises RefusedError."""
+        """Determine the client from a Forwarded header. Raise RefusedError if it is malformed."""
         elements = _elements(text)
         nodes = [each.get("for", UNKNOWN) for each in elements]
-        if not any("for" in each for each in elements):  # only of protocol or host
+        # The header gives only the protocol or host.
+        if not any("for" in each for each in elements):
             return _Told(peer, elements[-1].get("proto", ""), elements[-1].get("host", ""))
         remote, hop = self._client(nodes)
         element = elements[-1 - hop]
         return _Told(remote, element.get("proto", ""), element.get("host", ""))
 
     def _client(self, nodes: Sequence[str]) -> tuple[str, int]:
-        """The last of the nodes that is no trusted proxy, and how many stand behind it. What stands
-        before it is its own word."""
+        """Return the last address that is not a trusted proxy, and the number of proxies after it.
+        Earlier entries come from that client and could be forged.
+        """
         remote, hop = UNKNOWN, -1
         for node in reversed(nodes[-_HOPS_MAX:]):
             remote, hop = address_of(node.strip()) or UNKNOWN, hop + 1
@@ -112,8 +118,9 @@ class TrustedProxies:
 
 
 def address_of(node: str) -> str | None:
-    """The address in `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`; None for all else.
-    IPv4 in IPv6's clothes is IPv4."""
+    """Return the IP address in `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`, or
+    None for other text. IPv4-mapped addresses are returned as IPv4.
+    """
     found = _NODE.fullmatch(node)
     text = node if found is None else found[1] or found[2]
     if len(text) > _ADDRESS_CHARACTERS_MAX or "%" in text:
@@ -127,14 +134,19 @@ def address_of(node: str) -> str | None:
 
 
 def _of_hop(text: str, hop: int) -> str:
-    """What the proxy at that distance said. One that replaces the header leaves fewer values."""
+    """Return the value that the proxy `hop` places from the end added. Use the first value if a
+    proxy replaced the header and left fewer.
+    """
     values = text.split(",")
     return values[max(len(values) - 1 - hop, 0)].strip()
 
 
 def _host(received: str, told: str, *, secure: bool) -> str:
-    """The host that the client asked for, if the Host header has another one. A port that is missing in
-    what was told is no difference. Raises RefusedError for what is no host."""
+    """Return the forwarded host if it differs from the Host header, otherwise "".
+
+    A port that is missing from the forwarded host is not a difference. Raise RefusedError if the
+    forwarded host is invalid.
+    """
     if not told:
         return ""
     if _HOST.fullmatch(told) is None:
@@ -154,7 +166,9 @@ def _parts(host: str) -> tuple[str, str]:
 
 
 def _elements(text: str) -> list[dict[str, str]]:
-    """The elements of a Forwarded header, names in lower case. Raises RefusedError."""
+    """Parse a Forwarded header into elements with lowercase names. Raise RefusedError if it is
+    malformed.
+    """
     elements: list[dict[str, str]] = [{}]
     position = 0
     while True:

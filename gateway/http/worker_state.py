@@ -22,38 +22,40 @@ logger = logging.getLogger("ostraka.http")
 
 _SWEEP_SECONDS = 1.0
 _SHARE_DISMISSED = 64
-"""One of so many connections gives way at a time."""
+"""`make_room` closes about one in this many connections at a time."""
 _SCRATCH_BYTES = 64 * 1024
 _ID_STEP = 0x9E3779B97F4A7C15
 _ID_MASK = (1 << 64) - 1
 
 
 class Connection(Protocol):
-    """What the worker asks of each of its connections."""
+    """The methods that a worker calls on each of its connections."""
 
     def sweep(self, now: float) -> None:
-        """Check the deadlines."""
+        """Enforce the connection's timeouts."""
         ...
 
     def idle_since(self) -> float | None:
-        """Since when it waits for a request; None while it does not."""
+        """Return the time at which the connection became idle, or None if it is busy."""
         ...
 
     def dismiss(self) -> None:
-        """Close it, though its time is not over."""
+        """Close an idle connection before its timeout."""
         ...
 
     def abort(self) -> "asyncio.Task[None] | None":
-        """End the connection at once; the task that still runs for it, if any."""
+        """Abort the connection and return its running task, if any."""
         ...
 
 
 def _nobody_counts() -> None:
-    """Of a service without a port."""
+    """Do nothing. This is the `departed` callback until an acceptor is attached."""
 
 
 class WorkerState:
-    """One a worker. `start` before the first connection, `stop` after the last."""
+    """The state that all connections of a worker share. Call `start` before the first connection
+    and `stop` after the last.
+    """
 
     def __init__(
         self,
@@ -68,7 +70,7 @@ class WorkerState:
     ) -> None:
         self.application = application
         self.proxies = proxies
-        """Who is believed; None: nobody."""
+        """The trusted proxies, or None if there are none."""
         self.settings = settings
         self.clock = clock
         self.finished = finished
@@ -80,16 +82,17 @@ class WorkerState:
         )
         self.heads = HeadParser(settings.headers_max)
         self.no_body = NoBody()
-        # Connections read into it in turn: a read and its handling are one step of the loop.
+        # All connections can share this buffer, because each read is processed before the next
+        # starts.
         self.scratch = memoryview(bytearray(_SCRATCH_BYTES))
         self.connections: set[Connection] = set()
         self.connections_max = min(
             settings.connections_max, settings.descriptors_max - settings.descriptors_max // 4
         )
         self.departed: Callable[[], None] = _nobody_counts
-        """Called after a connection has ended."""
+        """Called after a connection has closed."""
         self.draining = False
-        """Every answer from now on is the last of its connection."""
+        """Set during shutdown, when every response closes its connection."""
         self.host_id = base64.b64encode(randomness.token(48)).decode()
         self.fixed_headers = ""
         self._overloaded = overloaded
@@ -97,23 +100,25 @@ class WorkerState:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> None:
-        """Begin the sweep, on the running loop."""
+        """Start the periodic sweep on the running event loop."""
         assert self._timer is None
         self._sweep()
 
     def stop(self) -> None:
-        """End the sweep."""
+        """Stop the periodic sweep."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def new_request_id(self) -> str:
-        """16 hexadecimal digits, as AWS writes them; unique in this worker, random between them."""
+        """Return a request id of 16 hexadecimal digits, like AWS's. Ids are unique within a worker
+        and start at a random value.
+        """
         self._id = (self._id + _ID_STEP) & _ID_MASK
         return f"{self._id:016X}"
 
     def refusal(self, refusal: Refusal, request_id: str) -> S3Response:
-        """The refusal as a response."""
+        """Build the response for an error of the HTTP layer."""
         response = S3Response(
             status=refusal.status,
             headers=[("Content-Type", "application/xml")],
@@ -124,7 +129,7 @@ class WorkerState:
         return response
 
     def overloaded(self, request: HttpRequest) -> S3Response:
-        """The answer to a request that was not admitted."""
+        """Build the SlowDown response for a request that admission control rejected."""
         request.error_code = SLOW_DOWN.code
         if self._overloaded is None:
             return self.refusal(SLOW_DOWN, request.request_id)
@@ -134,18 +139,23 @@ class WorkerState:
         return response
 
     def make_room(self) -> bool:
-        """Let idle connections give way to new ones, those that have waited longest first. Several at
-        once, since finding them takes a look at all; False when none is idle."""
+        """Close the longest-idle connections to make room for new ones. Return False if none is
+        idle.
+
+        Several are closed at once, because finding them scans all connections.
+        """
         idle = [(since, c) for c in self.connections if (since := c.idle_since()) is not None]
         idle.sort(key=itemgetter(0))
         for _, connection in idle[: 1 + len(self.connections) // _SHARE_DISMISSED]:
-            # They are closed with the next turn of the loop.
+            # Discard it now, because it closes only in the next loop iteration.
             self.connections.discard(connection)
             connection.dismiss()
         return bool(idle)
 
     def _sweep(self) -> None:
-        """Once a second: the date, and the deadlines of all connections."""
+        """Update the Date header and enforce all connections' timeouts. This runs once per
+        second.
+        """
         self._timer = asyncio.get_running_loop().call_later(_SWEEP_SECONDS, self._sweep)
         self.fixed_headers = fixed_headers(
             now_seconds=self.clock.now_ns() // 1_000_000_000, host_id=self.host_id

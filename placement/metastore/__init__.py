@@ -1,1 +1,1 @@
-"""The metadata port with etcd's semantics, and its implementations."""
+"""The metadata store interface, which follows etcd's semantics, and its implementations."""

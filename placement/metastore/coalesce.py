@@ -1,12 +1,12 @@
-"""Coalesces metadata calls: concurrent reads and independent transactions share requests.
+"""Batches concurrent metadata reads and independent transactions into shared requests.
 
-etcd's price is per call, so calls that wait at the same time travel together. Reads become one flat
-transaction of ranges (etcd treats any nested transaction as a write, so reads and writes never mix);
-transactions become the children of one. All compares of all children are evaluated before any write,
-and a key put twice is refused, so members of a batch must not touch what another one writes. What
-conflicts goes into a later batch, in the order of asking; it never travels alone for that.
+etcd's cost is mostly per request. Reads are combined into one flat transaction of ranges, and
+transactions become the children of one parent. The two are never mixed, because etcd treats any
+nested transaction as a write. etcd evaluates the comparisons of all children before any write and
+rejects a key that is put twice, so no member of a batch may touch a key that another member writes.
+A conflicting transaction keeps its position in the queue and joins a later batch.
 
-The plan is pure (`take_reads`, `take_writes`), the driver (`Coalescer`) does not know etcd.
+`take_reads` and `take_writes` plan the batches. `Coalescer` sends them and is independent of etcd.
 """
 
 import asyncio
@@ -21,38 +21,44 @@ from placement.runtime.batch_delay import BatchDelay
 from placement.runtime.cpu_pressure import CpuPressure, no_cpu_pressure
 
 BATCH_SIZE_BYTES_MAX = 1 << 20
-"""Of the members together; etcd takes 1.5 MiB a request, and every member has its frame."""
+"""Limit on the total size of a batch's members. It leaves room for framing within etcd's limit of
+1.5 MiB.
+"""
 SCAN_MAX = 256
-"""How many waiting transactions are looked at for one batch."""
+"""Maximum number of queued transactions that are considered for one batch."""
 WAITING_MAX = 65_536
-"""Requests that may wait; beyond it the store is overwhelmed and says so."""
+"""Maximum number of queued requests. Further requests fail with MetastoreUnavailable."""
 
 FULL_ENOUGH = 16
-"""So many waiting make a batch of their own at once, though another is under way. Fewer wait for it
-to come back: measured, small batches cost more CPU than they save time."""
+"""With this many queued requests, a batch is sent even while another is in flight. Smaller batches
+wait, because measurements show that they cost more CPU than they save in latency.
+"""
 OVERDUE_SECONDS = 0.02
-"""A batch that is under way for longer holds nobody up."""
+"""A batch that has been in flight for this long no longer delays the next batch."""
 
 Span = tuple[bytes, bytes]
-"""[from, to); an empty `to` has no upper bound."""
+"""A half-open key range [start, end). An empty end means that there is no upper bound."""
 
 
 class Footprint(NamedTuple):
-    """What a transaction touches: single keys and ranges, and which of them it may write."""
+    """The keys and key ranges that a transaction touches, and the subset that it may write."""
 
     points: frozenset[bytes]
     spans: tuple[Span, ...]
     written_points: frozenset[bytes]
     written_spans: tuple[Span, ...]
     plain: bool
-    """It writes, holds no nested transaction and reads only the present: it may be a member."""
+    """Whether the transaction can join a batch: it writes, has no nested transaction and reads no
+    old revision.
+    """
     width: int
-    """The most compares or operations of a level."""
+    """The length of the transaction's longest list of comparisons or operations."""
 
 
 def footprint_of(txn: Txn) -> Footprint:
-    """What a transaction touches, in whichever branch; nested ones are not looked into, as their
-    parent always travels alone."""
+    """Return the keys that either branch of a transaction touches. Nested transactions are not
+    inspected, because their parent is always sent alone.
+    """
     points: set[bytes] = set()
     written: set[bytes] = set()
     spans: list[Span] = []
@@ -89,7 +95,7 @@ def footprint_of(txn: Txn) -> Footprint:
 
 
 class WaitingRead:
-    """Ranges asked for together, each as the store's client encodes it."""
+    """A queued read of one or more ranges, already encoded for the store."""
 
     __slots__ = ("future", "requests")
 
@@ -99,7 +105,7 @@ class WaitingRead:
 
 
 class WaitingWrite:
-    """A transaction that waits for its batch, and how the store's client encodes it."""
+    """A queued transaction with its encoded message."""
 
     __slots__ = ("footprint", "future", "message", "txn")
 
@@ -111,7 +117,7 @@ class WaitingWrite:
 
 
 def take_reads(waiting: deque[WaitingRead]) -> list[WaitingRead]:
-    """Take from the front what fits into one flat transaction."""
+    """Remove and return as many reads from the front of the queue as fit into one transaction."""
     taken: list[WaitingRead] = []
     count = 0
     while waiting and (not taken or count + len(waiting[0].requests) <= OPERATIONS_MAX):
@@ -121,8 +127,9 @@ def take_reads(waiting: deque[WaitingRead]) -> list[WaitingRead]:
 
 
 def take_writes(waiting: deque[WaitingWrite]) -> list[WaitingWrite]:
-    """Take the first, and of those behind it what conflicts with nothing taken, while they fit; the
-    others keep their order."""
+    """Remove and return the first queued transaction, plus later ones that fit into its batch
+    without conflicts. The remaining transactions keep their order.
+    """
     taken = [waiting.popleft()]
     first = taken[0].footprint
     if not first.plain or not waiting:
@@ -151,7 +158,7 @@ def take_writes(waiting: deque[WaitingWrite]) -> list[WaitingWrite]:
 
 
 class _Claims:
-    """What the members of a batch touch together."""
+    """The combined footprint of the transactions in a batch."""
 
     __slots__ = ("points", "spans", "written_points", "written_spans")
 
@@ -169,7 +176,7 @@ class _Claims:
             self.written_spans += footprint.written_spans
 
     def conflict(self, footprint: Footprint) -> bool:
-        """Whether one writes what the other compares, reads or writes."""
+        """Return whether the transaction writes a key that the batch touches, or the reverse."""
         if not self.points.isdisjoint(footprint.written_points):
             return True
         if not self.written_points.isdisjoint(footprint.points):
@@ -206,7 +213,7 @@ def _any_overlap(some: Sequence[Span], others: Sequence[Span]) -> bool:
 
 
 class Waiting(Protocol):
-    """What can be asked: it carries its answer's future."""
+    """A queued request, with the future that receives its result."""
 
     future: asyncio.Future[Any] | None
 
@@ -215,12 +222,12 @@ Item = TypeVar("Item", bound=Waiting)
 
 
 class Coalescer(Generic[Item]):
-    """Collects what is asked in a turn of the loop, and while batches are under way, and sends it as
-    the plan says.
+    """Collects the requests of one event loop iteration, or those that arrive while batches are in
+    flight, and sends them in batches.
 
-    `send` carries out a batch and gives the members' answers in order; an error that is given is
-    that member's, an error that is raised is everybody's. `batch_delay`: a batch waits a little for
-    those who asked together before, the longer the scarcer processors are.
+    `take` selects the next batch from the queue. `send` executes it and returns one result per
+    member. An exception that `send` returns fails that member; one that it raises fails the whole
+    batch. With `batch_delay`, a batch briefly waits for more members (see `BatchDelay`).
     """
 
     def __init__(
@@ -243,18 +250,20 @@ class Coalescer(Generic[Item]):
         self._launched_at = 0.0
         self._closed = False
         self.batches = 0
-        """Sent so far."""
+        """The number of batches sent."""
         self.members = 0
-        """Requests in them."""
+        """The total number of requests in all batches sent."""
         self.seconds = 0.0
-        """From sending to the answer, all batches added up."""
+        """The total round-trip time of all batches."""
 
     def ask(self, item: Item) -> asyncio.Future[Any]:
-        """The item's answer. Raises MetastoreUnavailable when too many wait."""
+        """Queue a request and return a future for its result. Raise MetastoreUnavailable if the
+        queue is full or closed.
+        """
         if self._closed:
             raise MetastoreUnavailable("closed")
         if len(self._waiting) >= WAITING_MAX:
-            raise MetastoreUnavailable("too many requests wait for the metadata store")
+            raise MetastoreUnavailable("too many requests are waiting for the metadata store")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Any] = loop.create_future()
         item.future = future
@@ -266,26 +275,28 @@ class Coalescer(Generic[Item]):
         return future
 
     def close(self) -> None:
-        """Refuse what waits and what comes; what is under way ends by itself."""
+        """Fail queued and future requests. Batches in flight are left to finish."""
         self._closed = True
         while self._waiting:
             _fail(self._waiting.popleft(), MetastoreUnavailable("closed"))
 
     def _gather(self) -> None:
-        """Nothing keeps what waits but the batch delay."""
+        """Send the queued requests after the batch delay, if there is one."""
         if self._delay is None:
             self._schedule()
         else:
             self._delay.schedule(len(self._waiting))
 
     def _schedule(self) -> None:
-        """What is asked in the rest of this turn comes along."""
+        """Launch a batch in the next loop iteration, so that requests from this iteration can join
+        it.
+        """
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._launch)
 
     def _look_later(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Whether what waits for a batch to come back need wait no longer."""
+        """Set a timer that launches the queued requests if the batch in flight takes too long."""
         if self._look is None:
             self._look = loop.call_later(OVERDUE_SECONDS, self._look_now)
 
@@ -351,11 +362,13 @@ def _is_done(item: Waiting) -> bool:
 
 
 def _fail(item: Waiting, error: BaseException) -> None:
-    """Everybody gets an error of his own: it collects the traces of those who raise it."""
+    """Fail a request. Each caller gets its own copy of a MetastoreUnavailable, because a shared
+    exception would accumulate all their tracebacks.
+    """
     if item.future is None or item.future.done():
         return
     if isinstance(error, asyncio.CancelledError):
-        item.future.set_exception(OutcomeUnknown("the batch was abandoned"))
+        item.future.set_exception(OutcomeUnknown("the batch was cancelled"))
     elif isinstance(error, MetastoreUnavailable):
         own = type(error)(*error.args)
         own.__cause__ = error.__cause__

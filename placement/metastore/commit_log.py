@@ -1,11 +1,12 @@
-"""The log of the embedded metastore: its records, and what they say after a crash. Pure.
+"""The record format and crash recovery rules of the embedded metastore's commit log. No I/O.
 
-Each batch of transactions is one record: what it changed between two revisions. Every start begins a new
-**term** with a record, which says at which revision the log goes on. So the end that was found after a crash
-is decided once: what an earlier term says from there on never happened, whichever drives come back later.
+Each batch of transactions is one record, which holds the changes between two revisions. Every start
+of the process begins a new **term**, whose first record states the revision at which the log
+continues. The end of the log after a crash is therefore decided only once: anything that an earlier
+term wrote beyond that revision is void, whichever drives return later.
 
-That record also names the term whose last batch the log goes on from. A term in between was begun by a process
-that died, on drives that were away at the next start: what it says never counted.
+The first record also names the term that it continues from. Any term in between is void, too. It
+was begun by a process that died, on drives that were offline at the next start.
 """
 
 from collections import defaultdict, deque
@@ -20,29 +21,33 @@ from placement.metastore.interface import KeyValue
 
 _VERSION = b"\x01"
 AT_ONCE = 256
-"""Records of some transactions each that go to the drives together."""
+"""Number of records that `append_all` writes to the drives with one flush."""
 
 
 class LogDamaged(ValueError):
-    """The bytes are no record that this version reads."""
+    """A log record is corrupt or has an unsupported format version."""
 
 
 class Place(NamedTuple):
-    """Which life of the metadata, and which term of it; later ones are greater."""
+    """Identifies a term of the log within an incarnation of the metadata. Later terms compare
+    greater.
+    """
 
     incarnation: int
     term: int
 
 
 class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """What changed after revision `before` up to `after`; nothing, in a term's first record. New fields are
-    added at the end, with a default.
+    """The metadata changes from revision `before` (exclusive) to `after` (inclusive).
 
-    `copies`: on so many of the store's `drives` it is at least, once it counts. `leases`: (id, seconds) of new ones, with 0
-    seconds of those that ended. `needs`: the blobs that it makes visible, whose shards were written with it.
-    `is_short`: drives were away, and some are to get it later; DIR was flushed with it. `follows`: in a term's
-    first record, and in those made before the drives were open, the term that leads there; 0 where that is not
-    known.
+    A term's first record has no changes. New fields must be appended and have defaults.
+
+    Once committed, the record is on at least `copies` of the store's `drives`. `leases` holds (id,
+    TTL in seconds) for new leases and (id, 0) for ended ones. `needs` lists the blobs that the
+    record makes visible and whose shards were written with it. `is_short` means that drives were
+    offline: the metadata directory was flushed too, and those drives get the record later.
+    `follows` is the term that this term continues from, or 0 if unknown. It is set in a term's
+    first record and in records created before the drives were open.
     """
 
     incarnation: int
@@ -64,11 +69,11 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """For each slot, the revision of the last record that its drive had flushed before this record was written. A
     drive that holds less was restored from a snapshot."""
     run: bytes = b""
-    """The id of the run that sent this record to the drives. See `placement.metastore.lineage`."""
+    """The id of the run that wrote this record to the drives. See `placement.metastore.lineage`."""
 
     @property
     def place(self) -> Place:
-        """Where in the course of terms it stands."""
+        """The incarnation and term that the record belongs to."""
         return Place(self.incarnation, self.term)
 
 
@@ -77,22 +82,24 @@ _decoder = msgspec.msgpack.Decoder(LogRecord)
 
 
 def encode_record(record: LogRecord) -> bytes:
-    """Its bytes."""
+    """Serialize a log record as a version byte followed by MessagePack."""
     return _VERSION + _encoder.encode(record)
 
 
 def decode_record(data: bytes) -> LogRecord:
-    """Raises LogDamaged."""
+    """Parse a log record. Raise LogDamaged if it is corrupt or has another format version."""
     if data[:1] != _VERSION:
-        raise LogDamaged("a record of the metadata's log was written by another version")
+        raise LogDamaged("a metadata log record was written by a different version of Ostraka")
     try:
         return _decoder.decode(memoryview(data)[1:])
     except msgspec.MsgspecError as error:
-        raise LogDamaged(f"a record of the metadata's log is damaged: {error}") from error
+        raise LogDamaged(f"a metadata log record is damaged: {error}") from error
 
 
 class CargoLost(PlacementError):
-    """Not all that was to be stored with a transaction is: it was not applied."""
+    """A transaction was not applied, because some of the shards attached to it could not be
+    stored.
+    """
 
 
 class Cargo(Protocol):
@@ -100,31 +107,33 @@ class Cargo(Protocol):
 
     @property
     def blob(self) -> bytes:
-        """Whose they are."""
+        """The id of the blob that the shards belong to."""
         ...
 
     @property
     def size_bytes(self) -> int:
-        """What waits in memory."""
+        """The memory that the shards occupy until they are written."""
         ...
 
     @property
     def is_stored(self) -> bool:
-        """Whether all of them are on stable storage. Known once the record is."""
+        """Whether all the shards are on stable storage. Valid once the record's write has
+        finished.
+        """
         ...
 
 
 class CommitLog(Protocol):
-    """Where records go."""
+    """The durable destination of the metastore's log records."""
 
     @property
     def copies(self) -> int:
-        """On how many drives a record must be."""
+        """The number of drives that must store a record before it is committed."""
         ...
 
     @property
     def drives(self) -> int:
-        """How many there are to take a record now."""
+        """The number of drives that can currently accept a record."""
         ...
 
     def append(
@@ -136,15 +145,22 @@ class CommitLog(Protocol):
         everywhere: bool = False,
         is_late: bool = False,
     ) -> None:
-        """Put cargo and record on stable storage, in one group; `done` is told whether enough drives have
-        the record. Without a record only the cargo is stored. `everywhere`: on all drives that there are.
-        `is_late`: later records may be there already."""
+        """Write a record and its attached shards to stable storage in one group.
+
+        `done` is called with whether enough drives stored the record. If `record` is None, only the
+        shards are written. `everywhere` writes to all available drives. `is_late` means that the
+        drives may already hold later records.
+        """
         ...
 
 
 def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[bool], None]) -> None:
-    """Have all drives that there are told of these, many under each flush; `done` is told whether enough drives
-    have all of them. The first goes alone: where too few take it the rest would fill the others, at each try."""
+    """Write records to all available drives, many per flush, and call `done` with whether enough
+    drives stored all of them.
+
+    The first record is written alone. If too few drives accept it, the rest is skipped, because
+    every retry would fill the other drives further.
+    """
     left, size, is_whole = 0, 1, True
 
     def next_group() -> None:
@@ -155,7 +171,7 @@ def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[boo
             return
         left, size = len(group), AT_ONCE
         for record in group:
-            # Only what begins a term is new, and comes last.
+            # Only the record that starts a term is new, and it comes last.
             is_late = record.before < record.after
             log.append(record, (), one_ended, everywhere=True, is_late=is_late)
 
@@ -170,9 +186,12 @@ def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[boo
 
 
 class LogEnd(NamedTuple):
-    """Where the log leads from a revision: `records` are to be applied in order. `is_begun`: it covers that
-    revision. `is_broken`: it goes on somewhere behind them, and what lies between is lost. `newest`: the
-    latest term seen."""
+    """The result of following the log from a revision.
+
+    `records` must be applied in order. `is_begun` says whether the log reaches back to that
+    revision. `is_broken` means that there are later records after a gap of lost ones. `newest` is
+    the latest term found.
+    """
 
     records: Sequence[LogRecord]
     is_begun: bool
@@ -186,10 +205,12 @@ def follow(
     place: Place,
     is_whole: Callable[[LogRecord], bool] = lambda record: True,
 ) -> LogEnd:
-    """What counts of the records found on the drives, beginning with metadata that is at a revision, in a term
-    at least. `is_whole` tells of the last one whether what it needs is there: else it was never acknowledged,
-    and is left out."""
-    # One that was sent again tells of more copies, which it may not have got.
+    """Select the committed records that follow `revision`, for metadata in term `place` or later.
+
+    `is_whole` checks that the shards of the last record exist. If they do not, that record was
+    never acknowledged and is dropped.
+    """
+    # Prefer the original: a resent record claims more copies, which may not have been written.
     records = {
         (r.place, r.before, r.after): r
         for r in sorted(found, key=lambda r: (r.copies, not r.is_short), reverse=True)
@@ -209,7 +230,7 @@ def follow(
         while count < len(left) and left[count].before <= revision:
             begun[left[count].place].append(left[count])
             count += 1
-        # The term in force here: what earlier ones say of what follows never happened.
+        # The latest term at this revision overrides whatever earlier terms wrote after it.
         place = max(begun)
         following = begun[place]
         while following and following[0].after <= revision:
@@ -220,7 +241,7 @@ def follow(
         chain.append(following[0])
         revision = following[0].after
     is_broken = any(r.before > revision for r in left)
-    # What something follows, be it the next term, was decided before.
+    # A record that has a successor, even just the start of the next term, is already committed.
     is_open = bool(chain) and not any(r.before >= chain[-1].after for r in left)
     if is_open and not is_whole(chain[-1]):
         chain.pop()
@@ -228,7 +249,7 @@ def follow(
 
 
 def _passed_over(records: Collection[LogRecord]) -> set[int]:
-    """Terms that no later one goes on from."""
+    """Return the terms that are void because a later term continues from before them."""
     follows = {r.term: r.follows for r in records if 0 < r.follows < r.term}
     terms = {r.term for r in records}
     passed_over: set[int] = set()
@@ -239,13 +260,15 @@ def _passed_over(records: Collection[LogRecord]) -> set[int]:
 
 
 def to_send_again(records: Sequence[LogRecord]) -> list[LogRecord]:
-    """Those that too few drives may have: the last one of each term, whose process may have died while it was
-    written, and what was written while drives were away."""
+    """Return the records that may have too few copies: the last of each term, whose write a crash
+    may have interrupted, and those written while drives were offline.
+    """
     last = {record.term: record for record in records}
     return [r for r in records if r.is_short or r is last[r.term]]
 
 
 def is_overtaken(found: Iterable[LogRecord], revision: int, place: Place) -> bool:
-    """Whether metadata that is at `revision`, in the term `place`, holds what a later term says never
-    happened."""
+    """Return whether metadata at `revision` in term `place` contains changes that a later term
+    voided.
+    """
     return any(r.place > place and r.before < revision for r in found)

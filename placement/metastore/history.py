@@ -1,6 +1,6 @@
-"""Recent revisions of a metastore, and the watches that follow them.
+"""The recent revisions of a metastore, and the watches that follow them.
 
-Kept in memory, bounded by count and by bytes; what falls out counts as compacted.
+The history is kept in memory and bounded by count and size. Evicted revisions count as compacted.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _CHANGE_OVERHEAD_BYTES = 300
 
 
 class Change(NamedTuple):
-    """One key's step within a transaction; None: absent."""
+    """A key's state before and after one operation. None means that the key is absent."""
 
     key: bytes
     before: KeyValue | None
@@ -48,7 +48,9 @@ class History:
         self._size_bytes_max = size_bytes_max
 
     def append(self, revision: int, changes: Iterable[Change]) -> None:
-        """Remember one revision; the oldest make room."""
+        """Record the changes of a revision, evicting the oldest revisions if a limit is
+        exceeded.
+        """
         kept = tuple(changes)
         size = 0
         for key, before, after in kept:
@@ -62,13 +64,13 @@ class History:
             self._forget_oldest()
 
     def compact(self, revision: int) -> None:
-        """Forget what is needed only to read below `revision`."""
+        """Discard the changes that are needed only to read revisions below `revision`."""
         while self._entries and self._entries[0].revision <= revision:
             self._forget_oldest()
         self.floor = max(self.floor, revision)
 
     def drop_after(self, revision: int) -> None:
-        """Take back revisions whose commit failed."""
+        """Discard the revisions after `revision`, whose commit failed."""
         while self._entries and self._entries[-1].revision > revision:
             entry = self._entries.pop()
             self._changes -= len(entry.changes)
@@ -76,7 +78,9 @@ class History:
         self.floor = min(self.floor, revision)
 
     def undo(self, revision: int, present: int) -> dict[bytes, KeyValue | None]:
-        """What the keys changed in (revision, present] were at `revision`. Raises Compacted."""
+        """Return the state at `revision` of every key that changed between then and `present`.
+        Raise Compacted if `revision` is too old.
+        """
         if revision < self.floor:
             raise Compacted(self.floor)
         past: dict[bytes, KeyValue | None] = {}
@@ -89,7 +93,9 @@ class History:
         return past
 
     def since(self, revision: int, present: int) -> list[tuple[int, tuple[Change, ...]]]:
-        """The revisions in [revision, present], oldest first. Raises Compacted."""
+        """Return the changes of each revision from `revision` to `present`, oldest first. Raise
+        Compacted if `revision` is too old.
+        """
         if revision <= self.floor:
             raise Compacted(self.floor)
         found: list[tuple[int, tuple[Change, ...]]] = []
@@ -109,7 +115,7 @@ class History:
 
 
 class _Watch:
-    """One follower: `position` is the next revision it has not been told of."""
+    """The state of one watch. `position` is the next revision to deliver."""
 
     __slots__ = ("key", "pending", "position", "previous", "range_end", "waiter")
 
@@ -133,18 +139,19 @@ class _Watch:
 
 
 class Watches:
-    """Everyone who follows a history. The history itself is the buffer: a follower that falls
-    behind what is kept gets Compacted."""
+    """The active watches on a history. The history is their only buffer, so a watch that falls too
+    far behind gets Compacted.
+    """
 
     def __init__(self, history: History, revision: int) -> None:
         self.revision = revision
-        """The newest revision that may be told: it is durable."""
+        """The newest durable revision. Later revisions are not delivered yet."""
         self._history = history
         self._watches: set[_Watch] = set()
         self._error: MetastoreUnavailable | None = None
 
     def advance(self, revision: int) -> None:
-        """Everything up to `revision` is durable: wake whom it concerns."""
+        """Mark revisions up to `revision` as durable and wake the watches that they affect."""
         if not self._watches or revision == self.revision:
             self.revision = revision
             return
@@ -156,19 +163,21 @@ class Watches:
             for change in changes
         ]
         keys.sort()
-        # More at once than is kept: what was in it nobody knows, and each is to find out that it missed some.
+        # If some of the new revisions were already evicted, wake every watch so that it detects the
+        # gap.
         is_lost = self._history.floor > self.revision
         self.revision = revision
         for watch in self._watches:
             if not watch.pending:
-                at = bisect_left(keys, watch.key)  # if any is covered, the first from there on is
+                # Only the first key at or after the range's start needs checking.
+                at = bisect_left(keys, watch.key)
                 if is_lost or (at < len(keys) and watch.covers(keys[at])):
                     watch.wake()
                 elif watch.position <= revision:
                     watch.position = revision + 1
 
     def fail(self, error: MetastoreUnavailable) -> None:
-        """End all watches, now and later."""
+        """Make all current and future watches raise `error`."""
         self._error = error
         for watch in self._watches:
             watch.wake()
@@ -181,7 +190,9 @@ class Watches:
         *,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Batches without a gap; the first comes at once, empty or with what happened since."""
+        """Yield every change to a range, in batches. The first batch comes immediately and may be
+        empty.
+        """
         if len(self._watches) >= WATCHES_MAX:
             raise MetastoreUnavailable("too many watches")
         watch = _Watch(key, range_end, start_revision or self.revision + 1, previous=previous)
@@ -226,7 +237,7 @@ class Watches:
 
 
 def event_of(change: Change, revision: int, *, previous: bool = False) -> Event:
-    """A change as its followers see it."""
+    """Convert a change to a watch event, including the old value if `previous` is set."""
     before = change.before if previous else None
     if change.after is not None:
         return Event(change.after, deleted=False, previous=before)

@@ -1,17 +1,17 @@
-"""The metadata port: an ordered key space with etcd's semantics and limits.
+"""The metadata store interface: an ordered key space with etcd's semantics and limits.
 
-Every implementation (memory, SQLite, etcd) passes `tests/contract/test_metastore.py`. A caller may
-rely on exactly what etcd v3 gives and on nothing more:
+Every implementation (memory, SQLite, etcd) passes `tests/contract/test_metastore.py`. Callers may
+rely only on what etcd v3 guarantees:
 
-- one revision counter for the whole store; every transaction that writes raises it by one;
-- a transaction evaluates *all* compares, those of nested transactions too, before any write;
-- a transaction that puts one key twice is refused (`DuplicateKey`), nothing applied;
-- at most 128 operations (or compares) a level, a nested level having 128 minus its parent's, and
-  1.5 MiB a request (`RequestTooLarge`);
-- reads are linearizable; a read at an older revision answers `Compacted` when it is not kept.
+- The store has one revision counter, which every writing transaction increments.
+- A transaction evaluates *all* comparisons, including nested ones, before any write.
+- A transaction that puts a key twice is rejected with `DuplicateKey`.
+- A request has at most 1.5 MiB and 128 operations or comparisons per level. A nested level has 128
+  minus its parent's count. Larger requests fail with `RequestTooLarge`.
+- Reads are linearizable. A read at a revision that is no longer kept raises `Compacted`.
 
-The values are their own messages (wire.py): arrays in the order of their fields, operations with
-their tag before them. Fields may only be added at the end, with a default.
+The structs below are also RPC messages (see wire.py), encoded as arrays of their fields, so new
+fields must be appended and have defaults.
 
 Source: etcd v3 API reference (KV, Watch, Lease), https://etcd.io/docs/v3.6/learning/api/.
 """
@@ -27,7 +27,9 @@ REQUEST_SIZE_BYTES_MAX = 1_572_864
 
 
 class KeyValue(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """One key as stored. `version` counts puts since the key was created, from 1."""
+    """A stored key with its value and revisions. `version` counts the puts since its creation, from
+    1.
+    """
 
     key: bytes
     value: bytes
@@ -38,15 +40,20 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 Guarded = tuple[int, bytes | None, int | None]
-"""A key read beside a guard, at one instant: the guard's mod_revision, then the key's value and
-mod_revision. A guard that is absent has 0, and then nothing was read of the key."""
+"""The result of reading a key and a guard key from one snapshot: the guard's mod_revision, the
+key's value and the key's mod_revision. If the guard is absent, its revision is 0 and the key is not
+read.
+"""
 
 UNGUARDED: Guarded = (0, None, None)
 
 
 class GuardedScan(NamedTuple):
-    """The first keys of a range read beside a guard, at one instant; `more` as in RangeResult. Where
-    the guard is absent (revision 0) nothing was read."""
+    """The result of reading a page of a range and a guard key from one snapshot.
+
+    `more` means that further keys follow. If the guard is absent, its revision is 0 and the range
+    is not read.
+    """
 
     guard_revision: int
     keys: list[bytes]
@@ -55,7 +62,7 @@ class GuardedScan(NamedTuple):
 
 
 class Target(Enum):
-    """What a compare looks at. An absent key has revisions and version 0."""
+    """The property of a key that a comparison tests. An absent key has version and revisions 0."""
 
     VERSION = 0
     CREATE_REVISION = 1
@@ -65,7 +72,7 @@ class Target(Enum):
 
 
 class Relation(Enum):
-    """How it must relate to the operand."""
+    """The operator of a comparison."""
 
     EQUAL = 0
     GREATER = 1
@@ -74,9 +81,10 @@ class Relation(Enum):
 
 
 class Compare(msgspec.Struct, frozen=True, gc=False, array_like=True):
-    """A condition on one key, or with `range_end` on every key in [key, range_end).
+    """A transaction's condition on one key, or on every key in [key, range_end).
 
-    A range compare over no key holds, as in etcd. A VALUE compare on an absent key fails.
+    As in etcd, an empty range compares like an absent key, and a VALUE comparison on an absent key
+    fails.
     """
 
     key: bytes
@@ -87,7 +95,7 @@ class Compare(msgspec.Struct, frozen=True, gc=False, array_like=True):
 
 
 class Put(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=0):
-    """Set a key, with an optional lease."""
+    """An operation that sets a key, optionally attached to a lease."""
 
     key: bytes
     value: bytes
@@ -95,16 +103,16 @@ class Put(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=0):
 
 
 class DeleteRange(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=1):
-    """Delete one key, or every key in [key, range_end)."""
+    """An operation that deletes one key, or every key in [key, range_end)."""
 
     key: bytes
     range_end: bytes | None = None
 
 
 class Range(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=2):
-    """Read one key, or the keys in [key, range_end) in ascending order.
+    """An operation that reads one key, or the keys in [key, range_end) in ascending order.
 
-    `limit` 0 means all. `revision` 0 means now.
+    A `limit` of 0 means no limit, and a `revision` of 0 means the current revision.
     """
 
     key: bytes
@@ -116,7 +124,9 @@ class Range(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=2):
 
 
 class Txn(msgspec.Struct, frozen=True, gc=False, array_like=True, tag=3):
-    """If every compare holds, `success`, else `failure`; operations apply in order."""
+    """A transaction. It runs the `success` operations in order if all `compares` hold, and the
+    `failure` operations otherwise.
+    """
 
     compares: tuple[Compare, ...] = ()
     success: tuple["Operation", ...] = ()
@@ -127,19 +137,22 @@ Operation = Put | DeleteRange | Range | Txn
 
 
 class PutResult(msgspec.Struct, frozen=True, gc=False):
-    """A put was applied."""
+    """The result of a put, which carries no data."""
 
 
 class DeleteResult(msgspec.Struct, frozen=True, gc=False):
-    """How many keys went."""
+    """The result of a delete: the number of keys deleted."""
 
     deleted: int
 
 
 class RangeResult(msgspec.Struct, frozen=True, gc=False):
-    """The keys found. `more` when `limit` cut the answer; then `count` is a lower bound of the keys
-    in the range, larger than the limit (etcd counts them all, the embedded store stops at the next
-    one). It is exact when nothing was cut, and when `count_only` asked for it."""
+    """The result of a range read.
+
+    `more` means that `limit` truncated the result. In that case `count` exceeds the limit but is
+    only a lower bound: etcd counts all keys, while the embedded store stops at the next one.
+    Otherwise, and with `count_only`, `count` is exact.
+    """
 
     revision: int
     kvs: tuple[KeyValue, ...]
@@ -148,7 +161,7 @@ class RangeResult(msgspec.Struct, frozen=True, gc=False):
 
 
 class TxnResult(msgspec.Struct, frozen=True, gc=False):
-    """What a transaction did; `revision` is the store's after it."""
+    """The result of a transaction. `revision` is the store's revision afterward."""
 
     succeeded: bool
     revision: int
@@ -159,8 +172,10 @@ Result = PutResult | DeleteResult | RangeResult | TxnResult
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """One change: the key as put, or as deleted (then `kv.value` is empty and `version` 0).
-    `previous` is what the key held before, if the watch asked for it and the store still has it."""
+    """A change reported by a watch. For a deletion, `kv` has an empty value and version 0.
+
+    `previous` is the key's earlier state, if the watch requested it and the store still has it.
+    """
 
     kv: KeyValue
     deleted: bool
@@ -168,30 +183,37 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class WatchBatch(msgspec.Struct, frozen=True, gc=False):
-    """All changes of one revision or several, in order. Resume from `revision` + 1."""
+    """All watched changes of one or more revisions, in order. A watch resumes at `revision` + 1."""
 
     revision: int
     events: tuple[Event, ...]
 
 
 class Metastore(Protocol):
-    """The port. Methods raise `MetastoreUnavailable` when the store cannot be reached."""
+    """A transactional, ordered key-value store for metadata. Methods raise `MetastoreUnavailable`
+    if the store is unreachable.
+    """
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """The named keys at one instant, in the order asked; linearizable. At most 128 keys."""
+        """Read up to 128 keys from one linearizable snapshot. Missing keys yield None."""
         ...
 
     async def range(self, request: Range) -> RangeResult:
-        """Linearizable range read. Raises `Compacted`."""
+        """Read a range of keys linearizably. Raise `Compacted` if the requested revision is
+        gone.
+        """
         ...
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        """Several range reads at one instant (a flat Txn of ranges)."""
+        """Read several ranges from one snapshot."""
         ...
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Apply atomically and durably. Raises `OutcomeUnknown` when the answer was lost,
-        `DuplicateKey`, `RequestTooLarge`, `LeaseNotFound`."""
+        """Apply a transaction atomically and durably.
+
+        Raise `OutcomeUnknown` if the response is lost, and `DuplicateKey`, `RequestTooLarge` or
+        `LeaseNotFound` if the transaction is rejected.
+        """
         ...
 
     def watch(
@@ -202,38 +224,43 @@ class Metastore(Protocol):
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Every change to the range from `start_revision` (0: from now), without a gap;
-        `previous`: each with what the key held before (a compaction may take that away).
+        """Yield every change to a key or range from `start_revision`, or from now if that is 0.
 
-        Raises `Compacted` when that revision is not kept, `MetastoreUnavailable` when the
-        connection is lost: then read again and watch from there. The first batch may be empty: it
-        says that the watch stands and at which revision.
+        The first batch may be empty; it confirms the watch and its starting revision. With
+        `previous`, events include the key's earlier state unless it has been compacted. Raise
+        `Compacted` if the revision is gone, or `MetastoreUnavailable` if the connection is lost.
+        The caller must then read the range again and start a new watch.
         """
         ...
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        """A new lease id; at least 2 seconds."""
+        """Create a lease and return its id. The TTL is raised to at least 2 seconds."""
         ...
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Renew; the seconds left. Raises `LeaseNotFound`."""
+        """Renew a lease and return its remaining seconds. Raise `LeaseNotFound` if it has
+        expired.
+        """
         ...
 
     async def lease_revoke(self, lease: int) -> None:
-        """End a lease and delete its keys."""
+        """Revoke a lease and delete its keys."""
         ...
 
     async def compact(self, revision: int) -> None:
-        """Forget history below that revision."""
+        """Discard the history before `revision`."""
         ...
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """Before somebody deletes what no key names: whether every key that was put can be found, as it was
-        lately or, `afresh`, as it is now. Raises `MetastoreUnavailable`."""
+        """Check that the store has not lost any keys, or raise `MetastoreUnavailable`.
+
+        Call this before deleting data that no key refers to. A recent check is reused unless
+        `afresh` is set.
+        """
         ...
 
     async def close(self) -> None:
-        """Release connections; outstanding calls fail."""
+        """Close all connections. Pending calls fail."""
         ...
 
 
@@ -242,12 +269,14 @@ class Replicated(Protocol):
     """A metadata store with several copies, any one of which may have been damaged."""
 
     async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
-        """Return the values of at most 128 keys as most copies have them."""
+        """Return the values of up to 128 keys on which a majority of the copies agree."""
         ...
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The `range_end` that makes [prefix, end) all keys beginning with `prefix` (not all 0xff)."""
+    """Return the `range_end` that selects all keys starting with `prefix`, which must not be all
+    0xff.
+    """
     end = bytearray(prefix)
     while end and end[-1] == 0xFF:
         end.pop()
@@ -258,25 +287,29 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def absent(key: bytes) -> Compare:
-    """The key does not exist."""
+    """Return a comparison that holds if the key does not exist."""
     return Compare(key, Target.MOD_REVISION, Relation.EQUAL, 0)
 
 
 def unchanged(key: bytes, mod_revision: int) -> Compare:
-    """The key is as it was read at that mod_revision (0: absent)."""
+    """Return a comparison that holds if the key still has this mod_revision (0 for an absent
+    key).
+    """
     return Compare(key, Target.MOD_REVISION, Relation.EQUAL, mod_revision)
 
 
 def exists(key: bytes) -> Compare:
-    """The key exists."""
+    """Return a comparison that holds if the key exists."""
     return Compare(key, Target.MOD_REVISION, Relation.GREATER, 0)
 
 
 def none_under(prefix: bytes) -> Compare:
-    """No key begins so. A range compare over no key holds."""
+    """Return a comparison that holds if no key starts with `prefix`."""
     return Compare(prefix, Target.VERSION, Relation.EQUAL, 0, prefix_end(prefix))
 
 
 def none_put_since(prefix: bytes, revision: int) -> Compare:
-    """No key that begins so was put after that revision."""
+    """Return a comparison that holds if no existing key under `prefix` was written after
+    `revision`.
+    """
     return Compare(prefix, Target.MOD_REVISION, Relation.LESS, revision + 1, prefix_end(prefix))

@@ -1,4 +1,4 @@
-"""Leases and their expiry."""
+"""Tracks leases and expires them."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
@@ -14,7 +14,7 @@ _CHECK_SECONDS_MAX = 0.5
 
 
 class Leases:
-    """The lives of leases by one process's monotonic clock."""
+    """The live leases of a metastore, timed by this process's monotonic clock."""
 
     def __init__(self, clock: Clock, randomness: Randomness) -> None:
         self._clock = clock
@@ -29,46 +29,50 @@ class Leases:
         return len(self._deadlines)
 
     def new_id(self) -> int:
-        """A positive number no living lease has."""
+        """Return a random positive id that no live lease has."""
         while True:
             lease = int.from_bytes(self._randomness.token(8)) >> 1
             if lease and lease not in self._deadlines:
                 return lease
 
     def add(self, lease: int, ttl_seconds: int) -> None:
-        """A lease lives from now."""
+        """Register a lease that expires `ttl_seconds` from now."""
         self._deadlines[lease] = (ttl_seconds, self._clock.monotonic() + ttl_seconds)
 
     def replace(self, leases: Iterable[tuple[int, int]]) -> None:
-        """These (id, ttl) live, each with its whole time before it, and no others."""
+        """Replace all leases with the given (id, TTL) pairs, each starting with its full TTL."""
         self._deadlines.clear()
         for lease, ttl_seconds in leases:
             self.add(lease, ttl_seconds)
 
     def renew(self, lease: int) -> int:
-        """Its time starts again; the seconds. Raises LeaseNotFound."""
+        """Restart a lease's TTL and return it in seconds. Raise LeaseNotFound for an unknown
+        lease.
+        """
         if lease not in self._deadlines:
-            raise LeaseNotFound(f"lease {lease} has expired or never was")
+            raise LeaseNotFound(f"lease {lease} has expired or does not exist")
         ttl_seconds = self._deadlines[lease][0]
         self.add(lease, ttl_seconds)
         return ttl_seconds
 
     def remove(self, lease: int) -> bool:
-        """Whether it was there."""
+        """Remove a lease and return whether it existed."""
         return self._deadlines.pop(lease, None) is not None
 
     def due(self) -> list[int]:
-        """Those whose time is over."""
+        """Return the ids of the leases that have expired."""
         now = self._clock.monotonic()
         return [lease for lease, (_, deadline) in self._deadlines.items() if deadline <= now]
 
     def watch(self, expire: Callable[[int], Awaitable[None]]) -> None:
-        """Run the task that ends leases, if there are any to end and it is not running."""
+        """Start the task that calls `expire` for each expired lease, unless it is running or not
+        needed.
+        """
         if self._deadlines and (self._watcher is None or self._watcher.done()):
             self._watcher = asyncio.get_running_loop().create_task(self._run(expire))
 
     async def close(self) -> None:
-        """End the task."""
+        """Stop the expiry task."""
         if self._watcher is not None:
             await cancel_and_wait(self._watcher)
 
@@ -84,7 +88,9 @@ class Leases:
 
 
 def clamp_ttl(ttl_seconds: int) -> int:
-    """At least two seconds, as etcd makes of 1. Raises ValueError for nonsense."""
+    """Raise a lease TTL to the two-second minimum, as etcd does. Raise ValueError if it is out of
+    range.
+    """
     if not 0 < ttl_seconds <= TTL_SECONDS_MAX:
-        raise ValueError(f"a lease of {ttl_seconds} seconds")
+        raise ValueError(f"a lease TTL of {ttl_seconds} seconds is out of range")
     return max(ttl_seconds, TTL_SECONDS_MIN)

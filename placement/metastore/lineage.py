@@ -1,8 +1,9 @@
-"""Decides which copies of a single-machine store belong to the same history. Pure.
+"""Decides which copies of a single-machine store's metadata belong to the same history. No I/O.
 
-DIR and each drive are copies. Any of them can be restored from a snapshot, or come from a clone of the store that
-was started. Each start of the storage process is a *run* with a random id, and every copy keeps the list of runs
-that led to it. The lists show where two histories fork; clocks play no part. See decision 0063.
+The store directory (DIR) and each drive hold a copy. Any of them may have been restored from a
+snapshot, or come from a clone of the store that was started separately. Each start of the storage
+process is a *run* with a random id, and every copy lists the runs that led to it. These lists show
+where two histories fork, without relying on clocks. See decision 0063.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,7 +17,7 @@ import xxhash
 from placement.metastore.commit_log import Place
 
 RUNS_MAX = 128
-"""A copy remembers this many runs."""
+"""The number of recent runs that each copy of the metadata records."""
 _VERSION = b"\x01"
 _CHECKSUM_SIZE_BYTES = 8
 
@@ -57,7 +58,9 @@ def encode_lineage(runs: Lineage, cluster_id: bytes) -> bytes:
 
 
 def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
-    """Return the runs, or no runs if the bytes are damaged, of another store or of a later format."""
+    """Parse a stored list of runs. Return an empty list if it is corrupt, belongs to another store
+    or has a newer format.
+    """
     data, checksum = stored[:-_CHECKSUM_SIZE_BYTES], stored[-_CHECKSUM_SIZE_BYTES:]
     if data[:1] != _VERSION or xxhash.xxh3_64_digest(cluster_id + data) != checksum:
         return ()
@@ -74,10 +77,11 @@ class TermSpan(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """The history that DIR or one drive has stored. `slot` is None for DIR.
+    """The history of the metadata copy in the store directory (`slot` is None) or on one drive.
 
-    `committed` is a position that was certainly committed. `logged` is the newest position that the drive holds, or,
-    for DIR, that drives have confirmed. `witnessed` maps slots to a position that the drive there had flushed.
+    `committed` is a position that was certainly committed. `logged` is the newest position that the
+    drive holds or, for the store directory, that drives have confirmed. `witnessed` maps slots to a
+    position that the drive in that slot had flushed.
     """
 
     slot: int | None
@@ -89,7 +93,7 @@ class Copy:
 
     @property
     def is_drive(self) -> bool:
-        """Whether this is a drive rather than DIR."""
+        """Whether this copy is on a drive rather than in the store directory."""
         return self.slot is not None
 
     @property
@@ -99,7 +103,7 @@ class Copy:
 
 
 class Redundancy(NamedTuple):
-    """The slots whose drives take part in the log, and how many of them the store can do without."""
+    """The slots whose drives hold the metadata log, and how many of those drives may be lost."""
 
     slots: frozenset[int]
     tolerance: int
@@ -122,16 +126,18 @@ class Agreement:
 
 
 class Trouble(Enum):
-    """Why the copies do not agree."""
+    """The reason why the copies of the metadata disagree."""
 
     FORKED = "forked"
-    """They come from different histories, and none has a quorum."""
+    """The copies come from different histories, and no history has a quorum."""
     ROLLED_BACK = "rolled back"
-    """More drives than the scheme tolerates have lost what they once held."""
+    """More drives than the scheme tolerates were rolled back to an older state."""
 
 
 class Option(NamedTuple):
-    """A state that an operator can choose. `keep` is the copy to name, `holders` are all that hold the state."""
+    """A state of the metadata that an operator can choose to continue from. The operator selects it
+    by naming the copy `keep`. `holders` are all copies in that state.
+    """
 
     keep: Copy
     holders: tuple[Copy, ...]
@@ -140,14 +146,18 @@ class Option(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Dispute:
-    """An operator must choose. `rolled_back` are the drives that have lost data."""
+    """A disagreement between metadata copies that an operator must resolve by choosing an option.
+    `rolled_back` lists the drives that have lost data.
+    """
 
     trouble: Trouble
     options: tuple[Option, ...]
     rolled_back: tuple[Copy, ...] = ()
 
     def option_of(self, copy: Copy) -> Option | None:
-        """Return the option that choosing this copy stands for, or None if that is ambiguous."""
+        """Return the option that an operator selects by naming this copy, or None if it is
+        ambiguous.
+        """
         named = [option for option in self.options if option.keep == copy]
         held = named or [option for option in self.options if copy in option.holders]
         return held[0] if len(held) == 1 else None
@@ -255,7 +265,7 @@ def _is_enough(copies: Sequence[Copy], redundancy: Redundancy) -> bool:
 def _rolled_back(history: Sequence[Copy], redundancy: Redundancy) -> tuple[Copy, ...]:
     """Return the drives that hold less than they once did. A drive that was merely offline is not among them."""
     drives = tuple(copy for copy in history if copy.is_drive)
-    # With too many drives missing, the records that DIR knows of may be on those drives.
+    # If too many drives are missing, the records that DIR knows of may be on the missing drives.
     if _is_enough(history, redundancy) and _is_directory_ahead(history):
         return drives
     return tuple(drive for drive in drives if any(_accuses(other, drive) for other in drives))
@@ -271,7 +281,9 @@ def _accuses(witness: Copy, drive: Copy) -> bool:
 
 
 def _representative(history: tuple[Copy, ...], histories: Sequence[tuple[Copy, ...]]) -> Copy:
-    """Return the copy that names a history's newest state: DIR if it holds that state, otherwise a drive."""
+    """Return the copy that stands for a history's newest state: the store directory if it holds
+    that state, otherwise a drive.
+    """
     for copy in history:
         is_newest = all(copy.committed >= other.committed for other in history)
         if not copy.is_drive and is_newest and sum(copy in one for one in histories) == 1:

@@ -1,4 +1,4 @@
-"""The metadata port in memory: the reference implementation, for tests and the simulator."""
+"""An in-memory metastore: the reference implementation, used by tests and the simulator."""
 
 from bisect import bisect_left, insort
 from collections.abc import AsyncIterator, Sequence
@@ -31,7 +31,7 @@ from placement.runtime.clock import Clock, Randomness, SystemRandomness
 
 
 class MemorySpace:
-    """A dictionary and its keys in order."""
+    """An in-memory key space, stored as a dictionary plus a sorted list of keys."""
 
     def __init__(self, leases: Leases) -> None:
         self._kvs: dict[bytes, KeyValue] = {}
@@ -40,13 +40,11 @@ class MemorySpace:
         self._attached: dict[int, set[bytes]] = {}
 
     def get(self, key: bytes) -> KeyValue | None:
-        """One key."""
         return self._kvs.get(key)
 
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> list[KeyValue]:
-        """The keys of a range in order."""
         start, stop = self._bounds(key, range_end)
         if limit:
             stop = min(stop, start + limit)
@@ -54,12 +52,10 @@ class MemorySpace:
         return [without_value(kv) for kv in found] if keys_only else found
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
-        """How many keys a range has."""
         start, stop = self._bounds(key, range_end)
         return max(stop - start, 0)
 
     def put(self, kv: KeyValue) -> None:
-        """Set one key."""
         before = self._kvs.get(kv.key)
         if before is None:
             insort(self._keys, kv.key)
@@ -70,18 +66,15 @@ class MemorySpace:
         self._kvs[kv.key] = kv
 
     def delete(self, key: bytes) -> None:
-        """Remove one key that is there."""
         before = self._kvs.pop(key)
         del self._keys[bisect_left(self._keys, key)]
         if before.lease:
             self._attached[before.lease].discard(key)
 
     def lease_exists(self, lease: int) -> bool:
-        """Whether keys may be attached to it."""
         return lease in self._leases
 
     def lease_keys(self, lease: int) -> list[bytes]:
-        """The keys attached to it, in order."""
         return sorted(self._attached.get(lease, ()))
 
     def _bounds(self, key: bytes, range_end: bytes | None) -> tuple[int, int]:
@@ -93,7 +86,7 @@ class MemorySpace:
 
 
 class MemoryMetastore:
-    """All of the port, in this process, forgotten with it."""
+    """A complete, non-persistent implementation of `Metastore`."""
 
     def __init__(
         self,
@@ -110,14 +103,13 @@ class MemoryMetastore:
         self._closed = False
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """The named keys at one instant."""
         self._check_open()
         if len(keys) > OPERATIONS_MAX:
-            raise RequestTooLarge(f"{len(keys)} keys where {OPERATIONS_MAX} are allowed")
+            raise RequestTooLarge(f"{len(keys)} keys exceed the limit of {OPERATIONS_MAX}")
         return tuple(self._space.get(key) for key in keys)
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> Guarded:
-        """A key beside a guard, without waiting."""
+        """Synchronously read a key and a guard key from one snapshot."""
         self._check_open()
         present, found = self._space.get(guard), self._space.get(key)
         if present is None:
@@ -127,7 +119,7 @@ class MemoryMetastore:
         return present.mod_revision, found.value, found.mod_revision
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        """A range beside a guard, without waiting."""
+        """Synchronously read up to `limit` keys of a range and a guard key from one snapshot."""
         self._check_open()
         present = self._space.get(guard)
         if present is None:
@@ -142,18 +134,15 @@ class MemoryMetastore:
         )
 
     async def range(self, request: Range) -> RangeResult:
-        """Range read."""
         self._check_open()
         return read_range(self._space, self._history, request, self._revision, self._revision)
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        """Several range reads at one instant."""
         if len(requests) > OPERATIONS_MAX:
-            raise RequestTooLarge(f"{len(requests)} ranges where {OPERATIONS_MAX} are allowed")
+            raise RequestTooLarge(f"{len(requests)} ranges exceed the limit of {OPERATIONS_MAX}")
         return tuple([await self.range(request) for request in requests])
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Apply atomically."""
         self._check_open()
         check_txn(txn)
         result, changes = execute(self._space, self._history, txn, self._revision)
@@ -168,12 +157,10 @@ class MemoryMetastore:
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Every change to the range, without a gap."""
         self._check_open()
         return self._watches.watch(key, range_end, start_revision, previous=previous)
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        """A new lease id."""
         self._check_open()
         if len(self._leases) >= LEASES_MAX:
             raise MetastoreUnavailable("too many leases")
@@ -183,28 +170,25 @@ class MemoryMetastore:
         return lease
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Renew; the seconds left."""
         self._check_open()
         return self._leases.renew(lease)
 
     async def lease_revoke(self, lease: int) -> None:
-        """End a lease and delete its keys. Raises LeaseNotFound."""
         self._check_open()
         if lease not in self._leases:
-            raise LeaseNotFound(f"lease {lease} has expired or never was")
+            raise LeaseNotFound(f"lease {lease} has expired or does not exist")
         await self._expire(lease)
 
     async def compact(self, revision: int) -> None:
-        """Forget history below that revision."""
         self._check_open()
         check_revision(self._history, revision, self._revision)
         self._history.compact(revision)
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """Nothing is lost of a dictionary."""
+        """Do nothing, because an in-memory store cannot lose keys."""
 
     async def close(self) -> None:
-        """End watches and leases."""
+        """Fail all watches and stop expiring leases."""
         if not self._closed:
             self._closed = True
             self._watches.fail(MetastoreUnavailable("closed"))

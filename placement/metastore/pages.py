@@ -8,7 +8,9 @@ from placement.metastore.interface import KeyValue, Metastore, Range, RangeResul
 async def all_under(
     metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
 ) -> AsyncIterator[KeyValue]:
-    """Every key that begins so, in order, each as it is when its page of `page_keys` is read."""
+    """Yield all keys under a prefix in order. Each page of `page_keys` keys is a separate
+    snapshot.
+    """
     async for page in pages_under(metastore, prefix, page_keys=page_keys, keys_only=keys_only):
         for kv in page.kvs:
             yield kv
@@ -17,7 +19,9 @@ async def all_under(
 async def pages_under(
     metastore: Metastore, prefix: bytes, *, page_keys: int, keys_only: bool = False
 ) -> AsyncIterator[RangeResult]:
-    """The same as pages, each read only after the caller is done with the one before."""
+    """Yield the keys under a prefix in pages. Each page is read only when the caller requests
+    it.
+    """
     start, end = prefix, prefix_end(prefix)
     while True:
         page = await metastore.range(Range(start, end, limit=page_keys, keys_only=keys_only))
@@ -30,9 +34,12 @@ async def pages_under(
 async def groups_under(
     metastore: Metastore, prefix: bytes, group_of: Callable[[bytes], bytes], *, page_keys: int
 ) -> list[bytes]:
-    """The groups of all keys that begin so, in order: `group_of` tells with what the keys of one begin. What
-    a page does not hold of a group is passed over. To ask for the first key of each group alone would cost
-    etcd a look at all keys behind it (`placement.metastore.etcd.paging`)."""
+    """Return the distinct groups of the keys under a prefix, in order.
+
+    `group_of` maps a key to its group's prefix. After each page, the rest of its last group is
+    skipped. Reading just one key per group would make etcd scan all following keys each time (see
+    `placement.metastore.etcd.paging`).
+    """
     groups: dict[bytes, None] = {}
     start, end = prefix, prefix_end(prefix)
     while True:

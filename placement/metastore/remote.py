@@ -1,4 +1,6 @@
-"""The embedded metastore for other processes: reads from the file, everything else by RPC."""
+"""The embedded metastore's client for other processes. It reads the SQLite file directly and sends
+everything else to the owning process by RPC.
+"""
 
 import logging
 from collections.abc import AsyncIterator, Sequence
@@ -29,19 +31,25 @@ _log = logging.getLogger("ostraka.metadata")
 _TIMEOUT_SECONDS = 30.0
 _VERIFY_SECONDS = 3600.0
 _OUTCOME_UNKNOWN = (ErrorCode.INTERNAL, ErrorCode.CANCELLED, ErrorCode.REPLY_TOO_LARGE)
-"""Errors of the protocol that may follow a transaction that was applied."""
+"""RPC errors that can occur after a transaction has been applied."""
 
 
 class EmbeddedMetastore:
-    """The port over the owner's SQLite file and its socket. The RPC client stays the caller's."""
+    """A `Metastore` backed by another process's SQLite file and RPC socket. The caller remains
+    responsible for closing the RPC client.
+    """
 
     is_for_duties = False
-    """Set for a process that serves no clients: theirs do not wait for its transactions."""
+    """Set in processes that run only background jobs, so that client transactions take priority
+    over theirs.
+    """
 
     def __init__(
         self, path: str, client: RpcClient, *, timeout_seconds: float = _TIMEOUT_SECONDS
     ) -> None:
-        """Open the file, which the owner has made. Raises MetastoreUnavailable."""
+        """Open the database file, which the owning process must have created. Raise
+        MetastoreUnavailable on failure.
+        """
         self._reads = CommittedReader(path)
         self._client = client
         self._timeout_seconds = timeout_seconds
@@ -56,25 +64,24 @@ class EmbeddedMetastore:
             _log.warning("the metadata cannot be read yet: %s", error)
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """The named keys at one instant."""
         return self._reads.get_many(keys)
 
     async def range(self, request: Range) -> RangeResult:
-        """Range read."""
         return (await self.read((request,)))[0]
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        """Several range reads at one instant; if one is at an older revision, the owner reads."""
+        """Read several ranges from one snapshot. Reads of older revisions go to the owning
+        process.
+        """
         if any(request.revision for request in requests):
             reply = await self._ask(Verb.READ, encode_ranges(requests))
             return decode_range_results(reply.header)
         return self._reads.read(requests)
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Apply atomically and durably."""
         message = encode_txn(txn)
-        if len(message) > FRAME_SIZE_BYTES_MAX:  # the owner knows the true limits
-            raise RequestTooLarge(f"a transaction of {len(message)} bytes")
+        if len(message) > FRAME_SIZE_BYTES_MAX:  # The owner enforces the exact limits.
+            raise RequestTooLarge(f"a transaction of {len(message)} bytes is too large")
         try:
             reply = await self._client.call(
                 Verb.TXN,
@@ -94,7 +101,6 @@ class EmbeddedMetastore:
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Every change to the range, without a gap."""
         stream = self._client.stream(
             Verb.WATCH, encode_values(key, range_end, start_revision, previous)
         )
@@ -107,30 +113,28 @@ class EmbeddedMetastore:
             raise error_of(error) from error
         finally:
             await stream.aclose()
-        raise MetastoreUnavailable("the owner ended the watch")
+        raise MetastoreUnavailable("the storage process ended the watch")
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        """A new lease id."""
         return await self._ask_number(Verb.LEASE_GRANT, ttl_seconds)
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Renew; the seconds left."""
         return await self._ask_number(Verb.LEASE_KEEP_ALIVE, lease)
 
     async def lease_revoke(self, lease: int) -> None:
-        """End a lease and delete its keys."""
         await self._ask(Verb.LEASE_REVOKE, encode_values(lease))
 
     async def compact(self, revision: int) -> None:
-        """Forget history below that revision."""
         await self._ask(Verb.COMPACT, encode_values(revision))
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """Have the owner look at all keys, unless it did so lately: some minutes for many millions."""
+        """Have the owning process check all keys, unless it did so recently. This takes minutes for
+        many millions of keys.
+        """
         await self._ask(Verb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS)
 
     async def close(self) -> None:
-        """Close the file."""
+        """Close the database file."""
         if self._follow in self._client.on_connect:
             self._client.on_connect.remove(self._follow)
         self._reads.close()
@@ -154,7 +158,9 @@ class EmbeddedMetastore:
 
 
 def txn_failure(error: ResponseLost | NotSent | RemoteError) -> Exception:
-    """What a call that carried a transaction tells of it when it fails."""
+    """Translate the RPC error of a transaction into a metastore error, using OutcomeUnknown if it
+    may have been applied.
+    """
     if isinstance(error, ResponseLost):
         return OutcomeUnknown(str(error))
     if isinstance(error, NotSent):

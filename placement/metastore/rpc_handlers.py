@@ -22,14 +22,19 @@ from placement.metastore.wire import (
 from placement.rpc.server import Handler, Request
 
 GATHERING_SECONDS = 0.1
-"""Whoever follows what keys held before keeps books, and is in no hurry: a message and two wakings for
-every commit would cost more than a tenth of each PUT, so changes are gathered for so long."""
+"""How long changes are collected for watches that request previous values. Such watches do
+accounting and are not urgent, and a message per commit would add over 10 % to the cost of a PUT.
+"""
 GATHERED_EVENTS = 256
-"""After a batch of so many the next one follows at once: a follower must not fall behind."""
+"""A batch with at least this many events is followed by the next without a pause, so the watch
+keeps up.
+"""
 
 
 def serve_metastore(owner: SqliteOwner) -> Mapping[int, Handler]:
-    """Handlers to mount in an `RpcServer`. The owner stays the caller's to close."""
+    """Return the metastore's handlers for an `RpcServer`. The caller remains responsible for
+    closing `owner`.
+    """
     verbs: dict[int, Callable[[SqliteOwner, Request], Awaitable[None]]] = {
         Verb.READ: _read,
         Verb.WATCH: _watch,
@@ -47,7 +52,7 @@ def serve_metastore(owner: SqliteOwner) -> Mapping[int, Handler]:
 
 
 def _txn(owner: SqliteOwner, request: Request) -> None:
-    """The hot one: neither a Task nor a future."""
+    """Handle a transaction request. This is the hot path, so it creates no task or future."""
     try:
         txn = decode_txn(request.header)
     except ProtocolError as error:
@@ -56,7 +61,7 @@ def _txn(owner: SqliteOwner, request: Request) -> None:
 
 
 class TxnAnswer:
-    """Takes a transaction's outcome to who asked for it."""
+    """A `Promise` that sends a transaction's result as the response to an RPC request."""
 
     __slots__ = ("_request",)
 
@@ -64,15 +69,12 @@ class TxnAnswer:
         self._request = request
 
     def done(self) -> bool:
-        """See Promise."""
         return not self._request.open
 
     def set_result(self, result: TxnResult, /) -> None:
-        """See Promise."""
         self._request.reply(encode_txn_result(result))
 
     def set_exception(self, error: Exception, /) -> None:
-        """See Promise."""
         if isinstance(error, PlacementError | ValueError):
             self._request.fail_with_exception(failure_of(error))
         else:

@@ -1,7 +1,7 @@
-"""Executes transactions over any ordered key space: limits, compares and operations.
+"""Validates and executes transactions on any ordered key space.
 
-The rules are etcd's (server/etcdserver/api/v3rpc/key.go and txn/txn.go describe them): all compares
-are evaluated before any write, those of nested transactions on the path that is taken; a refused
+The rules are etcd's (server/etcdserver/api/v3rpc/key.go and txn/txn.go). All comparisons, including
+those of nested transactions in the chosen branches, are evaluated before any write. A rejected
 transaction applies nothing.
 """
 
@@ -30,12 +30,12 @@ from placement.metastore.interface import (
 )
 
 EVERYTHING_AFTER = b"\x00"
-"""As `range_end`: no upper bound, as in etcd."""
+"""The `range_end` that means "no upper bound", as in etcd."""
 
 _OPERATION_OVERHEAD_BYTES = 16
 _PUT_RESULT = PutResult()
 _NOTHING = KeyValue(b"", b"", 0, 0, 0)
-_VALUE = Target.VALUE  # a member of an Enum is slow to look up
+_VALUE = Target.VALUE  # Enum member lookups are slow.
 _MOD_REVISION = Target.MOD_REVISION
 _CREATE_REVISION = Target.CREATE_REVISION
 _VERSION = Target.VERSION
@@ -45,36 +45,36 @@ _GREATER = Relation.GREATER
 
 
 class Space(Protocol):
-    """An ordered set of keys, as it is now."""
+    """The current contents of an ordered key-value store, on which transactions are executed."""
 
     def get(self, key: bytes) -> KeyValue | None:
-        """One key."""
+        """Return a key's entry, or None if it is absent."""
         ...
 
     def scan(
         self, key: bytes, range_end: bytes | None, limit: int, *, keys_only: bool = False
     ) -> Sequence[KeyValue]:
-        """The keys of a range in order, at most `limit` (0: all)."""
+        """Return the entries of a range in key order, at most `limit` unless that is 0."""
         ...
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
-        """How many keys a range has."""
+        """Return the number of keys in a range."""
         ...
 
     def put(self, kv: KeyValue) -> None:
-        """Set one key."""
+        """Insert or replace an entry."""
         ...
 
     def delete(self, key: bytes) -> None:
-        """Remove one key that is there."""
+        """Delete a key, which must exist."""
         ...
 
     def lease_exists(self, lease: int) -> bool:
-        """Whether keys may be attached to it."""
+        """Return whether a lease is live, so that keys can be attached to it."""
         ...
 
     def lease_keys(self, lease: int) -> Sequence[bytes]:
-        """The keys attached to it, in order."""
+        """Return the keys attached to a lease, in order."""
         ...
 
 
@@ -82,31 +82,37 @@ class Space(Protocol):
 
 
 def check_txn(txn: Txn) -> None:
-    """Raise RequestTooLarge, DuplicateKey, or ValueError for an empty key."""
+    """Validate a transaction. Raise RequestTooLarge, DuplicateKey, or ValueError if it is
+    malformed.
+    """
     size = _check_counts(txn, OPERATIONS_MAX)
     if size > REQUEST_SIZE_BYTES_MAX:
-        raise RequestTooLarge(f"a transaction of {size} bytes is beyond {REQUEST_SIZE_BYTES_MAX}")
+        raise RequestTooLarge(
+            f"a transaction of {size} bytes exceeds the limit of {REQUEST_SIZE_BYTES_MAX}"
+        )
     for branch in (txn.success, txn.failure):
         if len(branch) > 1 or (branch and isinstance(branch[0], Txn)):
             _check_puts(branch)
 
 
 def _check_counts(txn: Txn, operations_max: int) -> int:
-    """The size in bytes; raises RequestTooLarge for a level with too many entries."""
+    """Return a transaction's size in bytes. Raise RequestTooLarge if a level has too many
+    entries.
+    """
     entries = max(len(txn.compares), len(txn.success), len(txn.failure))
     if entries > operations_max:
-        raise RequestTooLarge(f"{entries} operations where {operations_max} are allowed")
+        raise RequestTooLarge(f"{entries} operations exceed the limit of {operations_max}")
     size = _OPERATION_OVERHEAD_BYTES * (len(txn.compares) + len(txn.success) + len(txn.failure))
     for compare in txn.compares:
         operand, key = compare.operand, compare.key
         if not key:
-            raise ValueError("a compare names no key")
+            raise ValueError("a comparison has an empty key")
         if isinstance(operand, bytes):
             if compare.target is not _VALUE:
-                raise ValueError("a compare's operand does not fit its target")
+                raise ValueError("a comparison's operand has the wrong type for its target")
             size += len(operand)
         elif compare.target is _VALUE:
-            raise ValueError("a compare's operand does not fit its target")
+            raise ValueError("a comparison's operand has the wrong type for its target")
         size += len(key)
         if compare.range_end:
             size += len(compare.range_end)
@@ -116,7 +122,7 @@ def _check_counts(txn: Txn, operations_max: int) -> int:
                 size += _check_counts(operation, operations_max - entries)
                 continue
             if not operation.key:
-                raise ValueError("an operation names no key")
+                raise ValueError("an operation has an empty key")
             size += len(operation.key)
             if isinstance(operation, Put):
                 size += len(operation.value)
@@ -128,12 +134,15 @@ def _check_counts(txn: Txn, operations_max: int) -> int:
 def _check_puts(
     operations: Sequence[Operation],
 ) -> tuple[set[bytes], list[tuple[bytes, bytes | None]]]:
-    """Keys put and ranges deleted; raises DuplicateKey where etcd does: a key put twice, or put and
-    deleted at one level, or deleted by one nested transaction and put by a later one."""
+    """Return the keys that the operations put and the ranges that they delete.
+
+    Raise DuplicateKey where etcd does: if a key is put twice, put and deleted at the same level, or
+    deleted by one nested transaction and put by a later one.
+    """
     deleted = [
         (operation.key, operation.range_end)
         for operation in operations
-        # etcd does not look at ranges without upper bound here (tried with 3.5).
+        # etcd ignores unbounded ranges in this check (tested with 3.5).
         if isinstance(operation, DeleteRange) and operation.range_end != EVERYTHING_AFTER
     ]
     put: set[bytes] = set()
@@ -176,8 +185,11 @@ def _any_covers(ranges: Iterable[tuple[bytes, bytes | None]], key: bytes) -> boo
 def execute(
     space: Space, history: History, txn: Txn, revision: int
 ) -> tuple[TxnResult, list[Change]]:
-    """Apply a checked transaction to a store at `revision`; when changes come back, they are
-    revision + 1. Raises LeaseNotFound and Compacted, before anything is changed."""
+    """Apply a validated transaction to a store at `revision`, and return its result and changes.
+
+    Any changes belong to revision + 1. LeaseNotFound and Compacted are raised before anything
+    changes.
+    """
     succeeded = _all_hold(space, txn.compares)
     branch = txn.success if succeeded else txn.failure
     path: list[bool] = []
@@ -199,7 +211,7 @@ def execute(
 
 
 def _at_revision(results: tuple[Result, ...], revision: int) -> tuple[Result, ...]:
-    """Nested results know the revision of the whole, as there is only one."""
+    """Return the results with the outer transaction's revision set on all nested results."""
     return tuple(
         TxnResult(one.succeeded, revision, _at_revision(one.results, revision))
         if isinstance(one, TxnResult)
@@ -209,7 +221,7 @@ def _at_revision(results: tuple[Result, ...], revision: int) -> tuple[Result, ..
 
 
 def end_lease(space: Space, lease: int, revision: int) -> list[Change]:
-    """Delete what is attached to a lease, at revision + 1."""
+    """Delete the keys attached to a lease and return the changes, which belong to revision + 1."""
     changes: list[Change] = []
     for key in space.lease_keys(lease):
         before = space.get(key)
@@ -220,7 +232,7 @@ def end_lease(space: Space, lease: int, revision: int) -> list[Change]:
 
 
 def point_keys(txn: Txn) -> list[bytes]:
-    """The single keys that carrying out a transaction may have to look at."""
+    """Return the individual keys that executing a transaction may need to read."""
     keys = [compare.key for compare in txn.compares if compare.range_end is None]
     for branch in (txn.success, txn.failure):
         for operation in branch:
@@ -234,7 +246,7 @@ def point_keys(txn: Txn) -> list[bytes]:
 
 
 def _evaluate(space: Space, txn: Txn, path: list[bool]) -> None:
-    """Which branch each transaction on the path takes, outermost first."""
+    """Append the outcome of each nested transaction's comparisons to `path`, outermost first."""
     succeeded = _all_hold(space, txn.compares)
     path.append(succeeded)
     for operation in txn.success if succeeded else txn.failure:
@@ -244,7 +256,7 @@ def _evaluate(space: Space, txn: Txn, path: list[bool]) -> None:
 
 def _all_hold(space: Space, compares: Iterable[Compare]) -> bool:
     for compare in compares:
-        # Nearly all are of this form.
+        # Fast path for the most common comparison.
         if (
             compare.target is _MOD_REVISION
             and compare.relation is _EQUAL
@@ -259,10 +271,12 @@ def _all_hold(space: Space, compares: Iterable[Compare]) -> bool:
 
 
 def _holds(space: Space, compare: Compare) -> bool:
-    """Source: applyCompare in etcd. No key at all compares like one of revisions and version 0."""
+    """Evaluate a comparison like etcd's applyCompare. An empty range compares like an absent
+    key.
+    """
     if compare.range_end is None:
         return matches(compare, space.get(compare.key))
-    for limit in (1, 0):  # most range compares ask for emptiness: the first key decides
+    for limit in (1, 0):  # Most range comparisons test for emptiness, which the first key decides.
         kvs = space.scan(compare.key, compare.range_end, limit)
         if not kvs:
             return matches(compare, None)
@@ -272,7 +286,7 @@ def _holds(space: Space, compare: Compare) -> bool:
 
 
 def matches(compare: Compare, kv: KeyValue | None) -> bool:
-    """Whether a compare of one key holds for the key as read (None: absent)."""
+    """Return whether a comparison holds for one key's entry, which is None if the key is absent."""
     target, operand = compare.target, compare.operand
     if target is _VALUE:
         if kv is None:
@@ -307,11 +321,13 @@ def _check_branch(
     path: list[bool],
     revision: int,
 ) -> None:
-    """Refuse what would fail half-way: a dead lease, a revision that is not kept."""
+    """Raise any error that would interrupt a branch midway: an expired lease or a compacted
+    revision.
+    """
     for operation in branch:
         if isinstance(operation, Put):
             if operation.lease and not space.lease_exists(operation.lease):
-                raise LeaseNotFound(f"lease {operation.lease} has expired or never was")
+                raise LeaseNotFound(f"lease {operation.lease} has expired or does not exist")
         elif isinstance(operation, Range):
             check_revision(history, operation.revision, revision)
         elif isinstance(operation, Txn):
@@ -320,7 +336,7 @@ def _check_branch(
 
 
 class _Execution:
-    """One transaction under way."""
+    """Applies the operations of one transaction and collects its changes."""
 
     __slots__ = ("changes", "history", "path", "revision", "space")
 
@@ -395,8 +411,11 @@ class _Execution:
 
 
 def check_revision(history: History, asked: int, present: int) -> None:
-    """Raise Compacted for a revision that is not kept, or not reached yet (then of another life of
-    this store): either way the present is what can be read."""
+    """Raise Compacted if a revision is too old or lies in the future.
+
+    A future revision comes from another incarnation of the store. In both cases the caller must
+    read the current state.
+    """
     if asked and asked < history.floor:
         raise Compacted(history.floor)
     if asked > present:
@@ -412,9 +431,10 @@ def read_range(
     *,
     newer: dict[bytes, KeyValue | None] | None = None,
 ) -> RangeResult:
-    """Answer a range over a space at `revision`, or at an older one by undoing what came since.
+    """Read a range from a key space at `revision`, undoing later changes to read an older revision.
 
-    `newer` is what changes of a running transaction replaced. Raises Compacted.
+    `newer` holds the old entries that a running transaction has replaced. Raise Compacted if the
+    requested revision is unavailable.
     """
     check_revision(history, request.revision, revision)
     past = dict(newer or {})
@@ -444,8 +464,11 @@ def read_range(
 
 
 def read_present(space: Space, request: Range, revision: int) -> RangeResult:
-    """Answer a range over the present. When `limit` cuts the answer, `count` is only a lower bound
-    (limit + 1): counting a large bucket on every page would cost more than the page."""
+    """Read a range at the current revision.
+
+    If `limit` truncates the result, `count` is just limit + 1, because counting a large bucket
+    would cost more than reading the page.
+    """
     if request.count_only:
         return RangeResult(revision, (), False, space.count(request.key, request.range_end))
     limit = request.limit
@@ -459,7 +482,7 @@ def read_present(space: Space, request: Range, revision: int) -> RangeResult:
 
 
 def without_value(kv: KeyValue) -> KeyValue:
-    """The same, as `keys_only` shows it."""
+    """Return a copy of an entry with an empty value, as a `keys_only` read returns it."""
     return KeyValue(kv.key, b"", kv.create_revision, kv.mod_revision, kv.version, kv.lease)
 
 

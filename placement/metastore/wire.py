@@ -1,6 +1,6 @@
-"""Messages of the embedded metastore between processes: versioned MessagePack arrays.
+"""The embedded metastore's RPC messages, encoded as versioned MessagePack arrays.
 
-Verbs 64 to 71. Golden bytes: tests/unit/placement/metastore/test_metastore_wire.py.
+It uses verbs 64 to 71. tests/unit/placement/metastore/test_metastore_wire.py pins the bytes.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,7 +40,7 @@ FORMAT_VERSION = 1
 
 
 class Verb(IntEnum):
-    """What can be asked of the owner."""
+    """The RPC verbs of the embedded metastore."""
 
     TXN = 64
     READ = 65
@@ -53,7 +53,7 @@ class Verb(IntEnum):
 
 
 class Failure(IntEnum):
-    """Error codes of these verbs."""
+    """The RPC error codes of the embedded metastore."""
 
     COMPACTED = 16
     TOO_LARGE = 17
@@ -73,7 +73,7 @@ _decode: Callable[[Buffer], Any] = msgspec.msgpack.Decoder().decode
 
 
 class _TxnMessage(msgspec.Struct, array_like=True, gc=False):
-    """What a later minor version appends is left out."""
+    """The wire form of a transaction. Fields appended by newer releases are ignored."""
 
     version: int
     compares: tuple[Compare, ...]
@@ -85,14 +85,14 @@ _decode_txn = msgspec.msgpack.Decoder(_TxnMessage).decode
 
 
 def encode_values(*values: object) -> bytes:
-    """A message of plain values."""
+    """Encode values as a versioned MessagePack array."""
     return _encode((FORMAT_VERSION, *values))
 
 
 def decode_values(data: Buffer, count: int) -> list[Any]:
-    """The plain values of a message; those a later minor version appends are left out.
+    """Return the first `count` values of a message, ignoring any that newer releases append.
 
-    Raises ProtocolError for another version or too few values.
+    Raise ProtocolError if the message has another version or too few values.
     """
     try:
         values = _decode(data)
@@ -107,12 +107,12 @@ def decode_values(data: Buffer, count: int) -> list[Any]:
 
 
 def encode_txn(txn: Txn) -> bytes:
-    """The header of a TXN call."""
+    """Encode a transaction as the header of a TXN request."""
     return _encode((FORMAT_VERSION, txn.compares, txn.success, txn.failure))
 
 
 def decode_txn(data: Buffer) -> Txn:
-    """Raises ProtocolError."""
+    """Decode the header of a TXN request. Raise ProtocolError if it is malformed."""
     try:
         message = _decode_txn(data)
     except (msgspec.MsgspecError, RecursionError) as error:
@@ -123,17 +123,17 @@ def decode_txn(data: Buffer) -> Txn:
 
 
 def encode_txn_result(result: TxnResult) -> bytes:
-    """The header of the answer to a TXN call."""
+    """Encode a transaction's result as the header of a TXN response."""
     return _encode((FORMAT_VERSION, *pack_txn_result(result)))
 
 
 def decode_txn_result(data: Buffer) -> TxnResult:
-    """Raises ProtocolError."""
+    """Decode the header of a TXN response. Raise ProtocolError if it is malformed."""
     return unpack_txn_result(*decode_values(data, 3))
 
 
 def pack_txn_result(result: TxnResult) -> tuple[bool, int, list[object]]:
-    """As plain values."""
+    """Convert a transaction's result to values that MessagePack can encode."""
     return (result.succeeded, result.revision, [_pack_result(one) for one in result.results])
 
 
@@ -148,7 +148,7 @@ def _pack_result(result: Result) -> object:
 
 
 def unpack_txn_result(succeeded: bool, revision: int, results: list[Any]) -> TxnResult:
-    """The other way."""
+    """Rebuild a transaction's result from the values that `pack_txn_result` produces."""
     return TxnResult(
         succeeded,
         revision,
@@ -168,12 +168,12 @@ def _unpack_result(kind: int, *fields: Any) -> Result:
 
 
 def encode_ranges(requests: Sequence[Range]) -> bytes:
-    """The header of a READ call."""
+    """Encode ranges as the header of a READ request."""
     return encode_values([msgspec.structs.astuple(request) for request in requests])
 
 
 def decode_ranges(data: Buffer) -> tuple[Range, ...]:
-    """Raises ProtocolError."""
+    """Decode the header of a READ request. Raise ProtocolError if it is malformed."""
     try:
         return tuple(Range(*fields) for fields in decode_values(data, 1)[0])
     except TypeError as error:
@@ -181,17 +181,17 @@ def decode_ranges(data: Buffer) -> tuple[Range, ...]:
 
 
 def encode_range_results(results: Sequence[RangeResult]) -> bytes:
-    """The header of the answer to a READ call."""
+    """Encode range results as the header of a READ response."""
     return encode_values([_pack_range_result(result) for result in results])
 
 
 def decode_range_results(data: Buffer) -> tuple[RangeResult, ...]:
-    """Raises ProtocolError."""
+    """Decode the header of a READ response. Raise ProtocolError if it is malformed."""
     return tuple(_unpack_range_result(*fields) for fields in decode_values(data, 1)[0])
 
 
 def encode_watch_batch(batch: WatchBatch) -> bytes:
-    """The header of an element of a WATCH stream."""
+    """Encode a batch of events as one element of a WATCH stream."""
     return encode_values(
         batch.revision,
         [
@@ -204,7 +204,7 @@ def encode_watch_batch(batch: WatchBatch) -> bytes:
 
 
 def decode_watch_batch(data: Buffer) -> WatchBatch:
-    """Raises ProtocolError."""
+    """Decode one element of a WATCH stream. Raise ProtocolError if it is malformed."""
     revision, events = decode_values(data, 2)
     return WatchBatch(revision, tuple(_unpack_event(*event) for event in events))
 
@@ -228,7 +228,7 @@ def _unpack_range_result(revision: int, kvs: list[Any], more: bool, count: int) 
 
 
 def failure_of(error: Exception) -> RemoteError:
-    """How an error of the owner travels."""
+    """Convert a metastore exception to an RPC error for the caller."""
     match error:
         case Compacted():
             return RemoteError(Failure.COMPACTED, str(error.revision))
@@ -249,7 +249,7 @@ def failure_of(error: Exception) -> RemoteError:
 
 
 def error_of(failure: RemoteError) -> Exception:
-    """The error that the owner raised."""
+    """Convert an RPC error back to the metastore exception that the server raised."""
     kinds: dict[int, type[PlacementError]] = {
         Failure.TOO_LARGE: RequestTooLarge,
         Failure.DUPLICATE_KEY: DuplicateKey,

@@ -1,4 +1,4 @@
-"""The metadata port on etcd: `open_etcd(EtcdOptions(...))`. The only module that knows gRPC."""
+"""The etcd implementation of `Metastore`. Use `open_etcd`. No other package uses gRPC."""
 
 from placement.metastore.etcd.maintenance import Alarm, AlarmKind, Maintenance, MemberStatus
 from placement.metastore.etcd.member_api import EtcdMember, MemberApi

@@ -7,16 +7,20 @@ Values that earlier releases wrote have no such header and are returned as they 
 from zlib import crc32
 
 MAGIC = b"\xc1\x8f\xe5\x03"
-"""No record begins with 0xc1, which is neither a version byte nor valid in MessagePack or UTF-8."""
+"""No record without a checksum starts with 0xc1, which is neither a version byte nor valid
+MessagePack or UTF-8.
+"""
 HEADER_SIZE_BYTES = 8
 
 _MAGIC_NUMBER = int.from_bytes(MAGIC, "big")
 _HEADERS = frozenset([MAGIC, *((_MAGIC_NUMBER ^ 1 << bit).to_bytes(4, "big") for bit in range(32))])
-"""Includes every single-bit error, so that a damaged header is not taken for an old value."""
+"""`MAGIC` and all its single-bit errors, so that a damaged header is not mistaken for a value
+without a checksum.
+"""
 
 
 class ChecksumMismatch(Exception):
-    """A record's key or value is not what was written."""
+    """A record's key or value in etcd does not match its checksum."""
 
     def __init__(self, key: bytes) -> None:
         super().__init__(f"the record {key!r} fails its checksum")
@@ -33,7 +37,9 @@ def has_checksum(stored: bytes) -> bool:
 
 
 def verified_value(key: bytes, stored: bytes) -> bytes:
-    """Return the value without its header. Raises ChecksumMismatch."""
+    """Verify a stored value and return it without its checksum header. Raise ChecksumMismatch if it
+    is corrupt.
+    """
     if stored[:4] not in _HEADERS:
         return stored
     value = stored[HEADER_SIZE_BYTES:]

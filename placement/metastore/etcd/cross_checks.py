@@ -1,4 +1,4 @@
-"""Reads that ask several etcd members, for when one member's word is not enough."""
+"""Reads that compare several etcd members, for cases in which one member may be corrupt."""
 
 import contextlib
 import logging
@@ -22,7 +22,7 @@ async def read_intact(
 
     If no member has an intact copy, the damaged record is returned in a form that no decoder accepts.
     """
-    log.error("%s on etcd member %s: asking the others", mismatch, members.preferred.address)
+    log.error("%s on etcd member %s; trying the other members", mismatch, members.preferred.address)
     damaged = None
     async with contextlib.aclosing(members.read_each(Unary.TXN, _encode(requests))) as responses:
         async for member, response in responses:
@@ -55,7 +55,7 @@ async def read_by_majority(members: Members, keys: Sequence[bytes]) -> tuple[byt
     for values, count in votes.items():
         if 2 * count > votes.total():
             return values
-    raise MetastoreUnavailable("etcd's members disagree" if votes else "etcd does not answer")
+    raise MetastoreUnavailable("etcd's members disagree" if votes else "etcd does not respond")
 
 
 def _encode(requests: Sequence[Range]) -> bytes:

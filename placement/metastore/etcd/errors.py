@@ -1,7 +1,7 @@
-"""Interprets errors of gRPC and etcd: was the request applied, and what to raise.
+"""Classifies gRPC and etcd errors by whether the request may have been applied.
 
-The messages are those of etcd's `api/v3rpc/rpctypes/error.go`; whatever is not known counts as
-"may have been applied".
+The messages come from etcd's `api/v3rpc/rpctypes/error.go`. An unknown error is assumed to mean
+that the request may have been applied.
 """
 
 from enum import Enum
@@ -19,32 +19,32 @@ from placement.errors import (
 
 
 class Verdict(Enum):
-    """What is known of a request that failed."""
+    """The category of a failed etcd request, which determines whether it can be retried."""
 
     NOT_APPLIED = 0
-    """It surely had no effect here: any member may be asked again."""
+    """The request had no effect and can be retried on any member."""
     LOST = 1
-    """It may have been applied. A read may be repeated."""
+    """The request may have been applied. Only reads can be retried."""
     TOKEN = 2
-    """It was refused for a token that is no longer good; not applied."""
+    """The request was rejected because its authentication token is no longer valid."""
     COMPACTED = 3
-    """It names a revision that is not kept; not applied."""
+    """The request was rejected because its revision has been compacted."""
     FUTURE = 4
-    """It names a revision that is not reached; not applied."""
+    """The request was rejected because its revision lies in the future."""
     FULL = 5
-    """etcd has no space. Usually refused; the one that crosses the quota is applied all the same."""
+    """etcd is out of space. The write that crosses the quota is applied despite this error."""
     REFUSED = 6
-    """It was refused for a reason of its own, which `refusal` gives; not applied."""
+    """The request was rejected for another reason, which `refusal` converts to an exception."""
 
 
 NOT_SENT = "failed to connect to all addresses"
-"""grpcio's words when it had no connection to send the call on; calls.py uses them too."""
+"""The start of the error details when a call failed before it was sent. The wording is grpcio's."""
 
 _STATUSES = {status.value[0]: status for status in grpc.StatusCode}
 
 
 class CallFailed(Exception):
-    """A call that ended without an answer."""
+    """A gRPC call to etcd failed with the given status and details."""
 
     def __init__(self, status: grpc.StatusCode, details: str) -> None:
         super().__init__(f"{status.name.lower()}: {details}")
@@ -53,12 +53,12 @@ class CallFailed(Exception):
 
 
 def status_code(number: int) -> grpc.StatusCode:
-    """The status of that number."""
+    """Return the gRPC status for a numeric code, or UNKNOWN."""
     return _STATUSES.get(number, grpc.StatusCode.UNKNOWN)
 
 
 def failure_of(error: grpc.aio.AioRpcError) -> CallFailed:
-    """What grpcio raised, as ours."""
+    """Convert a grpcio error to CallFailed."""
     return CallFailed(error.code(), error.details() or "")
 
 
@@ -87,7 +87,7 @@ _REFUSALS: dict[str, type[PlacementError]] = {
 
 
 def verdict_of(failure: CallFailed) -> Verdict:
-    """What is known of a call that failed so."""
+    """Classify a failed call by its gRPC status and etcd's error message."""
     code, details = failure.status, failure.details
     known = _BY_MESSAGE.get(details)
     if known is not None:
@@ -102,7 +102,7 @@ def verdict_of(failure: CallFailed) -> Verdict:
 
 
 def refusal(details: str) -> Exception:
-    """What to raise for a REFUSED call."""
+    """Return the exception to raise for a request that etcd rejected with these details."""
     kind = _REFUSALS.get(details)
     if kind is None and "larger than max" in details:
         kind = RequestTooLarge

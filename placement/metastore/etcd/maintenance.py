@@ -102,7 +102,7 @@ class MemberCallFailed(MetastoreUnavailable):
 
 
 class Maintenance:
-    """Maintenance requests to the members of one etcd cluster."""
+    """Sends maintenance requests to the individual members of an etcd cluster."""
 
     def __init__(self, members: Members, options: EtcdOptions, clock: Clock) -> None:
         self._members = members
@@ -133,9 +133,11 @@ class Maintenance:
             if status is None and address:
                 status = await self._probe(address, timeout_seconds)
             if status is None:
-                status = MemberStatus(id=0, name="", address="", error="it has not started yet")
+                status = MemberStatus(
+                    id=0, name="", address="", error="the member has not started yet"
+                )
             elif status.id not in (0, member.ID):
-                error = "another member responds at its address"
+                error = "a different member responds at this address"
                 status = MemberStatus(id=0, name="", address=address, error=error)
             return replace(
                 status,

@@ -1,4 +1,4 @@
-"""Who the members of etcd are, and changes of who they are."""
+"""Lists and changes the members of an etcd cluster."""
 
 from collections.abc import Iterable
 from typing import Any, NamedTuple
@@ -8,31 +8,34 @@ from placement.metastore.etcd.stubs import rpc_pb2 as pb
 
 
 class EtcdMember(NamedTuple):
-    """A member as etcd tells it; it has no name until it has started once."""
+    """An entry in etcd's member list. `name` is empty until the member has started once."""
 
     id: int
     name: str
     peer_urls: tuple[str, ...]
     client_urls: tuple[str, ...]
     learner: bool
-    """It receives everything and does not vote yet."""
+    """Whether the member replicates data but does not vote yet."""
 
 
 class MemberApi:
-    """Calls of etcd's Cluster service. Each raises MetastoreUnavailable, OutcomeUnknown where the change may
-    have been made or was refused, and ValueError: read the list again to know."""
+    """A client for etcd's Cluster service.
+
+    Methods raise MetastoreUnavailable or ValueError. After OutcomeUnknown, the change may have been
+    applied or rejected, so list the members again to find out.
+    """
 
     def __init__(self, members: Members) -> None:
         self._members = members
 
     async def all(self) -> list[EtcdMember]:
-        """The members, as a quorum has agreed."""
+        """Return the member list, read linearizably."""
         request = pb.MemberListRequest(linearizable=True)
         answer = await self._members.read(Unary.MEMBER_LIST, request.SerializeToString())
         return _told(answer.members)
 
     async def add_learner(self, peer_url: str) -> list[EtcdMember]:
-        """Add one that does not vote yet; all members."""
+        """Add a non-voting member and return the new member list."""
         request = pb.MemberAddRequest(peerURLs=[peer_url], isLearner=True)
         answer = await self._members.write(Unary.MEMBER_ADD, request.SerializeToString())
         return _told(answer.members)
@@ -43,12 +46,14 @@ class MemberApi:
         await self._members.write(Unary.MEMBER_UPDATE, request.SerializeToString())
 
     async def promote(self, member_id: int) -> None:
-        """Let a learner vote. Refused until it has caught up."""
+        """Promote a learner to a voting member. etcd rejects this until the learner has caught
+        up.
+        """
         request = pb.MemberPromoteRequest(ID=member_id)
         await self._members.write(Unary.MEMBER_PROMOTE, request.SerializeToString())
 
     async def remove(self, member_id: int) -> None:
-        """Remove one for good."""
+        """Remove a member from the cluster permanently."""
         request = pb.MemberRemoveRequest(ID=member_id)
         await self._members.write(Unary.MEMBER_REMOVE, request.SerializeToString())
 

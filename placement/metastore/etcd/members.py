@@ -1,8 +1,8 @@
-"""Channels to the etcd members, with failover.
+"""Connections to the etcd members, with failover.
 
-A request that surely had no effect is sent again, to the next member; one whose answer was lost is
-repeated only if it changes nothing. Every call carries `hasleader`, so that a member that is cut off
-from the others says so at once.
+A request that certainly had no effect is retried on the next member. A request whose response was
+lost is retried only if it changes nothing. Every call carries the `hasleader` header, so that a
+partitioned member fails it immediately.
 """
 
 import asyncio
@@ -30,18 +30,20 @@ from placement.runtime.tls import (
 )
 
 Attempt = Callable[["Member", Metadata, float], Awaitable[Any]]
-"""One try at a member within so many seconds."""
+"""A function that sends a request to one member, given the call metadata and a timeout in
+seconds.
+"""
 
 _LEADER: Metadata = (("hasleader", "true"),)
 _PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 0.5
 _TOKENS_PER_CALL = 2
 _CHANNEL_OPTIONS = (
-    ("grpc.enable_retries", 0),  # a repeated write is our decision, never the library's
+    ("grpc.enable_retries", 0),  # Only this module may decide to retry a write.
     ("grpc.service_config_disable_resolution", 1),
     ("grpc.enable_http_proxy", 0),
     ("grpc.use_local_subchannel_pool", 1),
-    ("grpc.max_receive_message_length", -1),  # ranges are bounded by those who ask
+    ("grpc.max_receive_message_length", -1),  # Callers limit the size of ranges.
     ("grpc.max_send_message_length", 4 << 20),
     ("grpc.min_reconnect_backoff_ms", 2000),
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -49,12 +51,15 @@ _CHANNEL_OPTIONS = (
     ("grpc.keepalive_time_ms", 10_000),  # etcd allows a ping every 5 s
     ("grpc.keepalive_timeout_ms", 3_000),
     ("grpc.http2.ping_timeout_ms", 3_000),
-    ("grpc.http2.max_pings_without_data", 0),  # a watch sends none: else the third ping comes late
+    # Watches send no data, which would delay the third ping.
+    ("grpc.http2.max_pings_without_data", 0),
 )
 
 
 class NotKept(Exception):
-    """A revision that was asked for is compacted, or (`future`) not reached. Not applied."""
+    """etcd rejected a request because its revision is compacted or, if `future` is set, does not
+    exist yet.
+    """
 
     def __init__(self, *, future: bool) -> None:
         super().__init__("future" if future else "compacted")
@@ -62,12 +67,13 @@ class NotKept(Exception):
 
 
 class NoSpace(Exception):
-    """etcd answered that it has no space: a write may have been applied all the same."""
+    """etcd reported that it is out of space. The write may have been applied anyway."""
 
 
 class Unary(Enum):
-    """The calls with one request and one answer: path, and the parser of the answer. Requests are
-    given as bytes."""
+    """etcd's unary gRPC methods, as pairs of path and response class. Requests are passed as
+    bytes.
+    """
 
     RANGE = ("/etcdserverpb.KV/Range", pb.RangeResponse)
     TXN = ("/etcdserverpb.KV/Txn", pb.TxnResponse)
@@ -85,15 +91,16 @@ class Unary(Enum):
 
 
 class Stream(Enum):
-    """The calls that are streams both ways."""
+    """etcd's bidirectional streaming methods, as pairs of path and response class."""
 
     WATCH = ("/etcdserverpb.Watch/Watch", pb.WatchResponse)
     KEEP_ALIVE = ("/etcdserverpb.Lease/LeaseKeepAlive", pb.LeaseKeepAliveResponse)
 
 
 class Channel:
-    """What streams to one member go by. Certificates that were renewed count for the streams that begin
-    after it: those begin on a channel of their own."""
+    """The gRPC channel for streams to one etcd member. After certificates are renewed, new streams
+    use a new channel.
+    """
 
     def __init__(
         self, address: str, credentials: FileReloader[grpc.ChannelCredentials] | None
@@ -105,7 +112,7 @@ class Channel:
         self._former: Any = None
 
     def stream(self, call: Stream) -> Callable[..., Any]:
-        """What begins such a stream."""
+        """Return a callable that opens a stream for this method."""
         if self._credentials is not None:
             newest = self._credentials.get()
             if newest is not self._used:
@@ -118,13 +125,15 @@ class Channel:
         return begin
 
     async def close(self) -> None:
-        """End all streams."""
+        """Close the channel and end its streams."""
         for channel in (self._channel, self._former):
             if channel is not None:
                 await channel.close(None)
 
     def _retire(self) -> None:
-        """Streams under way go on where they are, until the certificates are renewed once more."""
+        """Switch to a new channel. The old one stays open for its streams until the next
+        renewal.
+        """
         former, self._former, self._channel = self._former, self._channel, self._open()
         if former is not None:
             self._closing = asyncio.ensure_future(former.close(None))
@@ -136,7 +145,7 @@ class Channel:
 
 
 class Member(NamedTuple):
-    """One member: its channel for streams, and its unary calls."""
+    """The connections to one etcd member."""
 
     address: str
     channel: Channel
@@ -144,10 +153,10 @@ class Member(NamedTuple):
 
 
 class Members:
-    """The members as one service."""
+    """Sends requests to an etcd cluster, choosing a member and failing over to the others."""
 
     def __init__(self, options: EtcdOptions, *, clock: Clock, randomness: Randomness) -> None:
-        """Open channels; nothing is sent yet."""
+        """Create the channels without connecting yet."""
         self._options = options
         self._clock = clock
         self._randomness = randomness
@@ -167,12 +176,12 @@ class Members:
 
     @property
     def closed(self) -> bool:
-        """Whether all calls were ended."""
+        """Whether `close` has been called."""
         return self._closed
 
     @property
     def preferred(self) -> Member:
-        """The member that is asked first."""
+        """The member that requests are sent to first."""
         return self._members[self._preferred]
 
     @property
@@ -186,15 +195,19 @@ class Members:
             self._preferred = self._members.index(member)
 
     def avoid(self, member: Member) -> None:
-        """It failed: ask another next time, also one that was listed since."""
+        """Stop preferring a member that has failed, and reload the endpoints file if there is
+        one.
+        """
         if member is self.preferred:
             self._preferred = (self._preferred + 1) % len(self._members)
         if self._listed is not None and not self._closed:
             self._replace(self._listed.get())
 
     async def read(self, call: Unary, request: bytes) -> Any:
-        """A request without effect. Raises MetastoreUnavailable, NotKept, and what the request is
-        refused with."""
+        """Send a request that is safe to retry, and return the response.
+
+        Raise MetastoreUnavailable, NotKept, or the error with which etcd rejects the request.
+        """
         return await self._call(call, request, repeatable=True)
 
     async def read_each(
@@ -230,11 +243,16 @@ class Members:
             await asyncio.gather(*reads, return_exceptions=True)
 
     async def write(self, call: Unary, request: bytes) -> Any:
-        """A request with an effect, sent once. Raises OutcomeUnknown too, and NoSpace."""
+        """Send a request that must be applied at most once, and return the response.
+
+        Raise the same errors as `read`, and also OutcomeUnknown and NoSpace.
+        """
         return await self._call(call, request, repeatable=False)
 
     async def metadata(self) -> Metadata:
-        """What goes with every call. Raises MetastoreDenied, MetastoreUnavailable."""
+        """Return the gRPC metadata for a call, logging in if necessary. Raise MetastoreDenied or
+        MetastoreUnavailable if that fails.
+        """
         if self._options.user is None:
             return _LEADER
         if self._token is None:
@@ -242,12 +260,14 @@ class Members:
         return (*_LEADER, ("token", self._token or ""))
 
     def forget_token(self, metadata: Metadata) -> None:
-        """The token in there was refused."""
+        """Discard the authentication token in `metadata`, which etcd has rejected."""
         if ("token", self._token) in metadata:
             self._token = None
 
     async def silent(self, timeout_seconds: float) -> list[str]:
-        """Addresses of the members that do not answer within that time; one that refuses has answered."""
+        """Return the addresses of the members that do not respond in time. An error from etcd
+        counts as a response.
+        """
         path, _ = Unary.STATUS.value
 
         async def is_silent(member: Member) -> bool:
@@ -265,7 +285,7 @@ class Members:
         return [member.address for member, silent in zip(members, answers, strict=True) if silent]
 
     async def close(self) -> None:
-        """End all calls."""
+        """Close all connections. Pending calls fail."""
         self._closed = True
         for member in self._members:
             await _close(member)
@@ -275,7 +295,7 @@ class Members:
         return Member(address, Channel(address, self._credentials), Http2Calls(address, self._tls))
 
     def _replace(self, addresses: Sequence[str]) -> None:
-        """These are the members now; those that stay keep their connections."""
+        """Replace the member list, keeping the connections to members that remain."""
         former = {member.address: member for member in self._members}
         if list(addresses) == list(former):
             return
@@ -291,7 +311,9 @@ class Members:
             closing.add_done_callback(self._leaving.discard)
 
     async def stream_once(self, call: Stream, request: bytes) -> Any:
-        """One request and one answer over a stream of its own; the request may be repeated."""
+        """Send one request on a new stream and return the first response. The request may be
+        retried.
+        """
 
         async def attempt(member: Member, metadata: Metadata, timeout_seconds: float) -> Any:
             stream = member.channel.stream(call)(timeout=timeout_seconds, metadata=metadata)
@@ -312,7 +334,9 @@ class Members:
         return await self._repeat(_unary(call, request), repeatable=repeatable, anonymous=anonymous)
 
     async def _repeat(self, attempt: Attempt, *, repeatable: bool, anonymous: bool = False) -> Any:
-        """Try the members in turn until the deadline, as far as what failed allows."""
+        """Try the members in turn until one succeeds, the deadline passes or an error cannot be
+        retried.
+        """
         deadline = self._clock.monotonic() + self._options.timeout_seconds
         tokens = tries = 0
         while True:
@@ -332,12 +356,14 @@ class Members:
             tries += 1
             pause = self._pause_seconds(tries)
             if self._closed or self._clock.monotonic() + pause >= deadline:
-                raise MetastoreUnavailable(f"etcd does not answer: {failure}") from failure
+                raise MetastoreUnavailable(f"etcd does not respond: {failure}") from failure
             if pause:
                 await self._clock.sleep(pause)
 
     def _pause_seconds(self, tries: int) -> float:
-        """None until every member was asked; then longer after each round."""
+        """Return the backoff before the next attempt. It is zero within a round of all members and
+        grows after each round.
+        """
         rounds, rest = divmod(tries, len(self._members))
         if rest:
             return 0.0
@@ -347,7 +373,9 @@ class Members:
     async def _guarded(
         self, attempt: Attempt, member: Member, metadata: Metadata, deadline: float
     ) -> Any:
-        """One try, with its deadline; told apart from our own closing."""
+        """Make one attempt within the deadline, converting gRPC errors to CallFailed. Raise
+        OutcomeUnknown if this client closes meanwhile.
+        """
         left = deadline - self._clock.monotonic()
         if len(self._members) > 1:
             left = min(left, self._options.attempt_seconds)
@@ -360,9 +388,9 @@ class Members:
             if is_being_cancelled():
                 raise
             if self._closed:
-                raise OutcomeUnknown("closed while a request was under way") from error
+                raise OutcomeUnknown("the etcd client was closed during a request") from error
             raise CallFailed(
-                grpc.StatusCode.UNAVAILABLE, f"the call broke off: {error!r}"
+                grpc.StatusCode.UNAVAILABLE, f"the call was interrupted: {error!r}"
             ) from error
 
     def _check_open(self) -> None:
@@ -372,12 +400,14 @@ class Members:
     def _settle(
         self, verdict: Verdict, error: CallFailed, member: Member, *, repeatable: bool
     ) -> None:
-        """Return if another member may be asked; else raise."""
+        """Raise the appropriate error for a failed call, unless it can be retried on another
+        member.
+        """
         if verdict is Verdict.NOT_APPLIED or (verdict is Verdict.LOST and repeatable):
             return
         if verdict is Verdict.LOST:
             self.avoid(member)
-            raise OutcomeUnknown(f"etcd's answer was lost: {error}") from error
+            raise OutcomeUnknown(f"etcd's response was lost: {error}") from error
         if verdict is Verdict.COMPACTED or verdict is Verdict.FUTURE:
             raise NotKept(future=verdict is Verdict.FUTURE) from error
         if verdict is Verdict.FULL:
@@ -385,11 +415,11 @@ class Members:
                 raise MetastoreFull(str(error)) from error
             raise NoSpace(str(error)) from error
         if verdict is Verdict.TOKEN:
-            raise MetastoreDenied(f"etcd refuses our token: {error}") from error
+            raise MetastoreDenied(f"etcd rejected the authentication token: {error}") from error
         raise refusal(error.details) from error
 
     async def _renew_token(self) -> None:
-        """One caller asks for a token, the others wait for it."""
+        """Log in to etcd. Concurrent callers share one request."""
         async with self._token_lock:
             if self._token is not None:
                 return
@@ -419,10 +449,13 @@ async def _close(member: Member) -> None:
 
 
 def _credentials(files: TlsFiles) -> FileReloader[grpc.ChannelCredentials]:
-    """The same trust as that of the unary calls: grpcio would take authorities of its own."""
+    """Return reloading gRPC credentials. They default to the system's CAs instead of grpcio's
+    bundled ones.
+    """
 
     def read() -> grpc.ChannelCredentials:
-        client_context(files)  # refuses a key that is not the certificate's, as grpcio does not
+        # Unlike grpcio, this rejects a key that does not match the certificate.
+        client_context(files)
         return grpc.ssl_channel_credentials(
             _content(files.ca_file) or system_ca_bundle(),
             _content(files.key),
@@ -437,7 +470,7 @@ def _content(path: str) -> bytes | None:
 
 
 def ended(code: Any, details: str | None) -> CallFailed:
-    """A stream that ended, as the error it stands for."""
+    """Return the error for a stream that ended. A normal end counts as UNAVAILABLE."""
     if code is grpc.StatusCode.OK:
         code = grpc.StatusCode.UNAVAILABLE
     return CallFailed(code, details or "the stream ended")

@@ -1,9 +1,8 @@
-"""Converts between the port's values and etcd's messages.
+"""Converts between the metastore's types and etcd's protobuf messages.
 
-Requests are written here byte by byte (https://protobuf.dev/programming-guides/encoding/): a message
-is its fields in a row, a field its tag and its number, or its length and bytes. That is a third of
-the cost of filling the generated classes, and a batch is put together from the bytes of its members.
-Answers are parsed by the generated classes; a test holds both against each other.
+Requests are encoded by hand (https://protobuf.dev/programming-guides/encoding/). That costs a third
+as much as filling in the generated classes, and lets a batch be assembled from its members' bytes.
+Responses are parsed by the generated classes. A test compares both encodings.
 """
 
 from collections.abc import Iterable, Sequence
@@ -31,7 +30,7 @@ from placement.metastore.interface import (
 _PUT_RESULT = PutResult()
 _DELETED = 1  # Event.EventType.DELETE
 
-# Tags: field number × 8 + kind (0 a number, 2 bytes).
+# Tags: field number × 8 + wire type (0 for a varint, 2 for bytes).
 _COMPARE, _SUCCESS, _FAILURE = b"\x0a", b"\x12", b"\x1a"  # TxnRequest
 _RANGE, _PUT, _DELETE, _TXN = b"\x0a", b"\x12", b"\x1a", b"\x22"  # RequestOp
 _KEY, _RANGE_END = b"\x0a", b"\x12"  # RangeRequest, DeleteRangeRequest; PutRequest: key, value
@@ -54,12 +53,12 @@ _EQUAL = Relation.EQUAL
 
 
 def encode_key(key: bytes) -> bytes:
-    """A RangeRequest for one key."""
+    """Encode a RangeRequest for one key."""
     return _field(_KEY, key)
 
 
 def encode_range(request: Range) -> bytes:
-    """A RangeRequest."""
+    """Encode a RangeRequest."""
     message = _field(_KEY, request.key)
     if request.range_end:
         message += _field(_RANGE_END, request.range_end)
@@ -75,12 +74,12 @@ def encode_range(request: Range) -> bytes:
 
 
 def at_revision(message: bytes, revision: int) -> bytes:
-    """A RangeRequest that names no revision, as of that one."""
+    """Add a revision to an encoded RangeRequest that has none."""
     return message + _REVISION + _number(revision)
 
 
 def encode_reads(ranges: Iterable[bytes]) -> bytes:
-    """A flat TxnRequest of RangeRequests."""
+    """Combine encoded RangeRequests into one flat TxnRequest."""
     return b"".join([_field(_SUCCESS, _field(_RANGE, one)) for one in ranges])
 
 
@@ -95,12 +94,12 @@ def encode_txn(txn: Txn, *, checksums: bool = False) -> bytes:
 
 
 def encode_batch(members: Iterable[bytes], any_key: bytes) -> bytes:
-    """A TxnRequest whose operations are these TxnRequests.
+    """Combine encoded TxnRequests as the children of one TxnRequest.
 
-    Up to 3.6 etcd holds a transaction against its quota by the puts of its outermost level alone
-    (costTxn in server/storage/quota.go), so members in a batch would go past the quota and even past
-    the NOSPACE alarm. The branch that is never taken therefore has a put, of a key that the user may
-    write: it counts and does nothing.
+    Up to version 3.6, etcd counts only a transaction's top-level puts against its quota (costTxn in
+    server/storage/quota.go), so a batch would bypass the quota and even the NOSPACE alarm. The
+    failure branch, which never runs, therefore contains a put of `any_key`. The user must have
+    permission to write that key.
     """
     fields = [_field(_SUCCESS, _field(_TXN, one)) for one in members]
     fields.append(_field(_FAILURE, _field(_PUT, _field(_KEY, any_key))))
@@ -117,7 +116,7 @@ def _field(tag: bytes, content: bytes) -> bytes:
 
 
 def _number(value: int) -> bytes:
-    """Seven bits a byte, the lowest first."""
+    """Encode a protobuf varint."""
     if 0 <= value < 128:
         return b"%c" % value
     value &= 0xFFFF_FFFF_FFFF_FFFF
@@ -135,7 +134,7 @@ def _compare(compare: Compare) -> bytes:
         tail = _field(_OPERAND[compare.target], operand)
     elif compare.target is _MOD_REVISION:
         tail = b"\x30" + _number(operand)
-        if compare.relation is _EQUAL and compare.range_end is None:  # nearly all
+        if compare.relation is _EQUAL and compare.range_end is None:  # the common case
             return b"\x10\x02" + _field(_COMPARE_KEY, key) + tail
     else:
         tail = _OPERAND[compare.target] + _number(operand)
@@ -164,7 +163,7 @@ def _operation(operation: Operation, checksums: bool) -> bytes:
     return _field(_TXN, encode_txn(operation, checksums=checksums))
 
 
-# --- answers ---
+# --- responses ---
 
 
 def decode_key_value(kv: Any, strict: bool = False) -> KeyValue:
@@ -190,14 +189,16 @@ def decode_range(response: Any, revision: int, *, strict: bool = False) -> Range
 
 
 def decode_txn(txn: Txn, response: Any, revision: int) -> TxnResult:
-    """The TxnResponse to that transaction; `revision` is the store's after all of it."""
+    """Decode the TxnResponse for `txn`. `revision` is the store's revision after the whole
+    batch.
+    """
     succeeded = response.succeeded
     operations = txn.success if succeeded else txn.failure
     return TxnResult(succeeded, revision, _results(operations, response.responses, revision))
 
 
 def decode_event(event: Any) -> Event:
-    """One change that a watch tells."""
+    """Decode a watch event."""
     previous = decode_key_value(event.prev_kv) if event.HasField("prev_kv") else None
     return Event(decode_key_value(event.kv), event.type == _DELETED, previous)
 

@@ -1,9 +1,9 @@
-"""Handles etcd's NOSPACE alarm: rejects writes at once and polls until it is cleared.
+"""Handles etcd's NOSPACE alarm by rejecting writes locally until the alarm is cleared.
 
-The transaction that crosses the quota is applied although etcd answers that it has no space
-(server/etcdserver/apply, quotaApplierV3), so that answer means "outcome unknown". From then on etcd
-refuses whatever puts, until an operator has made room and disarmed the alarm; what this process
-does not send was surely not applied.
+etcd applies the transaction that crosses the quota but still reports "no space" (quotaApplierV3 in
+server/etcdserver/apply), so that error leaves the outcome unknown. etcd then rejects all puts until
+an operator frees space and disarms the alarm. Rejecting them locally tells callers for certain that
+nothing was applied.
 """
 
 import logging
@@ -17,11 +17,11 @@ from placement.runtime.clock import Clock
 _log = logging.getLogger("ostraka.etcd")
 
 ASK_SECONDS = 1.0
-"""How often etcd is asked, when there is something to write."""
+"""Minimum interval between checks of the alarm. It is checked only when there is a write."""
 
 
 class SpaceAlarm:
-    """Whether etcd's NOSPACE alarm is on, as far as this process knows."""
+    """Tracks whether etcd's NOSPACE alarm is active."""
 
     def __init__(self, members: Members, clock: Clock) -> None:
         self.active = False
@@ -30,17 +30,17 @@ class SpaceAlarm:
         self._asked_at = 0.0
 
     def raise_(self) -> None:
-        """The answer was that it has no space."""
+        """Record that etcd reported being out of space."""
         if not self.active:
             _log.error(
-                "etcd is out of space: it takes no writes until its history is compacted, its "
-                "members are defragmented and the NOSPACE alarm is disarmed"
+                "etcd is out of space and rejects writes. Compact its history, defragment its "
+                "members and disarm the NOSPACE alarm."
             )
         self.active = True
         self._asked_at = self._clock.monotonic()
 
     async def refuse(self, txn: Txn) -> None:
-        """Raise MetastoreFull for what puts something, while the alarm is on."""
+        """Raise MetastoreFull if the transaction contains a put and the alarm is still active."""
         if not _puts(txn):
             return
         now = self._clock.monotonic()
@@ -48,7 +48,7 @@ class SpaceAlarm:
             self._asked_at = now
             if not await self._is_on():
                 self.active = False
-                _log.warning("etcd takes writes again")
+                _log.warning("etcd accepts writes again")
                 return
         raise MetastoreFull("etcd is out of space")
 
@@ -57,7 +57,7 @@ class SpaceAlarm:
         try:
             answer = await self._members.read(Unary.ALARM, request.SerializeToString())
         except (MetastoreDenied, NoSpace):
-            return False  # not for this user to ask: the next write finds out
+            return False  # The alarm cannot be queried, so let the next write find out.
         except MetastoreUnavailable:
             return True
         return any(alarm.alarm == pb.NOSPACE for alarm in answer.alarms)

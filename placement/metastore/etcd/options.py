@@ -1,4 +1,4 @@
-"""Connection settings of etcd: members, TLS, credentials, deadlines."""
+"""Connection settings for etcd: endpoints, TLS, credentials and timeouts."""
 
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -11,70 +11,81 @@ _PORT_DEFAULT = 2379
 
 @dataclass(frozen=True, slots=True)
 class EtcdOptions:
-    """Everything a client needs. Raises ValueError for what cannot work."""
+    """The settings of an etcd client. The constructor raises ValueError if they are
+    inconsistent.
+    """
 
     endpoints: tuple[str, ...]
-    """`http://host:port` or `https://host:port`, one a member; all of one kind."""
+    """One `http://host:port` or `https://host:port` URL per member. All must use the same
+    scheme.
+    """
     endpoints_file: str = ""
-    """Lists them, one a line, and is read again when a member fails: members may be replaced."""
+    """A file with one endpoint per line. It is read again when a member fails, because members can
+    be replaced.
+    """
     files: TlsFiles = NO_FILES
-    """Who signs the members' certificates, and the client's own; its CN is the user where etcd checks
-    certificates."""
+    """The CA and client certificate files. If etcd authenticates by certificate, the CN is the user
+    name.
+    """
     user: str | None = None
     password: str | None = field(default=None, repr=False)
     timeout_seconds: float = 5.0
-    """A whole call: every member that is tried, and the pauses between."""
+    """Time limit for a whole call, including retries on other members."""
     attempt_seconds: float = 2.5
-    """One member's answer, when there is another member to ask."""
+    """Time limit for one member's response, if there are other members to try."""
     watch_resume_seconds: float = 10.0
-    """How long a watch tries to resume before it says that the connection is lost."""
+    """How long a watch tries to reconnect before it raises an error."""
     reads_in_flight: int = 2
-    """Batches of reads under way at once; what comes meanwhile goes into the next."""
+    """Maximum number of read batches in flight. Further reads join the next batch."""
     writes_in_flight: int = 2
-    """Batches of transactions under way at once."""
+    """Maximum number of transaction batches in flight."""
     data_prefixes: tuple[bytes, ...] = ()
     """Prefixes of the keys that may not be added when etcd is nearly at its quota (write_limit.py)."""
     maintenance_ignores_hostnames: bool = False
-    """Whether maintenance requests accept any certificate that the authority has signed, whatever host it names."""
+    """Whether maintenance requests accept any certificate signed by the CA, whatever its host
+    name.
+    """
 
     def __post_init__(self) -> None:
         if not self.endpoints:
             raise ValueError("no etcd endpoint is given")
         schemes = {_split(url)[0] for url in self.endpoints}
         if len(schemes) > 1:
-            raise ValueError("etcd endpoints are either all http or all https")
+            raise ValueError("the etcd endpoints must be all http or all https")
         if schemes == {"http"} and any(self.files):
             raise ValueError("certificates are given, but the etcd endpoints are not https")
         if bool(self.files.certificate) != bool(self.files.key):
-            raise ValueError("a client certificate and its key come together")
+            raise ValueError("an etcd client certificate and its key must be given together")
         if (self.user is None) != (self.password is None):
-            raise ValueError("an etcd user and its password come together")
+            raise ValueError("an etcd user and password must be given together")
         seconds = (self.timeout_seconds, self.attempt_seconds, self.watch_resume_seconds)
         if min(seconds) <= 0 or min(self.reads_in_flight, self.writes_in_flight) < 1:
-            raise ValueError("deadlines and numbers of batches are positive")
+            raise ValueError("etcd timeouts and batch limits must be positive")
 
     @property
     def tls(self) -> bool:
-        """Whether the members speak TLS."""
+        """Whether the endpoints use TLS."""
         return _split(self.endpoints[0])[0] == "https"
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """`host:port` of each member."""
+        """The `host:port` of each member."""
         return tuple(_split(url)[1] for url in self.endpoints)
 
     def newest_addresses(self) -> tuple[str, ...]:
-        """Those that the file lists now. Raises OSError, ValueError."""
+        """Read the current addresses from `endpoints_file`. Raise OSError or ValueError if it is
+        unusable.
+        """
         return replace(self, endpoints=listed_endpoints(self.endpoints_file)).addresses
 
 
 def listed_endpoints(path: str) -> tuple[str, ...]:
-    """The URLs in a file, one a line. Raises OSError."""
+    """Return the URLs in a file, one per line. Raise OSError if it cannot be read."""
     return tuple(Path(path).read_text().split())
 
 
 def _split(url: str) -> tuple[str, str]:
-    """(scheme, host:port)."""
+    """Validate an endpoint URL and return its scheme and `host:port`."""
     parts = urlsplit(url)
     try:
         port = parts.port or _PORT_DEFAULT
@@ -83,6 +94,6 @@ def _split(url: str) -> tuple[str, str]:
     if parts.scheme not in {"http", "https"} or not parts.hostname:
         raise ValueError(f"{url!r} is not http://host:port or https://host:port")
     if parts.path.strip("/") or parts.query or parts.fragment or parts.username is not None:
-        raise ValueError(f"{url!r} has more than a host and a port")
+        raise ValueError(f"{url!r} must contain only a scheme, a host and a port")
     host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
     return parts.scheme, f"{host}:{port}"

@@ -1,10 +1,10 @@
 """Estimates where a page of a large range ends, so that etcd need not scan the whole range.
 
-etcd counts every key of a range, whatever the limit (treeIndex.Revisions): a page out of a million
-keys costs it 0.2 s. So a page is asked for with an end of our own, guessed from how far apart the
-keys of the page before lay; if the guess falls short, the rest is read at the same revision, from
-there, with a wider one. The first page of a range pays, and teaches; guesses are never needed to be
-right.
+etcd counts every key of a range regardless of the limit (treeIndex.Revisions), so one page out of a
+million keys takes 0.2 s. Each page is therefore requested with a closer end, estimated from the key
+density of the previous page. If that yields too few keys, the rest is read at the same revision
+with a wider estimate. The first page of a range pays the full cost. A wrong estimate affects only
+speed.
 """
 
 from collections.abc import Sequence
@@ -14,30 +14,36 @@ from placement.metastore.interface import KeyValue, Range
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 LIMIT_MIN = 32
-"""Smaller pages are not narrowed: they are few keys of a known place, or a question whether any."""
+"""Smaller pages are read without an estimate. They are usually short ranges or existence checks."""
 WIDER = (2, 32, 1024, 1 << 20)
-"""How many times the expected width is tried, one after the other; then the whole range."""
+"""Multiples of the estimated page width that are tried in turn before the whole range."""
 _LARGE = 8
-"""A range of so many pages is worth guessing."""
+"""Page ends are estimated only for ranges of at least this many pages."""
 _RANGES_MAX = 1024
 _DIGITS = 8
 
 
 class _Density(NamedTuple):
-    """How the keys of a page lay: equal in `depth` bytes, then `spread` apart a key."""
+    """The key density of a page: its keys share `depth` leading bytes, and the following bytes
+    differ by `spread` per key on average.
+    """
 
     depth: int
     spread: float
 
 
 class Pages:
-    """What is known of the ranges that were read lately, by their end."""
+    """Estimates page ends from the key density of recently read ranges, which are identified by
+    their end.
+    """
 
     def __init__(self) -> None:
         self._known: dict[bytes, _Density] = {}
 
     def ends(self, request: Range) -> tuple[bytes, ...]:
-        """The ends to try before the range's own, ascending; none when nothing is known."""
+        """Return the estimated range ends to try, in ascending order, or nothing if the density is
+        unknown.
+        """
         end = request.range_end
         known = self._known.get(end) if end and request.limit >= LIMIT_MIN else None
         if known is None or end is None or request.count_only:
@@ -46,7 +52,8 @@ class Pages:
         begin = int.from_bytes(request.key[:size].ljust(size, b"\x00"))
         found = []
         for times in WIDER:
-            # What runs over carries into the bytes before: the next folder, the next ten thousand.
+            # An overflow carries into the shared prefix, such as the next directory or the next ten
+            # thousand.
             beyond = begin + int(known.spread * request.limit * times) + 1
             if beyond >= 1 << 8 * size:
                 break
@@ -57,7 +64,9 @@ class Pages:
         return tuple(found)
 
     def learn(self, request: Range, kvs: Sequence[KeyValue], count: int, *, narrowed: bool) -> None:
-        """A page was read; `count` is of all of the range that was asked for."""
+        """Update the density estimate from a page. `count` is the number of keys in the requested
+        range.
+        """
         end = request.range_end
         if not end or request.limit < LIMIT_MIN or request.count_only:
             return

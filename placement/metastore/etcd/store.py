@@ -1,4 +1,4 @@
-"""The metadata port on etcd."""
+"""The `Metastore` implementation for etcd."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -59,44 +59,48 @@ from placement.runtime.clock import Clock, Randomness, SystemClock, SystemRandom
 from placement.runtime.cpu_pressure import RunQueueDelay
 
 SHARED_READ_KEYS_MAX = 16
-"""Reads that may find more keys than this travel alone: the others need not wait for them."""
+"""Reads that may return more keys than this are not batched, so that they do not delay small
+reads.
+"""
 
 
 class Shared(NamedTuple):
-    """How well calls are shared, counted since the start."""
+    """Counters of the etcd client's requests and batches since it started."""
 
     reads: int
     read_batches: int
     writes: int
     write_batches: int
     read_seconds: float
-    """From sending a batch to its answer, all batches added up."""
+    """The total round-trip time of all read batches."""
     write_seconds: float
 
 
 class Status(NamedTuple):
-    """How one member is."""
+    """The status of the etcd member that the client prefers."""
 
     revision: int
-    """The newest that it knows."""
+    """The newest revision that the member knows."""
     size_bytes: int
-    """Of its database file; etcd's quota is about this."""
+    """The size of the database file, to which etcd's quota applies."""
     in_use_bytes: int
-    """Of it that hold something; the rest is used again, or given back by a defragmentation."""
+    """The part of the file that holds data. The rest is reused, or released by defragmentation."""
     version: str
     leader: bool
-    """Whether it knows one."""
+    """Whether the member knows a leader."""
     quota_bytes: int
-    """What its file may grow to; 0 before etcd 3.6, which does not tell."""
+    """The maximum size of the database file. It is 0 before etcd 3.6, which first reports it."""
     full: bool
     """Whether new data is rejected: the NOSPACE alarm is on, or the write limit is reached."""
 
 
 class EtcdMetastore:
-    """All of the port. Reads are linearizable; a transaction is sent once."""
+    """A `Metastore` backed by etcd. Reads are linearizable, and a transaction is applied at most
+    once.
+    """
 
     def __init__(self, options: EtcdOptions, *, clock: Clock, randomness: Randomness) -> None:
-        """Nothing is sent yet; the running loop is the one that all calls come from."""
+        """Create the client without connecting. All calls must come from the current event loop."""
         self._options = options
         self._clock = clock
         self._members = Members(options, clock=clock, randomness=randomness)
@@ -120,12 +124,12 @@ class EtcdMetastore:
 
     @property
     def full(self) -> bool:
-        """Whether etcd is out of space: it takes no new data."""
+        """Whether new data is rejected because etcd is out of space or at the write limit."""
         return self._alarm.active or self._limit.reached
 
     @property
     def shared(self) -> Shared:
-        """Counters for metrics."""
+        """The request and batch counters, for metrics."""
         reads, writes = self._reads, self._writes
         return Shared(
             reads.members,
@@ -137,9 +141,8 @@ class EtcdMetastore:
         )
 
     async def get_many(self, keys: Sequence[bytes]) -> tuple[KeyValue | None, ...]:
-        """The named keys at one instant."""
         if len(keys) > OPERATIONS_MAX:
-            raise RequestTooLarge(f"{len(keys)} keys where {OPERATIONS_MAX} are allowed")
+            raise RequestTooLarge(f"{len(keys)} keys exceed the limit of {OPERATIONS_MAX}")
         if not keys:
             return ()
         found, _ = await self._reads.ask(WaitingRead([encode_key(key) for key in keys]))
@@ -160,13 +163,11 @@ class EtcdMetastore:
         return plain, page.kvs[-1].key if page.more else None
 
     async def range(self, request: Range) -> RangeResult:
-        """Range read. Raises Compacted."""
         return (await self.read((request,)))[0]
 
     async def read(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
-        """Several range reads at one instant."""
         if len(requests) > OPERATIONS_MAX:
-            raise RequestTooLarge(f"{len(requests)} ranges where {OPERATIONS_MAX} are allowed")
+            raise RequestTooLarge(f"{len(requests)} ranges exceed the limit of {OPERATIONS_MAX}")
         if not requests:
             return ()
         try:
@@ -183,11 +184,14 @@ class EtcdMetastore:
             return await self._read_pages(requests, requests)
         try:
             return await self._read_guessed(requests, guesses)
-        except Compacted:  # while the rest was read; or it always was
+        # Retry in one request, in case the compaction happened between the parts.
+        except Compacted:
             return await self._read_pages(requests, requests)
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Apply atomically and durably. Raises MetastoreFull too."""
+        """Apply a transaction atomically and durably. Raise MetastoreFull if etcd has no room for
+        it.
+        """
         check_txn(txn)
         self._limit.admit(txn)
         if self._alarm.active:
@@ -204,34 +208,31 @@ class EtcdMetastore:
         start_revision: int = 0,
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
-        """Every change to the range, without a gap, across connections and members."""
+        """Yield every change to a range, resuming on another member if the connection breaks."""
         changes = watch.Changes(key, range_end, previous)
         return watch.watch(self._members, self._options, self._clock, changes, start_revision)
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        """A new lease id. One whose answer was lost ends by itself."""
+        """Create a lease and return its id. Retrying is safe, because an unused lease expires."""
         request = pb.LeaseGrantRequest(TTL=clamp_ttl(ttl_seconds))
         answer = await self._members.read(Unary.GRANT, request.SerializeToString())
         return int(answer.ID)
 
     async def lease_keep_alive(self, lease: int) -> int:
-        """Renew; the seconds left."""
         request = pb.LeaseKeepAliveRequest(ID=lease)
         answer = await self._members.stream_once(Stream.KEEP_ALIVE, request.SerializeToString())
         if answer.TTL <= 0:
-            raise LeaseNotFound(f"lease {lease} has expired or never was")
+            raise LeaseNotFound(f"lease {lease} has expired or does not exist")
         return int(answer.TTL)
 
     async def lease_revoke(self, lease: int) -> None:
-        """End a lease and delete its keys."""
         request = pb.LeaseRevokeRequest(ID=lease)
         await self._members.write(Unary.REVOKE, request.SerializeToString())
 
     async def verify(self, *, afresh: bool = False) -> None:
-        """That is etcd's own affair: its members compare what they hold."""
+        """Do nothing, because etcd's members verify their data against each other."""
 
     async def compact(self, revision: int) -> None:
-        """Forget history below that revision."""
         request = pb.CompactionRequest(revision=revision)
         try:
             await self._members.write(Unary.COMPACT, request.SerializeToString())
@@ -240,11 +241,11 @@ class EtcdMetastore:
 
     @property
     def member_api(self) -> MemberApi:
-        """Who the members are, and changes of that."""
+        """The client for listing and changing etcd's members."""
         return MemberApi(self._members)
 
     async def status(self) -> Status:
-        """The preferred member's account of itself; not linearizable."""
+        """Return the status of the preferred member. This read is not linearizable."""
         answer = await self._members.read(Unary.STATUS, b"")
         return Status(
             answer.header.revision,
@@ -253,17 +254,17 @@ class EtcdMetastore:
             answer.version,
             bool(answer.leader),
             answer.dbSizeQuota,
-            # Alarms are told as text: "memberID:… alarm:NOSPACE".
+            # etcd reports alarms as text: "memberID:… alarm:NOSPACE".
             any("NOSPACE" in error for error in answer.errors)
             or 0 < write_limit_bytes(answer.dbSizeQuota) <= answer.dbSizeInUse,
         )
 
     async def silent_members(self, timeout_seconds: float) -> list[str]:
-        """The addresses that do not answer within that time."""
+        """Return the addresses of the members that do not respond within the timeout."""
         return await self._members.silent(timeout_seconds)
 
     async def close(self) -> None:
-        """End all calls."""
+        """Close all connections. Pending calls fail."""
         self._reads.close()
         self._writes.close()
         await self._limit.close()
@@ -279,7 +280,9 @@ class EtcdMetastore:
     async def _read_pages(
         self, requests: Sequence[Range], asked: Sequence[Range]
     ) -> tuple[RangeResult, ...]:
-        """Answers to `asked`, which are the requests or the beginnings of them."""
+        """Read the ranges in `asked` and update the page estimates. Each is the matching range in
+        `requests` or a leading part of it.
+        """
         pinned = [request.revision > 0 for request in asked]
         found, revision = await self._read_at_once(list(map(encode_range, asked)), pinned)
         results = [decode_range(one, revision, strict=True) for one in found]
@@ -291,7 +294,9 @@ class EtcdMetastore:
     async def _read_guessed(
         self, requests: Sequence[Range], guesses: Sequence[tuple[bytes, ...]]
     ) -> tuple[RangeResult, ...]:
-        """Beginnings of the ranges first; what falls short is completed at the same revision."""
+        """Read each range up to its first estimated end, then complete short pages at the same
+        revision.
+        """
         asked = [
             msgspec.structs.replace(request, range_end=ends[0]) if ends else request
             for request, ends in zip(requests, guesses, strict=True)
@@ -307,7 +312,9 @@ class EtcdMetastore:
     async def _completed(
         self, request: Range, ends: tuple[bytes, ...], result: RangeResult
     ) -> RangeResult:
-        """The page that began with `result`, which was read up to the first of `ends`."""
+        """Complete a page. `result` covers the range up to `ends[0]`, and the other ends are tried
+        in turn.
+        """
         kvs, more = list(result.kvs), result.more
         begin, revision = ends[0], request.revision or result.revision
         for end in (*ends[1:], request.range_end):
@@ -331,10 +338,11 @@ class EtcdMetastore:
     async def _read_at_once(
         self, messages: Sequence[bytes], pinned: Sequence[bool]
     ) -> tuple[list[Any], int]:
-        """The RangeResponses, and the revision they are of; `pinned` are those that name their own.
+        """Read encoded ranges from one snapshot, and return the RangeResponses and their revision.
 
-        An etcd that is full may refuse even a transaction that only reads (3.5 before its quota
-        looked at the cost), but never a single range: then one is read now, the others as of then.
+        `pinned` marks the ranges that specify their own revision. When it is full, an early etcd
+        3.5 rejects even read-only transactions, but not single ranges. In that case the first range
+        is read alone and the others at its revision.
         """
         if len(messages) == 1:
             answer = await self._read(Unary.RANGE, messages[0])
@@ -354,7 +362,9 @@ class EtcdMetastore:
         return [first, *await asyncio.gather(*rest)], revision
 
     async def _send_reads(self, batch: list[WaitingRead]) -> Sequence[Any]:
-        """The answers of each, and the revision of all."""
+        """Send a batch of reads, and return each member's RangeResponses with the snapshot's
+        revision.
+        """
         messages = [request for item in batch for request in item.requests]
         found, revision = await self._read_at_once(messages, [False] * len(messages))
         if not self.writes_checksums and any(
@@ -372,9 +382,7 @@ class EtcdMetastore:
     async def _send_writes(self, batch: list[WaitingWrite]) -> Sequence[Any]:
         if len(batch) == 1:
             return (await self._send_alone(batch[0]),)
-        if (
-            self._alarm.active
-        ):  # then etcd takes what only deletes, but no batch, which counts as a put
+        if self._alarm.active:  # A full etcd accepts deletes but no batches, which count as puts.
             return await asyncio.gather(*map(self._send_alone, batch))
         footprint = batch[0].footprint
         any_key = next(iter(footprint.written_points), None) or footprint.written_spans[0][0]
@@ -393,7 +401,7 @@ class EtcdMetastore:
         ]
 
     async def _send_alone(self, item: WaitingWrite) -> TxnResult | Exception:
-        """The answer, or what this transaction alone is refused with."""
+        """Send one transaction without a batch, and return its result or its error."""
         try:
             answer = await self._members.write(Unary.TXN, item.message)
         except NoSpace as error:
@@ -424,7 +432,9 @@ def _is_small(request: Range) -> bool:
 async def open_etcd(
     options: EtcdOptions, *, clock: Clock | None = None, randomness: Randomness | None = None
 ) -> EtcdMetastore:
-    """A store that etcd answered. Raises MetastoreUnavailable, MetastoreDenied."""
+    """Connect to etcd and check it with a read. Raise MetastoreUnavailable or MetastoreDenied on
+    failure.
+    """
     store = EtcdMetastore(
         options, clock=clock or SystemClock(), randomness=randomness or SystemRandomness()
     )

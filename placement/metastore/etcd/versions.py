@@ -1,9 +1,9 @@
-"""Known faults of etcd versions."""
+"""Known bugs of etcd versions, and version compatibility rules."""
 
 from typing import Final, NamedTuple
 
 NEEDED: Final = "3.5.28, 3.6.9 or newer"
-"""In words, for messages."""
+"""The recommended etcd versions, as text for messages."""
 
 OLDEST_MINOR: Final = (3, 5)
 
@@ -11,37 +11,37 @@ _FORGETFUL: Final = frozenset(("3.5.0", "3.5.1", "3.5.2"))
 
 
 class _Fault(NamedTuple):
-    """What members may do whose version is older than the mends, one a minor version."""
+    """An etcd bug, with the first fixed release of each affected minor version."""
 
     mended: tuple[tuple[int, int, int], ...]
     words: str
 
 
-# The worst first. Source: etcd's CHANGELOG-3.5 and -3.6.
+# Ordered by severity, worst first. Source: etcd's CHANGELOG-3.5 and CHANGELOG-3.6.
 _FAULTS: Final = (
     _Fault(((3, 5, 3),), "may lose acknowledged writes when a member is killed"),
-    _Fault(((3, 5, 7),), "may end in a panic when a client of it is killed"),
-    _Fault(((3, 5, 13),), "may keep changes from those who watch for them"),
-    _Fault(((3, 5, 17),), "may apply a transaction in part"),
+    _Fault(((3, 5, 7),), "may panic when one of its clients is killed"),
+    _Fault(((3, 5, 13),), "may fail to deliver changes to watches"),
+    _Fault(((3, 5, 17),), "may apply a transaction partially"),
     _Fault(
         ((3, 5, 28), (3, 6, 9)),
-        "may answer with outdated data after a member stood still",
+        "may return stale data after a member has stalled",
     ),
 )
 
 
 def forgets_when_killed(version: str) -> bool:
-    """Whether a member that is killed under load may come back without something that it had
-    applied and others have, and never notice: its database says that it is further than it is.
+    """Return whether this etcd version can silently lose applied writes when killed under load.
 
-    Source: etcd's issue 13766, mended in its version 3.5.3.
+    This is etcd issue 13766, which was fixed in 3.5.3.
     """
     return version in _FORGETFUL
 
 
 def fault_of(version: str) -> str:
-    """The worst that a member of this version may do to a cluster, in words that follow its name; empty
-    where nothing is known."""
+    """Describe the worst known bug of an etcd version, as a phrase such as "may apply a transaction
+    partially". Return "" if none is known.
+    """
     numbers = version.partition("-")[0].split(".")
     if len(numbers) != 3 or not all(number.isdecimal() for number in numbers):
         return ""

@@ -1,9 +1,8 @@
-"""A watch that survives its connection: it resumes at another member without a gap.
+"""A watch that resumes on another etcd member, without missing changes, when its stream breaks.
 
-A watch knows the next revision it has not told, so a stream that breaks is replaced by one that
-starts there. If etcd no longer keeps that revision the watch says so (`Compacted`); if no member can
-be reached for `watch_resume_seconds` it says that too, because who relies on it for being up to date
-must know.
+The watch tracks the next revision to deliver and starts each new stream there. It raises
+`Compacted` if etcd no longer has that revision. It raises `MetastoreUnavailable` if no member is
+reachable for `watch_resume_seconds`, because callers must know when their data may be stale.
 """
 
 import asyncio
@@ -38,7 +37,7 @@ _SOME_KEY = b"\x00"
 
 
 class Changes(NamedTuple):
-    """What a watch follows; `previous`: each change with what was there before."""
+    """The key range of a watch. With `previous`, events include each key's earlier state."""
 
     key: bytes
     range_end: bytes | None = None
@@ -46,7 +45,7 @@ class Changes(NamedTuple):
 
 
 class _Lost(Exception):
-    """The stream broke; another may go on from where it stood."""
+    """A watch stream broke and can be resumed on a new stream."""
 
 
 async def watch(
@@ -56,7 +55,9 @@ async def watch(
     changes: Changes,
     start_revision: int,
 ) -> AsyncIterator[WatchBatch]:
-    """Every change to the range. Raises Compacted, MetastoreUnavailable."""
+    """Yield every change to a range, reconnecting as needed. Raise Compacted or
+    MetastoreUnavailable if the watch cannot continue.
+    """
     position = start_revision
     first = True
     lost_at: float | None = None
@@ -75,7 +76,7 @@ async def watch(
             lost_at = now if lost_at is None else lost_at
             if members.closed or now + pause - lost_at >= options.watch_resume_seconds:
                 raise MetastoreUnavailable(f"the watch was lost: {error}") from error
-            _log.info("a watch lost its connection and resumes: %s", error)
+            _log.info("a watch lost its connection and is resuming: %s", error)
         finally:
             await stream.aclose()
         await clock.sleep(pause)
@@ -83,8 +84,11 @@ async def watch(
 
 
 async def not_kept(members: Members, options: EtcdOptions, error: NotKept) -> Compacted:
-    """What to raise for a revision that etcd does not give. Raises MetastoreUnavailable."""
-    if error.future:  # of another life of this store: the present is what can be read
+    """Return a Compacted error that carries a revision etcd can still serve. Raise
+    MetastoreUnavailable if etcd cannot be queried.
+    """
+    # The revision is from another incarnation of the store, so report the current one.
+    if error.future:
         request = pb.RangeRequest(key=_SOME_KEY, count_only=True)
         answer = await members.read(Unary.RANGE, request.SerializeToString())
         return Compacted(answer.header.revision)
@@ -92,18 +96,18 @@ async def not_kept(members: Members, options: EtcdOptions, error: NotKept) -> Co
     try:
         async with asyncio.timeout(options.timeout_seconds):
             async for _ in stream:
-                pass  # only a watch that is refused tells what is kept
+                pass  # etcd reveals its compaction revision only by rejecting a watch.
     except Compacted as compacted:
         return compacted
     except (_Lost, TimeoutError) as lost:
-        raise MetastoreUnavailable(f"etcd does not say what it keeps: {lost}") from lost
+        raise MetastoreUnavailable(f"etcd did not report its compaction revision: {lost}") from lost
     finally:
         await stream.aclose()
-    raise AssertionError("a watch does not end by itself")
+    raise AssertionError("a watch stream ended without an error")
 
 
 async def _check_kept(members: Members, options: EtcdOptions, position: int) -> None:
-    """Raise Compacted unless all changes from `position` on are kept."""
+    """Raise Compacted unless etcd still has all changes from revision `position` onward."""
     request = pb.RangeRequest(key=_SOME_KEY, count_only=True, revision=position - 1)
     try:
         await members.read(Unary.RANGE, request.SerializeToString())
@@ -116,10 +120,10 @@ async def _check_kept(members: Members, options: EtcdOptions, position: int) -> 
 
 
 async def _follow(members: Members, options: EtcdOptions, changes: Changes, position: int) -> Any:
-    """The batches of one stream; the first is empty and says where it begins. Raises _Lost.
+    """Yield the batches of one watch stream, starting with an empty one. Raise _Lost if it breaks.
 
-    A stream that etcd begins at the very revision that it is compacting may lack what was deleted in
-    it, so it is begun one earlier: then etcd refuses it.
+    A watch that starts exactly at the revision being compacted may miss that revision's deletes.
+    Starting one revision earlier makes etcd reject the watch instead.
     """
     member = members.preferred
     metadata = await members.metadata()
@@ -141,7 +145,7 @@ async def _follow(members: Members, options: EtcdOptions, changes: Changes, posi
             response = await _next(stream)
         revision = response.header.revision
         _check_canceled(response)
-        if position > 1:  # etcd says only later that it cannot begin there
+        if position > 1:  # etcd would report the compaction only later.
             await _check_kept(members, options, position)
         yield WatchBatch(position - 1 if position else revision, ())
         held: list[Event] = []
@@ -162,14 +166,14 @@ async def _follow(members: Members, options: EtcdOptions, changes: Changes, posi
         raise _Lost(f"{member.address}: {failure}") from error
     except TimeoutError as error:
         members.avoid(member)
-        raise _Lost(f"{member.address} does not answer") from error
+        raise _Lost(f"{member.address} does not respond") from error
     except (asyncio.CancelledError, grpc.aio.UsageError) as error:
         if is_being_cancelled():
             raise
         if members.closed:
             raise MetastoreUnavailable("closed") from error
         members.avoid(member)
-        raise _Lost(f"{member.address}: the stream broke off: {error!r}") from error
+        raise _Lost(f"{member.address}: the stream was interrupted: {error!r}") from error
     finally:
         if stream is not None:
             stream.cancel()
@@ -183,26 +187,29 @@ async def _next(stream: Any) -> Any:
 
 
 def _check_canceled(response: Any) -> None:
-    """Raise what ended the watch."""
+    """Raise the appropriate error if etcd has canceled the watch."""
     if not response.canceled:
         return
     if response.compact_revision:
         raise Compacted(response.compact_revision)
     reason = response.cancel_reason
     if "permission denied" in reason:
-        raise MetastoreDenied(f"etcd refuses the watch: {reason}")
+        raise MetastoreDenied(f"etcd denied the watch: {reason}")
     raise CallFailed(grpc.StatusCode.UNAVAILABLE, reason)
 
 
 def _batch(held: list[Event], response: Any, position: int) -> WatchBatch | None:
-    """What may be told now, of the revisions from `position` on. Of a response that goes on in
-    another one the last revision is held back until it is whole."""
+    """Return the events from revision `position` onward that can be delivered, or None.
+
+    If the response is a fragment, the events of its last revision stay in `held` until that
+    revision is complete.
+    """
     events = [decode_event(one) for one in response.events if one.kv.mod_revision >= position]
     if response.events and not (held or events):
         return None
     events = held + events
     held.clear()
-    if not events:  # nothing happened to the range up to there
+    if not events:  # A progress notification: the range has not changed up to this revision.
         return WatchBatch(response.header.revision, ())
     last = events[-1].kv.mod_revision
     if response.fragment:

@@ -90,7 +90,9 @@ class WriteLimit:
                 await self._checking
 
     async def _check(self) -> None:
-        """Check once. At the limit keep checking, so that the first write after there is room again succeeds."""
+        """Check etcd's size. At the limit, keep polling so that writes succeed as soon as there is
+        room.
+        """
         try:
             headroom = await self._update()
             while self.reached:

@@ -122,7 +122,7 @@ def test_a_call_that_breaks_off_is_tried_at_another_member() -> None:
         both = members(BreaksOff, Answers)
         assert (await both.stream_once(Stream.KEEP_ALIVE, b"")).TTL == 10
         alone = members(BreaksOff)
-        with pytest.raises(MetastoreUnavailable, match="broke off"):
+        with pytest.raises(MetastoreUnavailable, match="was interrupted"):
             await alone.stream_once(Stream.KEEP_ALIVE, b"")
         for one in (both, alone):
             await one.close()
@@ -134,7 +134,7 @@ def test_a_watch_that_breaks_off_says_so() -> None:
     async def scene() -> None:
         alone = members(BreaksOff)
         options = EtcdOptions(("http://127.0.0.1:1",), watch_resume_seconds=0.2)
-        with pytest.raises(MetastoreUnavailable, match="broke off"):
+        with pytest.raises(MetastoreUnavailable, match="was interrupted"):
             async for _ in watch(alone, options, SystemClock(), Changes(b"a"), 1):
                 pass
         await alone.close()

@@ -65,7 +65,7 @@ def test_a_keeper_says_so(caplog: pytest.LogCaptureFixture) -> None:
         return caplog.text
 
     assert asyncio.run(told("3.5.28")) == ""
-    assert "etcd 3.6.5 may answer with outdated data" in asyncio.run(told("3.6.5"))
+    assert "etcd 3.6.5 may return stale data" in asyncio.run(told("3.6.5"))
     assert "use 3.5.28, 3.6.9 or newer" in asyncio.run(told("3.6.5"))
     assert "etcd 3.5.1 may lose acknowledged writes" in asyncio.run(told("3.5.1"))
-    assert "etcd 3.5.6 may end in a panic" in asyncio.run(told("3.5.6"))
+    assert "etcd 3.5.6 may panic" in asyncio.run(told("3.5.6"))
