@@ -33,7 +33,7 @@ _REOPEN = b""
 """A marker in the writer thread's queue that tells it to reopen the file."""
 _STDOUT = 1
 _KEY_SAFE = "!$&'()*+,-./:;=@_~"
-_PLAIN = re.compile(rf"[A-Za-z0-9{re.escape(_KEY_SAFE)}]*", re.ASCII)
+_UNQUOTED = re.compile(rf"[A-Za-z0-9{re.escape(_KEY_SAFE)}]*", re.ASCII)
 """Matches text that needs no percent-encoding."""
 
 
@@ -44,34 +44,34 @@ def format_line(request: HttpRequest, *, at_ns: int) -> str:
     seconds, nanoseconds = divmod(at_ns, 1_000_000_000)
     agent = request.headers.get("user-agent", "")[:_AGENT_CHARACTERS_MAX]
     return (
-        f"{_moment(seconds)}.{nanoseconds // 1_000_000:03d}Z {request.remote or '-'} {request.request_id}"
-        f" {request.operation or '-'} {_recurring(request.bucket)} {_quoted(request.key)}"
+        f"{_format_time(seconds)}.{nanoseconds // 1_000_000:03d}Z {request.remote or '-'} {request.request_id}"
+        f" {request.operation or '-'} {_quote_cached(request.bucket)} {_quote_field(request.key)}"
         f" {request.status} {request.error_code or '-'} {request.bytes_in} {request.bytes_out}"
         f" {request.total_seconds * 1000:.3f} {request.first_byte_seconds * 1000:.3f}"
-        f' {_recurring(request.access_key)} "{_agent(agent)}"\n'
+        f' {_quote_cached(request.access_key)} "{_quote_agent(agent)}"\n'
     )
 
 
 @lru_cache(maxsize=2)
-def _moment(seconds: int) -> str:
+def _format_time(seconds: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
 
 
 @lru_cache(maxsize=256)
-def _agent(agent: str) -> str:
+def _quote_agent(agent: str) -> str:
     return quote(agent, safe=" " + _KEY_SAFE)
 
 
-def _quoted(text: str) -> str:
+def _quote_field(text: str) -> str:
     if not text:
         return "-"
-    if len(text) <= _TARGET_CHARACTERS_MAX and _PLAIN.fullmatch(text) is not None:
+    if len(text) <= _TARGET_CHARACTERS_MAX and _UNQUOTED.fullmatch(text) is not None:
         return text
     return quote(text[:_TARGET_CHARACTERS_MAX], safe=_KEY_SAFE, errors="replace")
 
 
-_recurring = lru_cache(maxsize=256)(_quoted)
-"""A cached `_quoted` for values that repeat: bucket names and access keys."""
+_quote_cached = lru_cache(maxsize=256)(_quote_field)
+"""A cached `_quote_field` for values that repeat: bucket names and access keys."""
 
 
 class AccessLog:
@@ -92,7 +92,7 @@ class AccessLog:
         self._lock = threading.Lock()
         self._queue: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
         self._descriptor = self._open()
-        self._is_cut = False
+        self._has_partial_line = False
         """Whether the file ends with an incomplete line."""
         self._thread = threading.Thread(target=self._run, name="access-log", daemon=True)
         self._thread.start()
@@ -162,7 +162,7 @@ class AccessLog:
             logger.warning("cannot reopen the access log: %s", error)
             return
         os.close(self._descriptor)
-        self._descriptor, self._is_cut = descriptor, False
+        self._descriptor, self._has_partial_line = descriptor, False
 
     def _write_block(self, block: bytes) -> None:
         """Write a block of lines. Writes to a pipe are split at line boundaries.
@@ -171,9 +171,9 @@ class AccessLog:
         """
         start = 0
         try:
-            if self._is_cut:
+            if self._has_partial_line:
                 os.write(self._descriptor, b"\n")
-                self._is_cut = False
+                self._has_partial_line = False
             limit = len(block)
             if stat.S_ISFIFO(os.fstat(self._descriptor).st_mode):
                 limit = _PIPE_WRITE_BYTES
@@ -184,6 +184,8 @@ class AccessLog:
                     end = end or block.index(b"\n", start) + 1
                 start += os.write(self._descriptor, memoryview(block)[start:end])
         except OSError as error:
-            self._is_cut = self._is_cut or (start > 0 and block[start - 1 : start] != b"\n")
+            self._has_partial_line = self._has_partial_line or (
+                start > 0 and block[start - 1 : start] != b"\n"
+            )
             self.lost_total += block.count(b"\n", start)
             logger.warning("cannot write to the access log: %s", error)

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 
 @dataclass(slots=True)
-class Admission:
+class AdmissionControl:
     """Limits the number of concurrent requests and the memory that their bodies may need.
 
     A body is charged its length, up to `body_request_bytes_max`, the largest body that an operation
@@ -19,7 +19,7 @@ class Admission:
     body_stream_bytes: int
     requests: int = 0
     body_bytes: int = 0
-    refused_total: int = 0
+    rejected_total: int = 0
 
     def cost_bytes(self, size_bytes: int | None) -> int:
         """Return the memory charged for a body of this length, which is None for a chunked body."""
@@ -32,7 +32,7 @@ class Admission:
         follow.
         """
         if self.requests >= self.requests_max or self.body_bytes + cost_bytes > self.body_bytes_max:
-            self.refused_total += 1
+            self.rejected_total += 1
             return False
         self.requests += 1
         self.body_bytes += cost_bytes

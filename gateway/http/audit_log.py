@@ -22,7 +22,7 @@ _GATHER_SECONDS: Final = 0.5
 _PAUSE_SECONDS_MAX: Final = 30.0
 _CLOSE_SECONDS: Final = 5.0
 _TEXT_CHARACTERS_MAX: Final = 2048
-_UNPROVED: Final = frozenset(
+_UNAUTHENTICATED_CODES: Final = frozenset(
     {
         "AuthorizationHeaderMalformed",
         "ExpiredToken",
@@ -34,14 +34,21 @@ _UNPROVED: Final = frozenset(
     }
 )
 """Error codes that mean the request did not prove possession of its access key."""
-SUBJECTS: Final = ("UserName", "RoleName", "GroupName", "PolicyArn", "PolicyName", "AccessKeyId")
+IDENTITY_PARAMETERS: Final = (
+    "UserName",
+    "RoleName",
+    "GroupName",
+    "PolicyArn",
+    "PolicyName",
+    "AccessKeyId",
+)
 """The parameters of IAM actions that name identities. None of them is secret."""
 
 log = logging.getLogger("ostraka.audit")
 
 
-class Lines(Protocol):
-    """A destination for audit log lines: an `AccessLog` or a `WebhookLines`."""
+class LineSink(Protocol):
+    """A destination for audit log lines: an `AccessLog` or a `WebhookSink`."""
 
     lost_total: int
 
@@ -54,7 +61,7 @@ class Lines(Protocol):
         ...
 
 
-class Fields(Protocol):
+class ActionParameters(Protocol):
     """The parameters of an IAM action."""
 
     def get(self, name: str, /) -> str | None:
@@ -62,9 +69,11 @@ class Fields(Protocol):
         ...
 
 
-def subject_of(fields: Fields) -> str:
+def subject_of(fields: ActionParameters) -> str:
     """Return the identities that an IAM action refers to, as space-separated `name=value` pairs."""
-    return " ".join(f"{name}={value}" for name in SUBJECTS if (value := fields.get(name)))
+    return " ".join(
+        f"{name}={value}" for name in IDENTITY_PARAMETERS if (value := fields.get(name))
+    )
 
 
 def audit_line(
@@ -109,7 +118,7 @@ class AuditLog:
     it is unknown.
     """
 
-    def __init__(self, lines: Lines, clock: Clock, requester_of: Callable[[str], str]) -> None:
+    def __init__(self, lines: LineSink, clock: Clock, requester_of: Callable[[str], str]) -> None:
         self.lines = lines
         self._clock = clock
         self._requester_of = requester_of
@@ -126,14 +135,16 @@ class AuditLog:
             self._write(request, access)
 
     def _write(self, request: HttpRequest, access: ObjectAccess | None = None) -> None:
-        is_proved = bool(request.access_key) and request.error_code not in _UNPROVED
+        is_authenticated = (
+            bool(request.access_key) and request.error_code not in _UNAUTHENTICATED_CODES
+        )
         self.lines.write_line(
             audit_line(
                 at_ns=self._clock.now_ns(),
                 source="s3",
                 request_id=request.request_id,
                 remote=request.remote,
-                requester=self._requester_of(request.access_key) if is_proved else "",
+                requester=self._requester_of(request.access_key) if is_authenticated else "",
                 access_key=request.access_key,
                 operation=request.operation,
                 bucket=request.bucket,
@@ -163,7 +174,7 @@ class AuditLog:
         )
 
 
-class WebhookLines:
+class WebhookSink:
     """Posts audit log lines to a webhook in order and in batches, retrying until they are
     accepted.
     """
@@ -203,7 +214,7 @@ class WebhookLines:
 
     async def _send(self) -> None:
         pause = _GATHER_SECONDS
-        await self._rest(_GATHER_SECONDS)
+        await self._sleep(_GATHER_SECONDS)
         while self._waiting:
             batch = list(islice(self._waiting, MESSAGE_LINES_MAX))
             try:
@@ -212,14 +223,14 @@ class WebhookLines:
                 if pause == _GATHER_SECONDS:
                     log.warning("cannot deliver the audit log to the webhook (retrying): %s", error)
                 pause = min(pause * 2, _PAUSE_SECONDS_MAX)
-                await self._rest(pause)
+                await self._sleep(pause)
                 continue
             pause = _GATHER_SECONDS
             for line in batch:
                 self._waiting.popleft()
                 self._waiting_bytes -= len(line)
 
-    async def _rest(self, seconds: float) -> None:
+    async def _sleep(self, seconds: float) -> None:
         """Sleep for `seconds` or until `close` is called. After that, sleep only briefly."""
         if self._closing:
             seconds = min(seconds, _GATHER_SECONDS)

@@ -10,7 +10,7 @@ from gateway.s3.errors import ClientDisconnected
 _PIECE_BYTES = 64 * 1024
 
 
-class Source(Protocol):
+class BodySource(Protocol):
     """The connection that a request body is received from."""
 
     def body_wanted(self) -> None:
@@ -60,7 +60,7 @@ class RequestBody:
     )
 
     def __init__(
-        self, source: Source, size_bytes: int | None, loop: asyncio.AbstractEventLoop
+        self, source: BodySource, size_bytes: int | None, loop: asyncio.AbstractEventLoop
     ) -> None:
         self.size_bytes = size_bytes
         self.complete = size_bytes == 0

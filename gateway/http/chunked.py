@@ -3,7 +3,7 @@
 This is not aws-chunked, which is a separate encoding inside the payload.
 """
 
-from gateway.http.error_responses import BAD_CHUNK, RefusedError
+from gateway.http.error_responses import BAD_CHUNK, InvalidHttpError
 
 _LINE_BYTES_MAX = 4096
 """Limit on a chunk size line, including extensions, and on each trailer field."""
@@ -56,34 +56,34 @@ class ChunkedDecoder:
         line = self._line + data[position:stop]
         if self._after_data:
             if not b"\r\n".startswith(line):
-                raise RefusedError(BAD_CHUNK)
+                raise InvalidHttpError(BAD_CHUNK)
         elif len(line) > _LINE_BYTES_MAX:
-            raise RefusedError(BAD_CHUNK)
+            raise InvalidHttpError(BAD_CHUNK)
         if end < 0:
             self._line = line
             return stop
         self._line = b""
         if not line.endswith(b"\r\n"):
-            raise RefusedError(BAD_CHUNK)
+            raise InvalidHttpError(BAD_CHUNK)
         if self._after_data:
             self._after_data = False
         elif self._in_trailers:
-            self._trailer(line[:-2])
+            self._parse_trailer(line[:-2])
         else:
-            self._size(line[:-2])
+            self._parse_size(line[:-2])
         return stop
 
-    def _size(self, line: bytes) -> None:
+    def _parse_size(self, line: bytes) -> None:
         digits, semicolon, extension = line.partition(b";")
         if semicolon:
             digits = digits.rstrip(b" \t")
         if not 0 < len(digits) <= _SIZE_DIGITS_MAX or not _HEX.issuperset(digits):
-            raise RefusedError(BAD_CHUNK)
-        _refuse_controls(extension)
+            raise InvalidHttpError(BAD_CHUNK)
+        _reject_control_characters(extension)
         self._missing_bytes = int(digits, 16)
         self._in_trailers = not self._missing_bytes
 
-    def _trailer(self, line: bytes) -> None:
+    def _parse_trailer(self, line: bytes) -> None:
         if not line:
             self.finished = True
             return
@@ -95,10 +95,10 @@ class ChunkedDecoder:
             or not name
             or not _TOKEN.issuperset(name)
         ):
-            raise RefusedError(BAD_CHUNK)
-        _refuse_controls(value)
+            raise InvalidHttpError(BAD_CHUNK)
+        _reject_control_characters(value)
 
 
-def _refuse_controls(text: bytes) -> None:
+def _reject_control_characters(text: bytes) -> None:
     if any((byte < 0x20 and byte != 0x09) or byte == 0x7F for byte in text):
-        raise RefusedError(BAD_CHUNK)
+        raise InvalidHttpError(BAD_CHUNK)

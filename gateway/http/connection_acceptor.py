@@ -17,10 +17,10 @@ ACCEPTS_MAX = 64
 """Maximum number of connections accepted per event loop iteration."""
 PAUSE_SECONDS = 0.1
 """How long accepting pauses after the process runs out of descriptors or memory."""
-LOOK_SECONDS = 0.25
+WORKER_CHECK_SECONDS = 0.25
 """How often a worker checks for offline workers, whose pending connections it then accepts."""
 
-_SCARCE = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
+_RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 logger = logging.getLogger("ostraka.http")
 
@@ -38,7 +38,7 @@ class ConnectionAcceptor:
         tls: ssl.SSLContext | None,
         connected: Callable[[], int],
         make_room: Callable[[], bool],
-        neighbours: ConnectionBalancer | None,
+        balancer: ConnectionBalancer | None,
         proxies: TrustedProxies | None = None,
     ) -> None:
         """`connected` returns the number of established connections, and `make_room` closes idle
@@ -50,12 +50,12 @@ class ConnectionAcceptor:
         self._tls = tls
         self._connected = connected
         self._make_room = make_room
-        self._neighbours = neighbours
+        self._balancer = balancer
         self._proxies = proxies
-        self._greeting: set[asyncio.Task[None]] = set()
+        self._handshakes: set[asyncio.Task[None]] = set()
         self._pause: asyncio.TimerHandle | None = None
-        self._look: asyncio.TimerHandle | None = None
-        self._standing_in: set[socket.socket] = set()
+        self._check_timer: asyncio.TimerHandle | None = None
+        self._adopted_listeners: set[socket.socket] = set()
         """The listening sockets of offline workers on which this worker accepts."""
         self._loop = asyncio.get_running_loop()
 
@@ -64,56 +64,58 @@ class ConnectionAcceptor:
         self._listener.setblocking(False)
         self._listener.listen(BACKLOG)
         self._loop.add_reader(self._listener, self._accept, self._listener)
-        if self._neighbours is not None:
-            self._look_around(self._neighbours)
-            self._loop.add_reader(self._neighbours.socket, self._take_over)
+        if self._balancer is not None:
+            self._check_workers(self._balancer)
+            self._loop.add_reader(self._balancer.socket, self._receive_handovers)
 
-    def tell(self) -> None:
+    def publish_count(self) -> None:
         """Publish this worker's connection count to the other workers."""
-        if self._neighbours is not None:
-            self._neighbours.tell(self._held())
+        if self._balancer is not None:
+            self._balancer.publish_count(self._connection_count())
 
     def close(self) -> None:
         """Stop accepting connections."""
         if self._pause is not None:
             self._pause.cancel()
         self._loop.remove_reader(self._listener)
-        if self._look is not None:
-            self._look.cancel()
-        self._stand_in(set())
-        if self._neighbours is not None:
-            self._loop.remove_reader(self._neighbours.socket)
-            self._neighbours.leave()
-            self._take_over()
-            self._neighbours.close()
-            self._neighbours = None
+        if self._check_timer is not None:
+            self._check_timer.cancel()
+        self._adopt_listeners(set())
+        if self._balancer is not None:
+            self._loop.remove_reader(self._balancer.socket)
+            self._balancer.leave()
+            self._receive_handovers()
+            self._balancer.close()
+            self._balancer = None
 
     async def wait_closed(self) -> None:
         """Cancel the handshakes in progress and wait for them to end."""
-        for task in self._greeting:
+        for task in self._handshakes:
             task.cancel()
-        if self._greeting:
-            await asyncio.wait(self._greeting)
+        if self._handshakes:
+            await asyncio.wait(self._handshakes)
 
-    def _held(self) -> int:
-        return self._connected() + len(self._greeting)
+    def _connection_count(self) -> int:
+        return self._connected() + len(self._handshakes)
 
-    def _look_around(self, neighbours: ConnectionBalancer) -> None:
-        self.tell()  # This also clears a mark that wrongly shows this worker as offline.
-        self._stand_in(neighbours.abandoned())
-        self._look = self._loop.call_later(LOOK_SECONDS, self._look_around, neighbours)
+    def _check_workers(self, balancer: ConnectionBalancer) -> None:
+        self.publish_count()  # This also clears a mark that wrongly shows this worker as offline.
+        self._adopt_listeners(balancer.offline_listeners())
+        self._check_timer = self._loop.call_later(
+            WORKER_CHECK_SECONDS, self._check_workers, balancer
+        )
 
-    def _stand_in(self, listeners: set[socket.socket]) -> None:
-        for listener in self._standing_in - listeners:
+    def _adopt_listeners(self, listeners: set[socket.socket]) -> None:
+        for listener in self._adopted_listeners - listeners:
             self._loop.remove_reader(listener)
-        for listener in listeners - self._standing_in:
+        for listener in listeners - self._adopted_listeners:
             self._loop.add_reader(listener, self._accept, listener)
-        self._standing_in = listeners
+        self._adopted_listeners = listeners
 
     def _accept(self, listener: socket.socket) -> None:
-        neighbours = self._neighbours
-        if neighbours is not None:
-            self._take_over()  # Include handed-over connections in this worker's count.
+        balancer = self._balancer
+        if balancer is not None:
+            self._receive_handovers()  # Include handed-over connections in this worker's count.
         for _ in range(ACCEPTS_MAX):
             try:
                 connection, _ = listener.accept()
@@ -124,11 +126,11 @@ class ConnectionAcceptor:
                 if error.errno == errno.EINVAL:
                     self._loop.remove_reader(listener)
                     return
-                if error.errno not in _SCARCE:
+                if error.errno not in _RESOURCE_ERRNOS:
                     raise
                 logger.warning("cannot accept a connection: %s", error)
                 self._make_room()
-                self._stand_in(set())
+                self._adopt_listeners(set())
                 self._loop.remove_reader(self._listener)
                 if self._pause is not None:
                     self._pause.cancel()
@@ -140,24 +142,24 @@ class ConnectionAcceptor:
                     self._listener,
                 )
                 return
-            if neighbours is None or not neighbours.pass_on(connection, self._held()):
-                self._greet(connection)
+            if balancer is None or not balancer.hand_over(connection, self._connection_count()):
+                self._start_handshake(connection)
 
-    def _take_over(self) -> None:
-        assert self._neighbours is not None
-        while (connection := self._neighbours.passed_on()) is not None:
-            self._greet(connection)
+    def _receive_handovers(self) -> None:
+        assert self._balancer is not None
+        while (connection := self._balancer.receive_handover()) is not None:
+            self._start_handshake(connection)
 
-    def _greet(self, connection: socket.socket) -> None:
+    def _start_handshake(self, connection: socket.socket) -> None:
         connection.setblocking(False)
         task = self._loop.create_task(self._connect(connection))
-        self._greeting.add(task)
-        task.add_done_callback(self._greeted)
-        self.tell()
+        self._handshakes.add(task)
+        task.add_done_callback(self._on_handshake_done)
+        self.publish_count()
 
-    def _greeted(self, task: asyncio.Task[None]) -> None:
-        self._greeting.discard(task)
-        self.tell()
+    def _on_handshake_done(self, task: asyncio.Task[None]) -> None:
+        self._handshakes.discard(task)
+        self.publish_count()
 
     async def _connect(self, connection: socket.socket) -> None:
         protocol = self._protocol

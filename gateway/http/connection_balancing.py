@@ -20,11 +20,11 @@ TOLERANCE = 8
 """A worker may hold one eighth more connections than another, because a handover costs about as
 much as a small request.
 """
-AWAY = 0xFFFFFFFF
+OFFLINE = 0xFFFFFFFF
 """The connection count that marks a worker as offline."""
 
 
-def shared_counts(workers: int) -> int:
+def create_shared_counts(workers: int) -> int:
     """Create shared memory for the workers' connection counts and return its inheritable
     descriptor.
     """
@@ -33,19 +33,19 @@ def shared_counts(workers: int) -> int:
     return descriptor
 
 
-def mark_away(counts: int, number: int) -> None:
+def mark_offline(counts: int, number: int) -> None:
     """Mark a worker that has exited or hung as offline. `counts` is the descriptor from
-    `shared_counts`.
+    `create_shared_counts`.
     """
-    os.pwrite(counts, AWAY.to_bytes(4, sys.byteorder), 4 * number)
+    os.pwrite(counts, OFFLINE.to_bytes(4, sys.byteorder), 4 * number)
 
 
-def who_takes(held: int, counts: Sequence[int]) -> int | None:
+def choose_worker(own_count: int, counts: Sequence[int]) -> int | None:
     """Return the worker that should take a new connection, or None if the current worker, which has
-    `held` connections, should keep it.
+    `own_count` connections, should keep it.
     """
     fewest = min(counts)
-    return counts.index(fewest) if held - fewest > fewest // TOLERANCE else None
+    return counts.index(fewest) if own_count - fewest > fewest // TOLERANCE else None
 
 
 class ConnectionBalancer:
@@ -60,7 +60,7 @@ class ConnectionBalancer:
         path_of: Callable[[int], str],
         listeners: Mapping[int, socket.socket] | None = None,
     ) -> None:
-        """`counts` is the descriptor from `shared_counts`. `path_of` returns a worker's Unix socket
+        """`counts` is the descriptor from `create_shared_counts`. `path_of` returns a worker's Unix socket
         path. `listeners` maps the other workers' numbers to their listening sockets. Raise OSError
         on failure.
         """
@@ -77,33 +77,35 @@ class ConnectionBalancer:
         self.socket.setblocking(False)
         self.socket.bind(path)
 
-    def tell(self, held: int) -> None:
+    def publish_count(self, own_count: int) -> None:
         """Publish this worker's connection count."""
-        self._counts[self._number] = held
+        self._counts[self._number] = own_count
 
-    def abandoned(self) -> set[socket.socket]:
+    def offline_listeners(self) -> set[socket.socket]:
         """Return the listening sockets of the workers that are offline."""
         counts = self._counts.tolist()
-        return {listener for number, listener in self._listeners.items() if counts[number] == AWAY}
+        return {
+            listener for number, listener in self._listeners.items() if counts[number] == OFFLINE
+        }
 
-    def pass_on(self, connection: socket.socket, held: int) -> bool:
+    def hand_over(self, connection: socket.socket, own_count: int) -> bool:
         """Hand a new connection to a reachable worker with fewer connections. Return False if there
         is none.
         """
         rights = (socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [connection.fileno()]))
-        while (to := who_takes(held, self._counts.tolist())) is not None:
+        while (to := choose_worker(own_count, self._counts.tolist())) is not None:
             try:
                 self.socket.sendmsg([b"c"], [rights], 0, self._path_of(to))
             except OSError:
-                self._counts[to] = AWAY
+                self._counts[to] = OFFLINE
                 continue
             # Count it for the receiver, so that a hung worker does not appear idle forever.
-            self._counts[to] = min(self._counts[to] + 1, AWAY)
+            self._counts[to] = min(self._counts[to] + 1, OFFLINE)
             connection.close()
             return True
         return False
 
-    def passed_on(self) -> socket.socket | None:
+    def receive_handover(self) -> socket.socket | None:
         """Return the next connection that another worker has handed over, or None."""
         try:
             _, descriptors, _, _ = socket.recv_fds(self.socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
@@ -113,7 +115,7 @@ class ConnectionBalancer:
 
     def leave(self) -> None:
         """Stop further handovers to this worker. Connections already sent can still be received."""
-        self._counts[self._number] = AWAY
+        self._counts[self._number] = OFFLINE
         os.unlink(self._path_of(self._number))
 
     def close(self) -> None:

@@ -4,32 +4,34 @@
 class Deadline:
     """Tracks how long a connection has been in the same state without progress."""
 
-    __slots__ = ("_progress_bytes_min", "_seen", "_since")
+    __slots__ = ("_last", "_progress_bytes_min", "_since")
 
     def __init__(self, progress_bytes_min: int) -> None:
         self._progress_bytes_min = progress_bytes_min
-        self._seen: tuple[object, int] | None = None
+        self._last: tuple[object, int] | None = None
         self._since = 0.0
 
-    def passed(self, now: float, state: object, progress_bytes: int, limit_seconds: float) -> bool:
+    def has_expired(
+        self, now: float, state: object, progress_bytes: int, limit_seconds: float
+    ) -> bool:
         """Record the current state, and return whether it has lasted `limit_seconds` without the
         minimum progress.
         """
-        seen = self._seen
+        last = self._last
         if (
-            seen is None
-            or seen[0] != state
-            or abs(progress_bytes - seen[1]) >= self._progress_bytes_min
+            last is None
+            or last[0] != state
+            or abs(progress_bytes - last[1]) >= self._progress_bytes_min
         ):
-            self._seen = (state, progress_bytes)
+            self._last = (state, progress_bytes)
             self._since = now
             return False
         return now - self._since >= limit_seconds
 
     def since(self, state: object) -> float | None:
-        """Return when `passed` first saw this state, or None if it last saw a different one."""
-        return self._since if self._seen is not None and self._seen[0] == state else None
+        """Return when `has_expired` first saw this state, or None if it last saw a different one."""
+        return self._since if self._last is not None and self._last[0] == state else None
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """Stop timing, because the connection is not waiting for the client."""
-        self._seen = None
+        self._last = None

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Refusal:
+class ErrorResponse:
     """A fixed S3 error response. It contains nothing from the request, so it needs no escaping."""
 
     status: int
@@ -20,51 +20,53 @@ class Refusal:
         ).encode()
 
 
-class RefusedError(Exception):
+class InvalidHttpError(Exception):
     """A connection received invalid HTTP. The server sends the attached error and closes it."""
 
-    def __init__(self, refusal: Refusal) -> None:
-        super().__init__(refusal.code)
-        self.refusal = refusal
+    def __init__(self, response: ErrorResponse) -> None:
+        super().__init__(response.code)
+        self.response = response
 
 
 # Codes and messages follow the Amazon S3 API Reference, "Error responses", where it defines them.
-BAD_REQUEST = Refusal(400, "BadRequest", "An error occurred when parsing the HTTP request.")
-BAD_CONTENT_LENGTH = Refusal(400, "BadRequest", "The Content-Length header is not valid.")
-TWO_FRAMINGS = Refusal(
+BAD_REQUEST = ErrorResponse(400, "BadRequest", "An error occurred when parsing the HTTP request.")
+BAD_CONTENT_LENGTH = ErrorResponse(400, "BadRequest", "The Content-Length header is not valid.")
+TWO_FRAMINGS = ErrorResponse(
     400, "BadRequest", "A request must not have both Content-Length and Transfer-Encoding."
 )
-BAD_HOST = Refusal(400, "BadRequest", "The Host header is missing, repeated or not valid.")
-FORWARDED = Refusal(
+BAD_HOST = ErrorResponse(400, "BadRequest", "The Host header is missing, repeated or not valid.")
+BAD_FORWARDING = ErrorResponse(
     400, "BadRequest", "The Forwarded or X-Forwarded headers are invalid or contradict each other."
 )
-BAD_TARGET = Refusal(400, "InvalidURI", "Couldn't parse the specified URI.")
-BAD_CHUNK = Refusal(400, "BadRequest", "The chunked transfer coding of the body is not valid.")
-HEAD_TOO_LARGE = Refusal(
+BAD_TARGET = ErrorResponse(400, "InvalidURI", "Couldn't parse the specified URI.")
+BAD_CHUNK = ErrorResponse(
+    400, "BadRequest", "The chunked transfer coding of the body is not valid."
+)
+HEAD_TOO_LARGE = ErrorResponse(
     400,
     "RequestHeaderSectionTooLarge",
     "Your request header section exceeds the maximum allowed size.",
 )
-INCOMPLETE_BODY = Refusal(
+INCOMPLETE_BODY = ErrorResponse(
     400,
     "IncompleteBody",
     "You did not provide the number of bytes specified by the Content-Length HTTP header.",
 )
-REQUEST_TIMEOUT = Refusal(
+REQUEST_TIMEOUT = ErrorResponse(
     400,
     "RequestTimeout",
     "Your socket connection to the server was not read from or written to within the timeout"
     " period. Idle connections will be closed.",
 )
-TRANSFER_ENCODING = Refusal(
+TRANSFER_ENCODING = ErrorResponse(
     501,
     "NotImplemented",
     "A header you provided implies functionality that is not implemented: Transfer-Encoding.",
 )
-HTTP_VERSION = Refusal(
+HTTP_VERSION = ErrorResponse(
     505, "HttpVersionNotSupported", "The HTTP version is not supported; use HTTP/1.1."
 )
-SLOW_DOWN = Refusal(503, "SlowDown", "Please reduce your request rate.")
-INTERNAL_ERROR = Refusal(
+SLOW_DOWN = ErrorResponse(503, "SlowDown", "Please reduce your request rate.")
+INTERNAL_ERROR = ErrorResponse(
     500, "InternalError", "We encountered an internal error. Please try again."
 )

@@ -75,7 +75,7 @@ class HttpRequest(msgspec.Struct, eq=False):
     met_unreadable: bool = False
     """Whether the request needed data that could not be read."""
     deletes: Sequence[ObjectAccess] = ()
-    # Set by the protocol before `Finished` is called. Status 0 means that no response was sent.
+    # Set by the protocol before `FinishedCallback` is called. Status 0 means that no response was sent.
     status: int = 0
     bytes_in: int = 0
     bytes_out: int = 0
@@ -90,10 +90,10 @@ Errors must be returned as responses. Any exception except `ClientDisconnected` 
 and results in a 500.
 """
 
-Finished = Callable[[HttpRequest], None]
+FinishedCallback = Callable[[HttpRequest], None]
 """A callback that runs once per request, including rejected and aborted ones, after its last byte
 is sent.
 """
 
-Overloaded = Callable[[HttpRequest], S3Response]
+OverloadHandler = Callable[[HttpRequest], S3Response]
 """A function that builds the response to a request rejected by admission control."""

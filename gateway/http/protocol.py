@@ -15,13 +15,13 @@ from typing import Any, Protocol, cast
 from gateway.http import error_responses
 from gateway.http.body import RequestBody
 from gateway.http.deadlines import Deadline
-from gateway.http.error_responses import Refusal, RefusedError
+from gateway.http.error_responses import ErrorResponse, InvalidHttpError
 from gateway.http.message import HttpRequest
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
 from gateway.http.request_head import END_OF_HEAD, RequestHead, cannot_become_head
 from gateway.http.response_head import UnsafeHeaderError, encode_head, has_body
 from gateway.http.response_writer import ResponseWriter
-from gateway.http.trusted_proxies import Origin, TrustedProxies
+from gateway.http.trusted_proxies import ClientInfo, TrustedProxies
 from gateway.http.worker_state import WorkerState
 from gateway.s3.errors import ClientDisconnected
 from gateway.s3.message import ENDLESS, UNSIZED, S3Response
@@ -61,8 +61,8 @@ class HttpProtocol(asyncio.BufferedProtocol):
         "_continue_due",
         "_deadline",
         "_direct",
-        "_ended",
         "_endless",
+        "_eof_received",
         "_loop",
         "_pending",
         "_phase",
@@ -70,7 +70,6 @@ class HttpProtocol(asyncio.BufferedProtocol):
         "_proxy_header",
         "_reading_paused",
         "_received_bytes",
-        "_refused",
         "_request",
         "_responding",
         "_scratch",
@@ -104,7 +103,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._scratch = worker.scratch
         self._phase = Phase.HEAD
         self._secure = False
-        self._client = Origin("", False)
+        self._client = ClientInfo("", False)
         self._proxy_header = proxy_header
         self._proxies: TrustedProxies | None = None
         """Set only if the peer is a trusted proxy, whose forwarding headers are then used."""
@@ -115,10 +114,9 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._direct = False
         self._continue_due = False
         self._close_after = False
-        self._ended = False
+        self._eof_received = False
         self._endless = False
         self._responding = False
-        self._refused = False
         self._reading_paused = False
         self._takes_chunks = False
         self._serial = 0
@@ -135,10 +133,10 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._secure = tls is not None
         tls_version = "" if tls is None else (tls.version() or "").removeprefix("TLSv")
         self._writer = ResponseWriter(transport, self._loop)
-        self._writer.limit(secure=self._secure)
+        self._writer.set_buffer_limits(secure=self._secure)
         peer = transport.get_extra_info("peername")
         remote = peer[0] if isinstance(peer, tuple) else ""
-        self._client = Origin(remote, self._secure, tls_version)
+        self._client = ClientInfo(remote, self._secure, tls_version)
         worker = self._worker
         if worker.proxies is not None:
             self._client = self._proxy_header.client(self._client)
@@ -147,7 +145,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         worker.connections.add(self)
         self._server_state.connections.add(self)
         if len(worker.connections) > worker.connections_max and not worker.make_room():
-            self._refuse(error_responses.SLOW_DOWN)
+            self._reject(error_responses.SLOW_DOWN)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the buffer for the next read: a waiting body reader's buffer if possible, else
@@ -181,8 +179,8 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if body is not None and not body.complete:
             try:
                 data = body.feed(data)
-            except RefusedError as error:
-                self._fail_body(error.refusal)
+            except InvalidHttpError as error:
+                self._fail_body(error.response)
                 return
         if data:
             self._pending = self._pending + data if self._pending else data
@@ -201,13 +199,13 @@ class HttpProtocol(asyncio.BufferedProtocol):
         TLS, which has no half-open connections.
         """
         while self._phase is Phase.QUEUED:
-            self._go_on()
+            self._start_queued()
         if self._phase is not Phase.SERVING:
             return False
         if self._body is not None and not self._body.complete:
             self._fail_body(error_responses.INCOMPLETE_BODY)
             return False
-        self._ended = True
+        self._eof_received = True
         self._close_after = self._close_after or self._secure or not self._pending
         return not self._secure
 
@@ -217,12 +215,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
         """
         self._phase = Phase.CLOSED
         self._worker.connections.discard(self)
-        self._worker.departed()
+        self._worker.on_connection_closed()
         self._server_state.connections.discard(self)
         self._pending = b""
         if self._body is not None:
             self._body.fail()
-        self._writer.lose()
+        self._writer.mark_lost()
 
     def pause_writing(self) -> None:
         self._writer.pause()
@@ -240,7 +238,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         """
         self._close_after = True
         if self._endless:
-            self._writer.lose()
+            self._writer.mark_lost()
         if self._task is not None:
             # uvicorn cancels the tasks in this set when the drain timeout expires.
             self._server_state.tasks.add(self._task)
@@ -263,18 +261,18 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if unsent:
             limit, progress = settings.write_stall_seconds, self._writer.accepted_bytes()
         elif self._phase is Phase.HEAD:
-            idle = settings.farewell_seconds if self._close_after else settings.idle_seconds
+            idle = settings.shutdown_grace_seconds if self._close_after else settings.idle_seconds
             limit, progress = (settings.head_seconds if self._pending else idle), 0
         elif self._phase is Phase.DRAINING:
             limit, progress = settings.drain_seconds, 0
         elif self._phase in (Phase.SERVING, Phase.QUEUED):
             if body is None or not body.waiting:
-                self._deadline.rest()
+                self._deadline.reset()
                 return
             limit, progress = settings.body_stall_seconds, self._received_bytes
         else:
             limit, progress = settings.linger_seconds, 0
-        if self._deadline.passed(now, self._state(), progress, limit):
+        if self._deadline.has_expired(now, self._state(), progress, limit):
             self._expire(unsent=bool(unsent))
 
     def _state(self) -> object:
@@ -318,17 +316,17 @@ class HttpProtocol(asyncio.BufferedProtocol):
         end = data.find(END_OF_HEAD, 0, head_bytes_max)
         if end < 0:
             if len(data) >= head_bytes_max:
-                self._refuse(error_responses.HEAD_TOO_LARGE)
+                self._reject(error_responses.HEAD_TOO_LARGE)
             elif data and data != b"\r" and cannot_become_head(data):
-                self._refuse(error_responses.BAD_REQUEST)
-            elif self._ended:
+                self._reject(error_responses.BAD_REQUEST)
+            elif self._eof_received:
                 self._close()
             return
         end += len(END_OF_HEAD)
         try:
             head = self._worker.heads.parse(data[:end])
-        except RefusedError as error:
-            self._refuse(error.refusal)
+        except InvalidHttpError as error:
+            self._reject(error.response)
             return
         self._pending = data[end:]
         self._begin(head)
@@ -338,8 +336,8 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if self._proxies is not None:
             try:
                 client = self._proxies.origin(head.headers, client)
-            except RefusedError as error:
-                self._refuse(error.refusal)
+            except InvalidHttpError as error:
+                self._reject(error.response)
                 return
             if client.host:
                 head.headers["host"] = client.host
@@ -356,8 +354,8 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 received, self._pending = self._pending, b""
                 try:
                     self._pending = body.feed(received)
-                except RefusedError as error:
-                    self._refuse(error.refusal)
+                except InvalidHttpError as error:
+                    self._reject(error.response)
                     return
             self._continue_due = head.expects_continue and not body.complete
         elif head.expects_continue:
@@ -374,25 +372,25 @@ class HttpProtocol(asyncio.BufferedProtocol):
             worker.host_id,
             client.tls_version,
         )
-        if self._ended and body is not None and not body.complete:
+        if self._eof_received and body is not None and not body.complete:
             self._fail_body(error_responses.INCOMPLETE_BODY)
-            self._note(request)
+            self._report_finished(request)
             return
         admission = worker.admission
         cost_bytes = 0 if body is None else admission.cost_bytes(body.size_bytes)
         if not admission.enter(cost_bytes):
-            self._answer_at_once(request, body, worker.overloaded(request), None)
+            self._respond_immediately(request, body, worker.overload_response(request), None)
             return
         try:
-            answer = worker.application(request)
+            result = worker.application(request)
         except Exception:
-            answer = self._not_answered(request)
-        if isinstance(answer, S3Response) and isinstance(answer.body, bytes):
-            self._answer_at_once(request, body, answer, cost_bytes)
+            result = self._handle_exception(request)
+        if isinstance(result, S3Response) and isinstance(result.body, bytes):
+            self._respond_immediately(request, body, result, cost_bytes)
         else:
-            self._task = self._loop.create_task(self._serve(request, body, answer, cost_bytes))
+            self._task = self._loop.create_task(self._serve(request, body, result, cost_bytes))
 
-    def _answer_at_once(
+    def _respond_immediately(
         self,
         request: HttpRequest,
         body: RequestBody | None,
@@ -418,7 +416,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         """Wait until the response has been sent, then continue with the next request."""
         sent = False
         try:
-            await self._writer.drained()
+            await self._writer.drain()
             sent = True
         except ClientDisconnected:
             pass
@@ -431,7 +429,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self,
         request: HttpRequest,
         body: RequestBody | None,
-        answer: S3Response | Awaitable[S3Response],
+        result: S3Response | Awaitable[S3Response],
         cost_bytes: int,
     ) -> None:
         """Await the application's response to an admitted request, send it, and continue with the
@@ -440,11 +438,11 @@ class HttpProtocol(asyncio.BufferedProtocol):
         sent = False
         try:
             try:
-                response = answer if isinstance(answer, S3Response) else await answer
+                response = result if isinstance(result, S3Response) else await result
             except ClientDisconnected:
                 return
             except Exception:
-                response = self._not_answered(request)
+                response = self._handle_exception(request)
             if self._phase is Phase.SERVING:
                 sent = await self._send(request, response)
         except ClientDisconnected:
@@ -453,12 +451,12 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._worker.admission.leave(cost_bytes)
             self._end(request, body, sent=sent)
 
-    def _not_answered(self, request: HttpRequest) -> S3Response:
+    def _handle_exception(self, request: HttpRequest) -> S3Response:
         """Log the exception that the application raised and return a 500 response. Call this in an
         `except` block.
         """
         logger.exception("request %s failed with an unhandled exception", request.request_id)  # noqa: LOG004
-        return self._bug(request)
+        return self._internal_error(request)
 
     def _end(self, request: HttpRequest, body: RequestBody | None, *, sent: bool) -> None:
         """Log a finished request, then reuse, drain or close the connection."""
@@ -467,13 +465,13 @@ class HttpProtocol(asyncio.BufferedProtocol):
             request.bytes_in = body.received_bytes
         if not sent and not request.error_code:
             request.error_code = "ClientDisconnected"
-        self._note(request)
+        self._report_finished(request)
         if self._phase is not Phase.SERVING:
             return
         if not sent:
             self._abort()
         elif self._close_after:
-            self._close_after_answer()
+            self._close_after_response()
         elif body is not None and not body.complete:
             self._phase = Phase.DRAINING
             body.discard()
@@ -489,17 +487,17 @@ class HttpProtocol(asyncio.BufferedProtocol):
         if self._pending:
             # Defer, so that other connections get a turn and pipelined requests do not recurse.
             self._phase = Phase.QUEUED
-            self._loop.call_soon(self._go_on)
-        elif self._ended:
+            self._loop.call_soon(self._start_queued)
+        elif self._eof_received:
             self._close()
 
-    def _go_on(self) -> None:
+    def _start_queued(self) -> None:
         """Start the pipelined request that was deferred to this loop iteration."""
         if self._phase is Phase.QUEUED:
             self._phase = Phase.HEAD
             self._advance()
 
-    def _note(self, request: HttpRequest) -> None:
+    def _report_finished(self, request: HttpRequest) -> None:
         request.total_seconds = self._worker.clock.monotonic() - request.received_monotonic
         if self._worker.finished is None:
             return
@@ -518,21 +516,21 @@ class HttpProtocol(asyncio.BufferedProtocol):
             chunked = body.size_bytes == UNSIZED and self._takes_chunks
             if chunked:
                 response.headers = [*response.headers, ("Transfer-Encoding", "chunked")]
-            head = self._head_of(request, response)
+            head = self._prepare_head(request, response)
             if head is not None:
                 return await self._writer.write_stream(request, head, body, chunked=chunked)
-            response = self._unsafe(request)
+            response = self._handle_unsafe_header(request)
         self._write_whole(request, response)
         if not self._writer.is_drained:
-            await self._writer.drained()
+            await self._writer.drain()
         return True
 
     def _write_whole(self, request: HttpRequest, response: S3Response) -> None:
         """Write a response whose body is in memory or is not sent at all."""
-        head = self._head_of(request, response)
+        head = self._prepare_head(request, response)
         if head is None:
-            response = self._unsafe(request)
-            head = self._head_of(request, response)
+            response = self._handle_unsafe_header(request)
+            head = self._prepare_head(request, response)
             assert head is not None
         if not has_body(request.method, response.status):
             self._writer.write(head)
@@ -542,7 +540,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         request.bytes_out = len(body)
         self._writer.write_whole(head, body)
 
-    def _head_of(self, request: HttpRequest, response: S3Response) -> bytes | None:
+    def _prepare_head(self, request: HttpRequest, response: S3Response) -> bytes | None:
         """Encode the response head and decide on keep-alive. Return None if a header is unsafe."""
         length = response.content_length
         if length is None:
@@ -555,10 +553,10 @@ class HttpProtocol(asyncio.BufferedProtocol):
                 self._close_after = self._close_after or not self._takes_chunks
             else:
                 length = body.size_bytes
-        if self._body is not None and not self._close_after and not self._rest_is_drainable():
+        if self._body is not None and not self._close_after and not self._can_drain_body():
             self._close_after = True
         if self._continue_due and self._body is None:
-            self._settle_expectation(response.status)
+            self._handle_empty_continue(response.status)
         try:
             head = self._encode_head(request, response, length)
         except UnsafeHeaderError:
@@ -568,15 +566,15 @@ class HttpProtocol(asyncio.BufferedProtocol):
         self._responding = True
         return head
 
-    def _unsafe(self, request: HttpRequest) -> S3Response:
+    def _handle_unsafe_header(self, request: HttpRequest) -> S3Response:
         """Log that a response header contained a line break or NUL, and return a 500 response."""
         logger.error("request %s: unsafe response header", request.request_id)
-        return self._bug(request)
+        return self._internal_error(request)
 
-    def _bug(self, request: HttpRequest) -> S3Response:
+    def _internal_error(self, request: HttpRequest) -> S3Response:
         request.met_bug = True
         request.error_code = error_responses.INTERNAL_ERROR.code
-        return self._worker.refusal(error_responses.INTERNAL_ERROR, request.request_id)
+        return self._worker.error_response(error_responses.INTERNAL_ERROR, request.request_id)
 
     def _encode_head(self, request: HttpRequest, response: S3Response, length: int | None) -> bytes:
         return encode_head(
@@ -587,7 +585,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
             keep_alive=not self._close_after,
         )
 
-    def _settle_expectation(self, status: int) -> None:
+    def _handle_empty_continue(self, status: int) -> None:
         """Handle `Expect: 100-continue` on a request with an empty body.
 
         RFC 9110 allows omitting 100 Continue, but the AWS SDK for Python then misreads the next
@@ -599,7 +597,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         else:
             self._close_after = True
 
-    def _rest_is_drainable(self) -> bool:
+    def _can_drain_body(self) -> bool:
         """Return whether the unreceived part of the body is small enough to discard and keep the
         connection.
         """
@@ -616,16 +614,16 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     # Errors and closing.
 
-    def _refuse(self, refusal: Refusal) -> None:
+    def _reject(self, error_response: ErrorResponse) -> None:
         """Send an error for input that is not a valid request, and close the connection."""
         request = HttpRequest(
             "-", b"-", {}, self._worker.no_body, self._client.secure, self._client.remote,
             self._worker.clock.monotonic(), self._worker.new_request_id(), self._worker.host_id,
         )  # fmt: skip
-        self._write_refusal(request, refusal)
-        self._note(request)
+        self._write_error(request, error_response)
+        self._report_finished(request)
 
-    def _fail_body(self, refusal: Refusal) -> None:
+    def _fail_body(self, error_response: ErrorResponse) -> None:
         """Fail an incomplete body and send an error, or abort if the response has already
         started.
         """
@@ -635,27 +633,27 @@ class HttpProtocol(asyncio.BufferedProtocol):
             self._abort()
             return
         assert self._request is not None
-        self._write_refusal(self._request, refusal)
+        self._write_error(self._request, error_response)
 
-    def _write_refusal(self, request: HttpRequest, refusal: Refusal) -> None:
+    def _write_error(self, request: HttpRequest, error_response: ErrorResponse) -> None:
         self._close_after = True
-        response = self._worker.refusal(refusal, request.request_id)
+        response = self._worker.error_response(error_response, request.request_id)
         assert isinstance(response.body, bytes)
-        request.status = refusal.status
-        request.error_code = refusal.code
+        request.status = error_response.status
+        request.error_code = error_response.code
         request.bytes_out = len(response.body)
         head = self._encode_head(request, response, len(response.body))
         self._writer.write_whole(head, response.body)
-        self._close_after_answer(unread=True)
+        self._close_after_response(unread=True)
 
-    def _close_after_answer(self, *, unread: bool = False) -> None:
+    def _close_after_response(self, *, unread: bool = False) -> None:
         """Close the connection without losing the response. Unread input would turn the close into
         a TCP reset, so it is discarded for a while first.
         """
         body = self._body
         unread = unread or bool(self._pending) or (body is not None and not body.complete)
         self._pending = b""
-        if not unread or self._secure or self._ended:
+        if not unread or self._secure or self._eof_received:
             self._close()
             return
         self._phase = Phase.LINGERING
@@ -671,7 +669,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
         elif self._phase is Phase.HEAD and not self._pending:
             self._close()
         elif self._phase is Phase.HEAD:
-            self._refuse(error_responses.REQUEST_TIMEOUT)
+            self._reject(error_responses.REQUEST_TIMEOUT)
         else:
             self._fail_body(error_responses.REQUEST_TIMEOUT)
 
@@ -681,7 +679,7 @@ class HttpProtocol(asyncio.BufferedProtocol):
 
     def _abort(self) -> None:
         self._phase = Phase.CLOSED
-        self._writer.lose()
+        self._writer.mark_lost()
         self._transport.abort()
 
     def _pause_reading(self) -> None:

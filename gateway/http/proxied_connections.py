@@ -8,11 +8,11 @@ from typing import Final
 
 from gateway.http.proxy_protocol import SIZE_BYTES_MAX, ProxyHeader, read_proxy_header
 
-_SILENT_SECONDS: Final = 75.0
+_FIRST_BYTE_SECONDS: Final = 75.0
 """Time limit for the first byte. Proxies may open connections in advance."""
-_WHOLE_SECONDS: Final = 3.0
+_HEADER_SECONDS: Final = 3.0
 """Time limit from the header's first byte to its last. Proxies send it in one piece."""
-_LOOK_SECONDS: Final = 0.01
+_POLL_SECONDS: Final = 0.01
 
 
 def peer_of(connection: socket.socket) -> str:
@@ -28,25 +28,25 @@ async def receive_proxy_header(connection: socket.socket) -> ProxyHeader:
 
     Raise ValueError if it is invalid, or OSError if the connection closes or times out first.
     """
-    async with asyncio.timeout(_SILENT_SECONDS):
-        await _readable(connection)
-    async with asyncio.timeout(_WHOLE_SECONDS):
+    async with asyncio.timeout(_FIRST_BYTE_SECONDS):
+        await _wait_readable(connection)
+    async with asyncio.timeout(_HEADER_SECONDS):
         # Poll, because peeked data stays readable and there is no event to wait for.
-        while (header := read_proxy_header(_look(connection))) is None:  # noqa: ASYNC110
-            await asyncio.sleep(_LOOK_SECONDS)
+        while (header := read_proxy_header(_peek(connection))) is None:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_SECONDS)
     if header.size_bytes:
         connection.recv(header.size_bytes)
     return header
 
 
-def _look(connection: socket.socket) -> bytes:
+def _peek(connection: socket.socket) -> bytes:
     data = connection.recv(SIZE_BYTES_MAX, socket.MSG_PEEK)
     if not data:
         raise ConnectionError("the proxy closed the connection")
     return data
 
 
-async def _readable(connection: socket.socket) -> None:
+async def _wait_readable(connection: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     ready = asyncio.Event()
     loop.add_reader(connection, ready.set)

@@ -7,11 +7,11 @@ import re
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from gateway.http.trusted_proxies import Origin
+from gateway.http.trusted_proxies import ClientInfo
 
 SIZE_BYTES_MAX: Final = 4096
 """Longer headers are rejected. The addresses and TLS details take a few hundred bytes."""
-_WORD: Final = b"PROXY "
+_TEXT_PREFIX: Final = b"PROXY "
 _LINE_SIZE_BYTES_MAX: Final = 107
 _LINE: Final = re.compile(
     rb"PROXY (?:UNKNOWN(?: [^\r\n]*)?|TCP([46]) ([0-9A-Fa-f:.]{2,39}) [0-9A-Fa-f:.]{2,39} "
@@ -40,11 +40,11 @@ class ProxyHeader(NamedTuple):
     secure: bool | None = None
     tls_version: str = ""
 
-    def client(self, connection: Origin) -> Origin:
+    def client(self, connection: ClientInfo) -> ClientInfo:
         """Return the client's address and TLS state, using the connection's where the header has
         none.
         """
-        return Origin(
+        return ClientInfo(
             self.remote or connection.remote,
             connection.secure if self.secure is None else self.secure,
             connection.tls_version if self.secure is None else self.tls_version,
@@ -58,11 +58,11 @@ def read_proxy_header(data: bytes) -> ProxyHeader | None:
     """Parse the PROXY header at the start of a connection. Return None if more bytes are needed,
     and raise ValueError if it is invalid.
     """
-    if data.startswith(_WORD):
+    if data.startswith(_TEXT_PREFIX):
         return _read_line(data)
     if data.startswith(_SIGNATURE):
         return _read_binary(data)
-    return None if _WORD.startswith(data) or _SIGNATURE.startswith(data) else NO_HEADER
+    return None if _TEXT_PREFIX.startswith(data) or _SIGNATURE.startswith(data) else NO_HEADER
 
 
 def _read_line(data: bytes) -> ProxyHeader | None:
@@ -71,13 +71,13 @@ def _read_line(data: bytes) -> ProxyHeader | None:
         if len(data) >= _LINE_SIZE_BYTES_MAX:
             raise ValueError("the PROXY header line is too long")
         return None
-    found = _LINE.fullmatch(data[:end])
-    if found is None:
+    match = _LINE.fullmatch(data[:end])
+    if match is None:
         raise ValueError("the PROXY header line is not valid")
-    if found[1] is None:
+    if match[1] is None:
         return ProxyHeader(end)
-    source = ip_address(found[2].decode())
-    if source.version != int(found[1]):
+    source = ip_address(match[2].decode())
+    if source.version != int(match[1]):
         raise ValueError("the address in the PROXY header does not match its address family")
     return ProxyHeader(end, str(source))
 
@@ -96,11 +96,11 @@ def _read_binary(data: bytes) -> ProxyHeader | None:
     if kind not in _ADDRESSES:  # Not TCP, so there is no usable client address.
         return ProxyHeader(end)
     size_bytes, both_size_bytes = _ADDRESSES[kind]
-    told = data[_HEAD_SIZE_BYTES:end]
-    if len(told) < both_size_bytes:
+    payload = data[_HEAD_SIZE_BYTES:end]
+    if len(payload) < both_size_bytes:
         raise ValueError("the addresses in the PROXY header are truncated")
-    secure, version = _read_tls(_values(told[both_size_bytes:]).get(_TLS))
-    return ProxyHeader(end, str(ip_address(told[:size_bytes])), secure, version)
+    secure, version = _read_tls(_parse_tlvs(payload[both_size_bytes:]).get(_TLS))
+    return ProxyHeader(end, str(ip_address(payload[:size_bytes])), secure, version)
 
 
 def _read_tls(value: bytes | None) -> tuple[bool | None, str]:
@@ -111,11 +111,11 @@ def _read_tls(value: bytes | None) -> tuple[bool | None, str]:
         raise ValueError("the TLS field in the PROXY header is truncated")
     if not value[0] & _OVER_TLS:
         return False, ""
-    version = _values(value[5:]).get(_TLS_VERSION, b"").decode("latin-1")
+    version = _parse_tlvs(value[5:]).get(_TLS_VERSION, b"").decode("latin-1")
     return True, version.removeprefix("TLSv")
 
 
-def _values(data: bytes) -> dict[int, bytes]:
+def _parse_tlvs(data: bytes) -> dict[int, bytes]:
     """Parse type-length-value fields, each with a one-byte type and a two-byte length."""
     values: dict[int, bytes] = {}
     while data:

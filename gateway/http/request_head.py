@@ -10,7 +10,7 @@ import httptools
 import msgspec
 
 from gateway.http import error_responses
-from gateway.http.error_responses import RefusedError
+from gateway.http.error_responses import InvalidHttpError
 
 END_OF_HEAD = b"\r\n\r\n"
 
@@ -23,7 +23,7 @@ otherwise.
 """
 _LINES_MAX = 512
 _LINE_CHARACTERS_MAX = 256
-_STEADY = frozenset(
+_CACHEABLE_HEADERS = frozenset(
     {
         *("accept", "accept-encoding", "connection", "content-type", "host", "user-agent"),
         *("x-amz-content-sha256", "x-amz-date"),
@@ -56,7 +56,7 @@ class HeadParser:
 
     def __init__(self, headers_max: int) -> None:
         self._headers_max = headers_max
-        self._grammar = Grammar()
+        self._grammar = SyntaxChecker()
         self._lines: dict[str, tuple[str, str]] = {}
         self._hosts: set[str] = set()
 
@@ -67,27 +67,27 @@ class HeadParser:
         line = data[: data.index(b"\r\n")]
         parts = line.split(b" ")
         if len(parts) != 3:
-            raise RefusedError(error_responses.BAD_REQUEST)
+            raise InvalidHttpError(error_responses.BAD_REQUEST)
         method, target, version = parts
-        modern = version == b"HTTP/1.1"
-        if not modern and version != b"HTTP/1.0":
+        is_http11 = version == b"HTTP/1.1"
+        if not is_http11 and version != b"HTTP/1.0":
             known = version.startswith(b"HTTP/") and len(version) == 8
-            raise RefusedError(
+            raise InvalidHttpError(
                 error_responses.HTTP_VERSION if known else error_responses.BAD_REQUEST
             )
         headers = self._headers(data)
         if target[:1] != b"/":
             target = _origin_form(target, headers)
         elif _HASH in target:
-            raise RefusedError(error_responses.BAD_TARGET)
+            raise InvalidHttpError(error_responses.BAD_TARGET)
         host = headers.get("host")
         if host is not None:
             self._check_host(host)
-        elif modern:
-            raise RefusedError(error_responses.BAD_HOST)
-        content_length, chunked = _framing(headers, modern)
-        keep_alive = modern
-        if "connection" in headers and modern:
+        elif is_http11:
+            raise InvalidHttpError(error_responses.BAD_HOST)
+        content_length, chunked = _framing(headers, is_http11)
+        keep_alive = is_http11
+        if "connection" in headers and is_http11:
             tokens = headers["connection"].lower().split(",")
             keep_alive = "close" not in [token.strip() for token in tokens]
         return RequestHead(
@@ -98,10 +98,10 @@ class HeadParser:
             chunked=chunked,
             keep_alive=keep_alive,
             # RFC 9110, 10.1.1: other expectations may be ignored, and S3 ignores them.
-            expects_continue=modern
+            expects_continue=is_http11
             and (chunked or content_length is not None)
             and headers.get("expect", "").lower() == "100-continue",
-            takes_chunks=modern,
+            takes_chunks=is_http11,
         )
 
     def _headers(self, data: bytes) -> dict[str, str]:
@@ -109,19 +109,19 @@ class HeadParser:
         self._grammar.check(data)
         lines = data.decode("latin-1").split("\r\n")
         if len(lines) - 3 > self._headers_max:
-            raise RefusedError(error_responses.HEAD_TOO_LARGE)
+            raise InvalidHttpError(error_responses.HEAD_TOO_LARGE)
         known = self._lines
-        pairs = [known.get(line) or self._cut(line) for line in lines[1:-2]]
+        pairs = [known.get(line) or self._split_line(line) for line in lines[1:-2]]
         headers = dict(pairs)
-        return headers if len(headers) == len(pairs) else _joined(pairs)
+        return headers if len(headers) == len(pairs) else _join_repeated(pairs)
 
-    def _cut(self, line: str) -> tuple[str, str]:
+    def _split_line(self, line: str) -> tuple[str, str]:
         """Split a header line into its lowercase name and its value, and cache it if it is
         common.
         """
         name, _, value = line.partition(":")
         name, value = name.lower(), value.strip(" \t")
-        if name in _STEADY and len(line) <= _LINE_CHARACTERS_MAX:
+        if name in _CACHEABLE_HEADERS and len(line) <= _LINE_CHARACTERS_MAX:
             if len(self._lines) >= _LINES_MAX:
                 self._lines.clear()
             self._lines[line] = name, value
@@ -131,22 +131,22 @@ class HeadParser:
         if host in self._hosts:
             return
         if not _HOST.fullmatch(host):
-            raise RefusedError(error_responses.BAD_HOST)
+            raise InvalidHttpError(error_responses.BAD_HOST)
         if len(self._hosts) < _HOSTS_MAX:
             self._hosts.add(host)
 
 
-class Grammar:
+class SyntaxChecker:
     """Validates the syntax of request heads with httptools. The parser is reused after keep-alive
     requests without a body, which leave it in its initial state.
     """
 
-    __slots__ = ("_goes_on", "_head_ended", "_message_ended", "_parser")
+    __slots__ = ("_head_ended", "_keep_alive", "_message_ended", "_parser")
 
     def __init__(self) -> None:
         self._head_ended = False
         self._message_ended = False
-        self._goes_on = False
+        self._keep_alive = False
         self._parser = httptools.HttpRequestParser(self)
 
     def on_headers_complete(self) -> None:
@@ -155,38 +155,38 @@ class Grammar:
     def on_message_complete(self) -> None:
         """Record the keep-alive flag, which the parser forgets after this callback."""
         self._message_ended = True
-        self._goes_on = self._parser.should_keep_alive()
+        self._keep_alive = self._parser.should_keep_alive()
 
     def check(self, data: bytes) -> None:
         """Raise RefusedError unless the head conforms to RFC 9112 and has no folded lines or bare
         CR or LF.
         """
-        self._head_ended = self._message_ended = self._goes_on = False
+        self._head_ended = self._message_ended = self._keep_alive = False
         reusable = False
         try:
             self._parser.feed_data(data)
-            reusable = self._message_ended and self._goes_on
+            reusable = self._message_ended and self._keep_alive
         except httptools.HttpParserUpgrade:
             pass  # Upgrades are not supported, so serve the request normally.
         except httptools.HttpParserError:
             # Errors after the blank line concern the transfer coding, which `_framing` reports.
             if not self._head_ended:
-                raise RefusedError(error_responses.BAD_REQUEST) from None
+                raise InvalidHttpError(error_responses.BAD_REQUEST) from None
         finally:
             if not reusable:
                 self._parser = httptools.HttpRequestParser(self)
         if not self._head_ended:
-            raise RefusedError(error_responses.BAD_REQUEST)
+            raise InvalidHttpError(error_responses.BAD_REQUEST)
 
 
-def _joined(pairs: list[tuple[str, str]]) -> dict[str, str]:
+def _join_repeated(pairs: list[tuple[str, str]]) -> dict[str, str]:
     """Build the header dictionary, joining repeated headers with commas. Reject a repeated Host."""
     headers: dict[str, str] = {}
     for name, value in pairs:
         if name not in headers:
             headers[name] = value
         elif name == "host":
-            raise RefusedError(error_responses.BAD_HOST)
+            raise InvalidHttpError(error_responses.BAD_HOST)
         else:
             headers[name] += "," + value
     return headers
@@ -203,22 +203,22 @@ def _origin_form(target: bytes, headers: dict[str, str]) -> bytes:
     """Return the path and query of an absolute-form target, and set Host from it (RFC 9112,
     3.2.2).
     """
-    scheme, separator, rest = target.partition(b"://")
-    if not separator or scheme.lower() not in (b"http", b"https") or b"#" in rest:
-        raise RefusedError(error_responses.BAD_TARGET)
-    end = len(rest)
+    scheme, separator, remainder = target.partition(b"://")
+    if not separator or scheme.lower() not in (b"http", b"https") or b"#" in remainder:
+        raise InvalidHttpError(error_responses.BAD_TARGET)
+    end = len(remainder)
     for delimiter in (b"/", b"?"):
-        found = rest.find(delimiter)
-        if 0 <= found < end:
-            end = found
-    authority, path = rest[:end], rest[end:]
+        index = remainder.find(delimiter)
+        if 0 <= index < end:
+            end = index
+    authority, path = remainder[:end], remainder[end:]
     if not authority:
-        raise RefusedError(error_responses.BAD_TARGET)
+        raise InvalidHttpError(error_responses.BAD_TARGET)
     headers["host"] = authority.decode("latin-1")
     return path if path[:1] == b"/" else b"/" + path
 
 
-def _framing(headers: dict[str, str], modern: bool) -> tuple[int | None, bool]:
+def _framing(headers: dict[str, str], is_http11: bool) -> tuple[int | None, bool]:
     """Return the Content-Length and whether the body is chunked. Reject a request with both (RFC
     9112, 6.3).
     """
@@ -226,16 +226,16 @@ def _framing(headers: dict[str, str], modern: bool) -> tuple[int | None, bool]:
     coding = headers.get("transfer-encoding")
     if coding is not None:
         if length is not None:
-            raise RefusedError(error_responses.TWO_FRAMINGS)
-        if not modern:
-            raise RefusedError(error_responses.BAD_REQUEST)
+            raise InvalidHttpError(error_responses.TWO_FRAMINGS)
+        if not is_http11:
+            raise InvalidHttpError(error_responses.BAD_REQUEST)
         if coding.lower() != "chunked":
-            raise RefusedError(error_responses.TRANSFER_ENCODING)
+            raise InvalidHttpError(error_responses.TRANSFER_ENCODING)
         return None, True
     if length is None:
         return None, False
     if not (length.isascii() and length.isdigit()) or int(length[:20]) > _CONTENT_LENGTH_MAX:
-        raise RefusedError(error_responses.BAD_CONTENT_LENGTH)
+        raise InvalidHttpError(error_responses.BAD_CONTENT_LENGTH)
     if len(length) > 20:
-        raise RefusedError(error_responses.BAD_CONTENT_LENGTH)
+        raise InvalidHttpError(error_responses.BAD_CONTENT_LENGTH)
     return int(length), False

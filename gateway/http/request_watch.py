@@ -13,18 +13,18 @@ from gateway.http.message import HttpRequest
 from placement.runtime.clock import Clock
 
 WATCH_VERB: Final = 98
-"""The gateway's RPC verb for polling a trace. It takes a `Question` and returns a `Sight`."""
-PATIENCE_SECONDS: Final = 10.0
+"""The gateway's RPC verb for polling a trace. It takes a `TracePoll` and returns a `TraceSample`."""
+WATCHER_TIMEOUT_SECONDS: Final = 10.0
 """A watcher that has not polled for this long is removed."""
 WATCHERS_MAX: Final = 8
-SEEN_MAX: Final = 2000
-PLACES_MAX: Final = 1000
+BUFFERED_REQUESTS_MAX: Final = 2000
+STATS_ENTRIES_MAX: Final = 1000
 OTHERS: Final = "…"
-"""The operation and bucket name under which requests are counted once `PLACES_MAX` is reached."""
+"""The operation and bucket name under which requests are counted once `STATS_ENTRIES_MAX` is reached."""
 _KEY_CHARACTERS_MAX: Final = 1024
 
 
-class Filter(msgspec.Struct, frozen=True, array_like=True):
+class TraceFilter(msgspec.Struct, frozen=True, array_like=True):
     """Selects the requests to trace. Empty and zero fields match everything. `status` is a prefix,
     such as `404` or `5`.
     """
@@ -34,7 +34,7 @@ class Filter(msgspec.Struct, frozen=True, array_like=True):
     status: str = ""
     slower_ms: float = 0.0
 
-    def takes(self, request: HttpRequest) -> bool:
+    def matches(self, request: HttpRequest) -> bool:
         """Return whether a request passes the filter."""
         return (
             (not self.bucket or request.bucket == self.bucket)
@@ -44,7 +44,7 @@ class Filter(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-class SeenRequest(msgspec.Struct, frozen=True):
+class TracedRequest(msgspec.Struct, frozen=True):
     """The trace record of a finished request. It contains no headers, query or secrets."""
 
     at_ms: int
@@ -62,7 +62,7 @@ class SeenRequest(msgspec.Struct, frozen=True):
     first_byte_ms: float
 
 
-class Place(msgspec.Struct, array_like=True):
+class OperationStats(msgspec.Struct, array_like=True):
     """Request statistics for one operation on one bucket since the previous poll."""
 
     requests: int = 0
@@ -73,55 +73,55 @@ class Place(msgspec.Struct, array_like=True):
     slowest_seconds: float = 0.0
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True):
+class TracePoll(msgspec.Struct, frozen=True, array_like=True):
     """A named watcher's poll for traced requests. With `counts`, it asks for statistics instead of
     individual requests.
     """
 
     watcher: str
     counts: bool = False
-    wanted: Filter = Filter()
+    wanted: TraceFilter = TraceFilter()
 
 
-class Sight(msgspec.Struct, array_like=True):
+class TraceSample(msgspec.Struct, array_like=True):
     """The requests or statistics collected since a watcher's previous poll. `places` holds
     (operation, bucket, statistics).
     """
 
-    requests: list[SeenRequest] = []
-    places: list[tuple[str, str, Place]] = []
+    requests: list[TracedRequest] = []
+    places: list[tuple[str, str, OperationStats]] = []
     lost: int = 0
 
 
 class _Watcher:
-    def __init__(self, question: Question) -> None:
-        self.question = question
-        self.asked_at = 0.0
-        self.seen: deque[SeenRequest] = deque()
-        self.places: dict[tuple[str, str], Place] = {}
+    def __init__(self, poll: TracePoll) -> None:
+        self.poll = poll
+        self.polled_at = 0.0
+        self.requests: deque[TracedRequest] = deque()
+        self.stats: dict[tuple[str, str], OperationStats] = {}
         self.lost = 0
 
     def note(self, request: HttpRequest, at_ms: int) -> None:
-        if not self.question.wanted.takes(request):
+        if not self.poll.wanted.matches(request):
             return
-        if self.question.counts:
+        if self.poll.counts:
             self._count(request)
-        elif len(self.seen) >= SEEN_MAX:
+        elif len(self.requests) >= BUFFERED_REQUESTS_MAX:
             self.lost += 1
         else:
-            self.seen.append(_seen(request, at_ms))
+            self.requests.append(_trace_record(request, at_ms))
 
     def _count(self, request: HttpRequest) -> None:
         name = (request.operation or "-", request.bucket)
-        if name not in self.places and len(self.places) >= PLACES_MAX:
+        if name not in self.stats and len(self.stats) >= STATS_ENTRIES_MAX:
             name = (OTHERS, OTHERS)
-        place = self.places.setdefault(name, Place())
-        place.requests += 1
-        place.errors += request.status >= 400 or request.status == 0
-        place.bytes_in += request.bytes_in
-        place.bytes_out += request.bytes_out
-        place.seconds += request.total_seconds
-        place.slowest_seconds = max(place.slowest_seconds, request.total_seconds)
+        stats = self.stats.setdefault(name, OperationStats())
+        stats.requests += 1
+        stats.errors += request.status >= 400 or request.status == 0
+        stats.bytes_in += request.bytes_in
+        stats.bytes_out += request.bytes_out
+        stats.seconds += request.total_seconds
+        stats.slowest_seconds = max(stats.slowest_seconds, request.total_seconds)
 
 
 class RequestWatch:
@@ -138,33 +138,33 @@ class RequestWatch:
         """Pass a finished request to all watchers. Call this on the event loop."""
         now, at_ms = self._clock.monotonic(), self._clock.now_ms()
         for name, watcher in tuple(self._watchers.items()):
-            if now - watcher.asked_at > PATIENCE_SECONDS:
+            if now - watcher.polled_at > WATCHER_TIMEOUT_SECONDS:
                 del self._watchers[name]
                 self.is_on = bool(self._watchers)
             else:
                 watcher.note(request, at_ms)
 
-    def answer(self, question: Question) -> Sight:
+    def collect(self, poll: TracePoll) -> TraceSample:
         """Return and clear what was collected for a watcher. Its first poll starts the
         collection.
         """
-        watcher = self._watchers.get(question.watcher)
-        if watcher is None or watcher.question != question:
+        watcher = self._watchers.get(poll.watcher)
+        if watcher is None or watcher.poll != poll:
             if len(self._watchers) >= WATCHERS_MAX:
-                oldest = min(self._watchers, key=lambda name: self._watchers[name].asked_at)
+                oldest = min(self._watchers, key=lambda name: self._watchers[name].polled_at)
                 del self._watchers[oldest]
-            watcher = self._watchers[question.watcher] = _Watcher(question)
+            watcher = self._watchers[poll.watcher] = _Watcher(poll)
             self.is_on = True
-        watcher.asked_at = self._clock.monotonic()
-        places = [(*name, place) for name, place in watcher.places.items()]
-        sight = Sight(list(watcher.seen), places, watcher.lost)
-        watcher.seen.clear()
-        watcher.places, watcher.lost = {}, 0
-        return sight
+        watcher.polled_at = self._clock.monotonic()
+        entries = [(*name, stats) for name, stats in watcher.stats.items()]
+        sample = TraceSample(list(watcher.requests), entries, watcher.lost)
+        watcher.requests.clear()
+        watcher.stats, watcher.lost = {}, 0
+        return sample
 
 
-def _seen(request: HttpRequest, at_ms: int) -> SeenRequest:
-    return SeenRequest(
+def _trace_record(request: HttpRequest, at_ms: int) -> TracedRequest:
+    return TracedRequest(
         at_ms,
         request.request_id,
         request.remote,

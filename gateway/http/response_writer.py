@@ -25,10 +25,10 @@ _LAST_CHUNK = b"0\r\n\r\n"
 
 class ResponseWriter:
     """Writes responses to one transport. The protocol forwards the transport's events to `pause`,
-    `resume` and `lose`.
+    `resume` and `mark_lost`.
     """
 
-    __slots__ = ("_gathers", "_handed_bytes", "_loop", "_lost", "_paused", "_transport", "_waiter")
+    __slots__ = ("_gathers", "_loop", "_lost", "_paused", "_transport", "_waiter", "_written_bytes")
 
     def __init__(self, transport: asyncio.Transport, loop: asyncio.AbstractEventLoop) -> None:
         self._transport = transport
@@ -36,10 +36,10 @@ class ResponseWriter:
         self._paused = False
         self._lost = False
         self._waiter: asyncio.Future[None] | None = None
-        self._handed_bytes = 0
+        self._written_bytes = 0
         self._gathers = False
 
-    def limit(self, *, secure: bool) -> None:
+    def set_buffer_limits(self, *, secure: bool) -> None:
         """Set the transport's write buffer limits. This may pause writing immediately if the end of
         the TLS handshake is still buffered.
         """
@@ -58,7 +58,7 @@ class ResponseWriter:
         if self._waiter is not None and not self._waiter.done():
             self._waiter.set_result(None)
 
-    def lose(self) -> None:
+    def mark_lost(self) -> None:
         """Record that the connection is closed or aborted, and fail a waiting writer."""
         self._lost = True
         if self._waiter is not None and not self._waiter.done():
@@ -66,12 +66,12 @@ class ResponseWriter:
 
     def write(self, data: bytes) -> None:
         """Write a small amount of data without waiting."""
-        self._handed_bytes += len(data)
+        self._written_bytes += len(data)
         self._transport.write(data)
 
     def write_whole(self, head: bytes, body: bytes) -> None:
         """Write a response's head and body in one call."""
-        self._handed_bytes += len(head) + len(body)
+        self._written_bytes += len(head) + len(body)
         if len(body) <= _JOIN_BYTES_MAX:
             self._transport.write(head + body)
         else:
@@ -82,7 +82,7 @@ class ResponseWriter:
         """Whether the transport's buffer is empty, or so small that there is no need to wait."""
         return not self._paused
 
-    async def drained(self) -> None:
+    async def drain(self) -> None:
         """Wait until the transport's buffer has drained. Raise ClientDisconnected if the connection
         is lost.
         """
@@ -118,7 +118,7 @@ class ResponseWriter:
                 if head or group:
                     request.bytes_out += self._write_group(head, group, chunked=chunked)
                     head = b""
-                await self.drained()
+                await self.drain()
         except ClientDisconnected:
             return False
         except DataUnreadable as error:
@@ -155,7 +155,7 @@ class ResponseWriter:
             size += memoryview(buffer).nbytes
         if chunked:
             head, group = head + b"%x\r\n" % size, [*group, b"\r\n"]
-        self._handed_bytes += len(head) + size
+        self._written_bytes += len(head) + size
         self._transport.writelines([head, *group] if head else group)
         return size
 
@@ -171,4 +171,4 @@ class ResponseWriter:
         descriptor = self._transport.get_extra_info("socket").fileno()
         if descriptor >= 0:
             fcntl.ioctl(descriptor, termios.TIOCOUTQ, queued)
-        return self._handed_bytes - self.unsent_bytes() - int.from_bytes(queued, sys.byteorder)
+        return self._written_bytes - self.unsent_bytes() - int.from_bytes(queued, sys.byteorder)

@@ -14,7 +14,7 @@ import uvicorn
 
 from gateway.http.connection_acceptor import ConnectionAcceptor
 from gateway.http.connection_balancing import ConnectionBalancer
-from gateway.http.message import Application, Finished, Overloaded
+from gateway.http.message import Application, FinishedCallback, OverloadHandler
 from gateway.http.protocol import HttpProtocol
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
@@ -26,7 +26,7 @@ _CANCELLED_SECONDS = 2.0
 """How long cancelled requests may take to clean up."""
 
 
-class PatientServer(uvicorn.Server):
+class StoppableServer(uvicorn.Server):
     """A uvicorn server that waits on an event for shutdown instead of polling ten times per
     second.
     """
@@ -48,7 +48,7 @@ class PatientServer(uvicorn.Server):
                     await self._stopped.wait()
 
 
-class _Server(PatientServer):
+class _Server(StoppableServer):
     """A uvicorn server that accepts through `ConnectionAcceptor`, installs no signal handlers and
     sets an event once it is listening.
     """
@@ -57,12 +57,12 @@ class _Server(PatientServer):
         self,
         config: uvicorn.Config,
         worker: WorkerState,
-        neighbours: ConnectionBalancer | None,
+        balancer: ConnectionBalancer | None,
         started: asyncio.Event | None,
     ) -> None:
         super().__init__(config)
         self._worker = worker
-        self._neighbours = neighbours
+        self._balancer = balancer
         self._started_event = started
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
@@ -76,10 +76,10 @@ class _Server(PatientServer):
             tls=self.config.ssl,
             connected=worker.connections.__len__,
             make_room=worker.make_room,
-            neighbours=self._neighbours,
+            balancer=self._balancer,
             proxies=worker.proxies,
         )
-        worker.departed = acceptor.tell
+        worker.on_connection_closed = acceptor.publish_count
         acceptor.open()
         self.servers = [cast("asyncio.Server", acceptor)]
         if self._started_event is not None:
@@ -101,15 +101,15 @@ async def serve_http(
     settings: HttpSettings,
     clock: Clock,
     randomness: Randomness,
-    finished: Finished | None = None,
-    overloaded: Overloaded | None = None,
-    neighbours: ConnectionBalancer | None = None,
+    finished: FinishedCallback | None = None,
+    overloaded: OverloadHandler | None = None,
+    balancer: ConnectionBalancer | None = None,
     started: asyncio.Event | None = None,
     proxies: TrustedProxies | None = None,
 ) -> None:
     """Serve HTTP on a listening socket until `shutdown` is set, then drain and return.
 
-    This function closes its copy of the socket, and `neighbours`, which balances connections with
+    This function closes its copy of the socket, and `balancer`, which balances connections with
     the port's other workers. Requests still running after `drain_seconds` are cancelled and their
     connections aborted. `started` is set once connections are accepted. `proxies` are trusted to
     report client addresses. Raise OSError or ssl.SSLError if the certificate or key is unusable.
@@ -124,19 +124,19 @@ async def serve_http(
         proxies=proxies,
     )
     config = _config(tls_cert, tls_key, drain_seconds)
-    serve_renewed(config)
-    server = _Server(config, worker, neighbours, started)
+    enable_certificate_reload(config)
+    server = _Server(config, worker, balancer, started)
     worker.start()
     watcher = asyncio.create_task(_stop_when(shutdown, server, worker))
     try:
         await server.serve(sockets=[listener])
     finally:
         watcher.cancel()
-        await _cut(worker)
+        await _abort_connections(worker)
         worker.stop()
 
 
-def serve_renewed(config: uvicorn.Config) -> None:
+def enable_certificate_reload(config: uvicorn.Config) -> None:
     """Make a uvicorn server reload its certificate when the files change. Raise OSError or
     ValueError if they are unusable.
     """
@@ -172,13 +172,13 @@ async def _never_called(_scope: Any, _receive: Any, _send: Any) -> NoReturn:
     raise AssertionError
 
 
-async def _stop_when(shutdown: asyncio.Event, server: PatientServer, worker: WorkerState) -> None:
+async def _stop_when(shutdown: asyncio.Event, server: StoppableServer, worker: WorkerState) -> None:
     await shutdown.wait()
     worker.draining = True
     server.stop()
 
 
-async def _cut(worker: WorkerState) -> None:
+async def _abort_connections(worker: WorkerState) -> None:
     """Abort the connections that remain after draining, and wait briefly for their cancelled
     requests.
     """

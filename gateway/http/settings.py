@@ -38,7 +38,7 @@ class HttpSettings:
     """Time limit from the first byte of a request head to its end."""
     idle_seconds: float = 75.0
     """How long a connection may be idle between requests."""
-    farewell_seconds: float = 1.0
+    shutdown_grace_seconds: float = 1.0
     """During shutdown, how long a new connection may take to send its first request."""
     body_stall_seconds: float = 30.0
     write_stall_seconds: float = 60.0

@@ -10,7 +10,7 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address, ip_network
 from typing import Final, NamedTuple
 
-from gateway.http.error_responses import FORWARDED, RefusedError
+from gateway.http.error_responses import BAD_FORWARDING, InvalidHttpError
 
 UNKNOWN: Final = "unknown"
 """The address used when a proxy hides the client's. It matches no network in a policy."""
@@ -25,7 +25,7 @@ _HOST: Final = re.compile(r"[A-Za-z0-9._~%:\[\]-]{1,262}")
 _DEFAULT_PORTS: Final = {True: "443", False: "80"}
 
 
-class Origin(NamedTuple):
+class ClientInfo(NamedTuple):
     """The client that sent a request: its address, and whether and with which version it used TLS.
 
     `host` is the host that the client requested, or "" if the Host header is correct.
@@ -37,7 +37,7 @@ class Origin(NamedTuple):
     host: str = ""
 
 
-class _Told(NamedTuple):
+class _ForwardedValues(NamedTuple):
     """The client address, protocol and host from one kind of forwarding header. Missing values are
     "".
     """
@@ -57,55 +57,59 @@ class TrustedProxies:
 
     def _trusts(self, address: str) -> bool:
         """Return whether an address belongs to a trusted proxy."""
-        plain = address_of(address)
-        return plain is not None and any(ip_address(plain) in each for each in self._networks)
+        normalized = address_of(address)
+        return normalized is not None and any(
+            ip_address(normalized) in each for each in self._networks
+        )
 
-    def origin(self, headers: Mapping[str, str], connection: Origin) -> Origin:
+    def origin(self, headers: Mapping[str, str], connection: ClientInfo) -> ClientInfo:
         """Return the real client of a request that arrived from a trusted proxy.
 
         Raise RefusedError if Forwarded is malformed or disagrees with X-Forwarded-For. Many proxies
         set only one of these headers and pass the other through from the client.
         """
-        by_list = self._by_list(headers, connection.remote)
-        told = by_list
+        x_forwarded = self._from_x_forwarded(headers, connection.remote)
+        forwarded = x_forwarded
         if "forwarded" in headers:
-            told = self._by_elements(headers["forwarded"], connection.remote)
-            if "x-forwarded-for" in headers and told.remote != by_list.remote:
-                raise RefusedError(FORWARDED)
-            told = told._replace(host=told.host or by_list.host)
-        protocols = {each.lower() for each in (told.proto, by_list.proto) if each}
+            forwarded = self._from_forwarded(headers["forwarded"], connection.remote)
+            if "x-forwarded-for" in headers and forwarded.remote != x_forwarded.remote:
+                raise InvalidHttpError(BAD_FORWARDING)
+            forwarded = forwarded._replace(host=forwarded.host or x_forwarded.host)
+        protocols = {each.lower() for each in (forwarded.proto, x_forwarded.proto) if each}
         secure = protocols == {"https"} if protocols else connection.secure
-        same = told.remote == connection.remote and secure == connection.secure
-        return Origin(
-            told.remote,
+        same = forwarded.remote == connection.remote and secure == connection.secure
+        return ClientInfo(
+            forwarded.remote,
             secure,
             connection.tls_version if same else "",
-            _host(headers.get("host", ""), told.host, secure=secure),
+            _forwarded_host(headers.get("host", ""), forwarded.host, secure=secure),
         )
 
-    def _by_list(self, headers: Mapping[str, str], peer: str) -> _Told:
+    def _from_x_forwarded(self, headers: Mapping[str, str], peer: str) -> _ForwardedValues:
         """Determine the client from the X-Forwarded-* headers."""
         remote, hop = peer, 0
         if "x-forwarded-for" in headers:
-            remote, hop = self._client(headers["x-forwarded-for"].split(","))
-        return _Told(
+            remote, hop = self._find_client(headers["x-forwarded-for"].split(","))
+        return _ForwardedValues(
             remote,
-            _of_hop(headers.get("x-forwarded-proto", ""), hop),
-            _of_hop(headers.get("x-forwarded-host", ""), hop),
+            _value_at_hop(headers.get("x-forwarded-proto", ""), hop),
+            _value_at_hop(headers.get("x-forwarded-host", ""), hop),
         )
 
-    def _by_elements(self, text: str, peer: str) -> _Told:
+    def _from_forwarded(self, text: str, peer: str) -> _ForwardedValues:
         """Determine the client from a Forwarded header. Raise RefusedError if it is malformed."""
-        elements = _elements(text)
+        elements = _parse_forwarded(text)
         nodes = [each.get("for", UNKNOWN) for each in elements]
         # The header gives only the protocol or host.
         if not any("for" in each for each in elements):
-            return _Told(peer, elements[-1].get("proto", ""), elements[-1].get("host", ""))
-        remote, hop = self._client(nodes)
+            return _ForwardedValues(
+                peer, elements[-1].get("proto", ""), elements[-1].get("host", "")
+            )
+        remote, hop = self._find_client(nodes)
         element = elements[-1 - hop]
-        return _Told(remote, element.get("proto", ""), element.get("host", ""))
+        return _ForwardedValues(remote, element.get("proto", ""), element.get("host", ""))
 
-    def _client(self, nodes: Sequence[str]) -> tuple[str, int]:
+    def _find_client(self, nodes: Sequence[str]) -> tuple[str, int]:
         """Return the last address that is not a trusted proxy, and the number of proxies after it.
         Earlier entries come from that client and could be forged.
         """
@@ -121,8 +125,8 @@ def address_of(node: str) -> str | None:
     """Return the IP address in `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`, or
     None for other text. IPv4-mapped addresses are returned as IPv4.
     """
-    found = _NODE.fullmatch(node)
-    text = node if found is None else found[1] or found[2]
+    match = _NODE.fullmatch(node)
+    text = node if match is None else match[1] or match[2]
     if len(text) > _ADDRESS_CHARACTERS_MAX or "%" in text:
         return None
     try:
@@ -133,7 +137,7 @@ def address_of(node: str) -> str | None:
     return str(mapped or address)
 
 
-def _of_hop(text: str, hop: int) -> str:
+def _value_at_hop(text: str, hop: int) -> str:
     """Return the value that the proxy `hop` places from the end added. Use the first value if a
     proxy replaced the header and left fewer.
     """
@@ -141,48 +145,48 @@ def _of_hop(text: str, hop: int) -> str:
     return values[max(len(values) - 1 - hop, 0)].strip()
 
 
-def _host(received: str, told: str, *, secure: bool) -> str:
+def _forwarded_host(received: str, forwarded: str, *, secure: bool) -> str:
     """Return the forwarded host if it differs from the Host header, otherwise "".
 
     A port that is missing from the forwarded host is not a difference. Raise RefusedError if the
     forwarded host is invalid.
     """
-    if not told:
+    if not forwarded:
         return ""
-    if _HOST.fullmatch(told) is None:
-        raise RefusedError(FORWARDED)
-    if told.lower() == received.lower():
+    if _HOST.fullmatch(forwarded) is None:
+        raise InvalidHttpError(BAD_FORWARDING)
+    if forwarded.lower() == received.lower():
         return ""
-    name, port = _parts(told)
-    name_received, port_received = _parts(received)
+    name, port = _split_host(forwarded)
+    name_received, port_received = _split_host(received)
     if name != name_received:
-        return told
-    return "" if port_received or port in ("", _DEFAULT_PORTS[secure]) else told
+        return forwarded
+    return "" if port_received or port in ("", _DEFAULT_PORTS[secure]) else forwarded
 
 
-def _parts(host: str) -> tuple[str, str]:
+def _split_host(host: str) -> tuple[str, str]:
     name, colon, port = host.lower().rpartition(":")
     return (name, port) if colon and port.isdigit() else (host.lower(), "")
 
 
-def _elements(text: str) -> list[dict[str, str]]:
+def _parse_forwarded(text: str) -> list[dict[str, str]]:
     """Parse a Forwarded header into elements with lowercase names. Raise RefusedError if it is
     malformed.
     """
     elements: list[dict[str, str]] = [{}]
     position = 0
     while True:
-        found = _PAIR.match(text, position)
-        if found is None:
-            raise RefusedError(FORWARDED)
-        if found[1] is not None:
-            name = found[1].lower()
+        match = _PAIR.match(text, position)
+        if match is None:
+            raise InvalidHttpError(BAD_FORWARDING)
+        if match[1] is not None:
+            name = match[1].lower()
             if name in elements[-1]:
-                raise RefusedError(FORWARDED)
-            quoted = found[2]
-            elements[-1][name] = found[3] if quoted is None else re.sub(r"\\(.)", r"\1", quoted)
-        if not found[4]:
+                raise InvalidHttpError(BAD_FORWARDING)
+            quoted = match[2]
+            elements[-1][name] = match[3] if quoted is None else re.sub(r"\\(.)", r"\1", quoted)
+        if not match[4]:
             return elements
-        if found[4] == ",":
+        if match[4] == ",":
             elements.append({})
-        position = found.end()
+        position = match.end()

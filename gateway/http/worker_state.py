@@ -7,10 +7,10 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Protocol
 
-from gateway.http.admission import Admission
+from gateway.http.admission import AdmissionControl
 from gateway.http.body import NoBody
-from gateway.http.error_responses import SLOW_DOWN, Refusal
-from gateway.http.message import Application, Finished, HttpRequest, Overloaded
+from gateway.http.error_responses import SLOW_DOWN, ErrorResponse
+from gateway.http.message import Application, FinishedCallback, HttpRequest, OverloadHandler
 from gateway.http.request_head import HeadParser
 from gateway.http.response_head import RETRY_AFTER_SECONDS, fixed_headers
 from gateway.http.settings import HttpSettings
@@ -21,7 +21,7 @@ from placement.runtime.clock import Clock, Randomness
 logger = logging.getLogger("ostraka.http")
 
 _SWEEP_SECONDS = 1.0
-_SHARE_DISMISSED = 64
+_EVICTION_DIVISOR = 64
 """`make_room` closes about one in this many connections at a time."""
 _SCRATCH_BYTES = 64 * 1024
 _ID_STEP = 0x9E3779B97F4A7C15
@@ -48,8 +48,8 @@ class Connection(Protocol):
         ...
 
 
-def _nobody_counts() -> None:
-    """Do nothing. This is the `departed` callback until an acceptor is attached."""
+def _do_nothing() -> None:
+    """Do nothing. This is the `on_connection_closed` callback until an acceptor is attached."""
 
 
 class WorkerState:
@@ -64,8 +64,8 @@ class WorkerState:
         settings: HttpSettings,
         clock: Clock,
         randomness: Randomness,
-        finished: Finished | None = None,
-        overloaded: Overloaded | None = None,
+        finished: FinishedCallback | None = None,
+        overloaded: OverloadHandler | None = None,
         proxies: TrustedProxies | None = None,
     ) -> None:
         self.application = application
@@ -74,7 +74,7 @@ class WorkerState:
         self.settings = settings
         self.clock = clock
         self.finished = finished
-        self.admission = Admission(
+        self.admission = AdmissionControl(
             requests_max=settings.requests_max,
             body_bytes_max=settings.body_memory_bytes_max,
             body_request_bytes_max=settings.body_memory_request_bytes_max,
@@ -89,7 +89,7 @@ class WorkerState:
         self.connections_max = min(
             settings.connections_max, settings.descriptors_max - settings.descriptors_max // 4
         )
-        self.departed: Callable[[], None] = _nobody_counts
+        self.on_connection_closed: Callable[[], None] = _do_nothing
         """Called after a connection has closed."""
         self.draining = False
         """Set during shutdown, when every response closes its connection."""
@@ -117,22 +117,22 @@ class WorkerState:
         self._id = (self._id + _ID_STEP) & _ID_MASK
         return f"{self._id:016X}"
 
-    def refusal(self, refusal: Refusal, request_id: str) -> S3Response:
+    def error_response(self, error: ErrorResponse, request_id: str) -> S3Response:
         """Build the response for an error of the HTTP layer."""
         response = S3Response(
-            status=refusal.status,
+            status=error.status,
             headers=[("Content-Type", "application/xml")],
-            body=refusal.document(request_id, self.host_id),
+            body=error.document(request_id, self.host_id),
         )
-        if refusal.status == 503:
+        if error.status == 503:
             response.headers.append(("Retry-After", str(RETRY_AFTER_SECONDS)))
         return response
 
-    def overloaded(self, request: HttpRequest) -> S3Response:
+    def overload_response(self, request: HttpRequest) -> S3Response:
         """Build the SlowDown response for a request that admission control rejected."""
         request.error_code = SLOW_DOWN.code
         if self._overloaded is None:
-            return self.refusal(SLOW_DOWN, request.request_id)
+            return self.error_response(SLOW_DOWN, request.request_id)
         response = self._overloaded(request)
         if not any(name.lower() == "retry-after" for name, _ in response.headers):
             response.headers.append(("Retry-After", str(RETRY_AFTER_SECONDS)))
@@ -146,7 +146,7 @@ class WorkerState:
         """
         idle = [(since, c) for c in self.connections if (since := c.idle_since()) is not None]
         idle.sort(key=itemgetter(0))
-        for _, connection in idle[: 1 + len(self.connections) // _SHARE_DISMISSED]:
+        for _, connection in idle[: 1 + len(self.connections) // _EVICTION_DIVISOR]:
             # Discard it now, because it closes only in the next loop iteration.
             self.connections.discard(connection)
             connection.dismiss()

@@ -35,8 +35,8 @@ from gateway.metadata.unreadable import entry_in_place, record_in_place
 from gateway.metadata.watch import Watcher
 from gateway.s3.message import Principal
 from placement.metastore.interface import (
-    Guarded,
     GuardedScan,
+    GuardedValue,
     Metastore,
     Range,
     RangeResult,
@@ -95,7 +95,7 @@ class BucketPages:
 class ReadsNow(Protocol):
     """A metadata store that can be read without waiting, as the embedded one can."""
 
-    def get_guarded_now(self, key: bytes, guard: bytes) -> Guarded:
+    def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
         """The key and the guard's revision, at one instant."""
         ...
 

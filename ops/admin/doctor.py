@@ -10,7 +10,7 @@ from ops.health.document import health_in
 from ops.health.problems import KINDS, Code
 from ops.health.result import Health, Severity
 from ops.health.system_rules import CLOCK_SKEW_SECONDS_MAX
-from placement.metastore.etcd.versions import NEEDED, fault_of
+from placement.metastore.etcd.versions import RECOMMENDED_VERSIONS, worst_known_bug
 
 CLOCK_SECONDS_MAX: Final = 1.0
 """S3 refuses signatures that are 15 minutes off; leases and ages suffer long before."""
@@ -120,8 +120,8 @@ def _clocks(facts: Facts) -> Found:
 
 
 def _etcd(facts: Facts) -> Found:
-    if words := fault_of(facts.etcd_version):
-        yield f"etcd {facts.etcd_version} {words}: {NEEDED} is needed", "upgrade.md"
+    if words := worst_known_bug(facts.etcd_version):
+        yield f"etcd {facts.etcd_version} {words}: {RECOMMENDED_VERSIONS} is needed", "upgrade.md"
 
 
 def _space(facts: Facts) -> Found:

@@ -6,7 +6,13 @@ from typing import Any
 
 import msgspec
 
-from gateway.http.request_watch import WATCH_VERB, Filter, Place, Question, Sight
+from gateway.http.request_watch import (
+    WATCH_VERB,
+    OperationStats,
+    TraceFilter,
+    TracePoll,
+    TraceSample,
+)
 from ops.monitoring.metrics import DriveCounts
 
 
@@ -22,9 +28,9 @@ class RequestSights:
         self._ask = ask
         self._drives = drives
 
-    async def requests(self, watcher: str, wanted: Filter) -> dict[str, Any]:
+    async def requests(self, watcher: str, wanted: TraceFilter) -> dict[str, Any]:
         """Those that finished since this watcher's last question, in their order."""
-        sights = await self._sights(Question(watcher, wanted=wanted))
+        sights = await self._sights(TracePoll(watcher, wanted=wanted))
         seen = sorted(
             (one for sight in sights for one in sight.requests), key=lambda one: one.at_ms
         )
@@ -35,10 +41,10 @@ class RequestSights:
 
     async def counts(self, watcher: str) -> dict[str, Any]:
         """How many, how much and how long since the last question, by operation and bucket."""
-        total: dict[tuple[str, str], Place] = {}
-        for sight in await self._sights(Question(watcher, counts=True)):
+        total: dict[tuple[str, str], OperationStats] = {}
+        for sight in await self._sights(TracePoll(watcher, counts=True)):
             for operation, bucket, place in sight.places:
-                known = total.setdefault((operation, bucket), Place())
+                known = total.setdefault((operation, bucket), OperationStats())
                 known.requests += place.requests
                 known.errors += place.errors
                 known.bytes_in += place.bytes_in
@@ -47,11 +53,11 @@ class RequestSights:
                 known.slowest_seconds = max(known.slowest_seconds, place.slowest_seconds)
         places = [
             {"operation": operation, "bucket": bucket}
-            | {field: getattr(place, field) for field in Place.__struct_fields__}
+            | {field: getattr(place, field) for field in OperationStats.__struct_fields__}
             for (operation, bucket), place in total.items()
         ]
         return {"places": places, "drives": [asdict(drive) for drive in await self._drives()]}
 
-    async def _sights(self, question: Question) -> list[Sight]:
+    async def _sights(self, question: TracePoll) -> list[TraceSample]:
         answers = await self._ask(WATCH_VERB, msgspec.msgpack.encode(question))
-        return [msgspec.msgpack.decode(answer, type=Sight) for answer in answers]
+        return [msgspec.msgpack.decode(answer, type=TraceSample) for answer in answers]

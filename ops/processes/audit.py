@@ -5,7 +5,7 @@ import signal
 from pathlib import Path
 
 from gateway.http.access_log import AccessLog
-from gateway.http.audit_log import AuditLog, WebhookLines
+from gateway.http.audit_log import AuditLog, WebhookSink
 from gateway.http_client.webhook import Webhook
 from ops.config.gateway import is_webhook
 from ops.config.process_settings import ProcessSettings
@@ -24,7 +24,7 @@ def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | No
 
     if is_webhook(place):
         webhook = Webhook(place, settings.audit_authorization)
-        return AuditLog(WebhookLines(webhook, clients.clock), clients.clock, requester_of)
+        return AuditLog(WebhookSink(webhook, clients.clock), clients.clock, requester_of)
     path = None if place == "-" else Path(place)
     return AuditLog(AccessLog(path, clock=clients.clock), clients.clock, requester_of)
 

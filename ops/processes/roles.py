@@ -7,7 +7,7 @@ from functools import partial
 
 import msgspec
 
-from gateway.http.connection_balancing import mark_away
+from gateway.http.connection_balancing import mark_offline
 from ops.config.process_settings import ProcessSettings
 from ops.errors import Refused
 from ops.processes.forks import STOP
@@ -24,7 +24,7 @@ _ROLES_WITH_REQUEST_LOGS = ("worker", "keeper", "admin")
 def role_child(name: str, settings: ProcessSettings, descriptors: tuple[int, ...]) -> Child:
     """Return the description from which a supervisor runs the role that `settings` name."""
     role = settings.role
-    hand_off_connections = partial(mark_away, settings.counts_fd, settings.number)
+    hand_off_connections = partial(mark_offline, settings.counts_fd, settings.number)
     return Child(
         name,
         partial(_run_role, settings),

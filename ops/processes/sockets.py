@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from gateway.http.connection_balancing import shared_counts
+from gateway.http.connection_balancing import create_shared_counts
 from ops.config.errors import ConfigError, cannot_listen
 from ops.config.gateway import GatewayConfig
 from ops.config.process_settings import ProcessSettings
@@ -69,7 +69,7 @@ class Ports:
 
     def workers(self, settings: ProcessSettings, *held: int) -> list[Child]:
         """The processes that serve clients, with settings like these. They inherit what is `held`."""
-        counts = shared_counts(settings.workers)
+        counts = create_shared_counts(settings.workers)
         listeners = [listener.fileno() for listener in self.s3]
         children = []
         for number, listener in enumerate(listeners):

@@ -13,7 +13,7 @@ from gateway.http.access_log import AccessLog
 from gateway.http.audit_log import AuditLog
 from gateway.http.connection_balancing import ConnectionBalancer
 from gateway.http.message import Application, HttpRequest
-from gateway.http.request_watch import WATCH_VERB, Question, RequestWatch
+from gateway.http.request_watch import WATCH_VERB, RequestWatch, TracePoll
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.http.trusted_proxies import TrustedProxies
@@ -88,7 +88,7 @@ async def run_worker(
             clock=clients.clock,
             randomness=clients.randomness,
             finished=finished,
-            neighbours=neighbours,
+            balancer=neighbours,
             started=started,
             proxies=proxies,
         )
@@ -153,8 +153,8 @@ def _counts_handler(
 
 def _watch_handler(watched: RequestWatch) -> Callable[[Request], None]:
     def handle(request: Request) -> None:
-        question = msgspec.msgpack.decode(request.header, type=Question)
-        request.reply(msgspec.msgpack.encode(watched.answer(question)))
+        question = msgspec.msgpack.decode(request.header, type=TracePoll)
+        request.reply(msgspec.msgpack.encode(watched.collect(question)))
 
     return handle
 

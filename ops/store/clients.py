@@ -39,7 +39,7 @@ from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 if TYPE_CHECKING:
     from placement.metastore.etcd import EtcdMetastore
-    from placement.metastore.etcd.store import Shared
+    from placement.metastore.etcd.store import BatchStats
 
 CONNECT_SECONDS = 30.0
 COMMAND_TIMEOUT_SECONDS = 20.0
@@ -134,7 +134,7 @@ async def connect(settings: ProcessSettings, *, buffers: int) -> Clients:
     )
     metastore = EmbeddedMetastore(str(Path(settings.directory, "metadata", "metadata.sqlite")), rpc)
     node = LocalNodeClient(rpc)
-    node.background = metastore.is_for_duties = settings.role == KEEPER
+    node.background = metastore.is_for_jobs = settings.role == KEEPER
     nodes = {NODE: node}
     topology = Topology(nodes, metastore, clock)
     await topology.start()
@@ -211,7 +211,7 @@ async def connect_cluster(
             live_nodes=nodes.live,
             topology=topology,
             member=ClusterMembership(record, view),
-            commits=lambda: _commit_stats(metastore.shared),
+            commits=lambda: _commit_stats(metastore.batch_stats),
             closers=[nodes.close, view.close, metastore.close],
         )
     )
@@ -219,17 +219,19 @@ async def connect_cluster(
 
 async def _warn_about_etcd_version(metastore: "EtcdMetastore") -> None:
     """Log a warning if the running version of etcd has a known bug."""
-    from placement.metastore.etcd import NEEDED, fault_of
+    from placement.metastore.etcd import RECOMMENDED_VERSIONS, worst_known_bug
 
     try:
         version = (await metastore.status()).version
     except MetastoreUnavailable:
         return  # checked again at the next start
-    if fault := fault_of(version):
-        logging.getLogger("ostraka.cluster").warning("etcd %s %s: use %s", version, fault, NEEDED)
+    if fault := worst_known_bug(version):
+        logging.getLogger("ostraka.cluster").warning(
+            "etcd %s %s: use %s", version, fault, RECOMMENDED_VERSIONS
+        )
 
 
-def _commit_stats(shared: "Shared") -> dict[str, CommitFacts]:
+def _commit_stats(shared: "BatchStats") -> dict[str, CommitFacts]:
     return {
         "metadata": CommitFacts(shared.write_batches, shared.writes, shared.write_seconds),
         "reads": CommitFacts(shared.read_batches, shared.reads, shared.read_seconds),

@@ -27,13 +27,13 @@ from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import LogRecord
 from placement.metastore.lineage import (
     Agreement,
-    Copy,
     Dispute,
-    Point,
-    Redundancy,
+    HistoryPosition,
+    LogRedundancy,
+    MetadataCopy,
     TermSpan,
-    decide,
     decode_lineage,
+    reconcile_copies,
 )
 from placement.metastore.sqlite.log_state import FileState, LogPosition, read_file_state
 from storage_node.drive.lock import DriveLock, PrelockedFiles, in_use_message
@@ -77,7 +77,7 @@ class StoreSurvey:
 class _DriveInspection(NamedTuple):
     identity: DriveIdentity | None
     records: Sequence[LogRecord]
-    copy: Copy | None
+    copy: MetadataCopy | None
 
 
 def survey_store(
@@ -100,7 +100,7 @@ def survey_store(
     redundancy = _redundancy([record for one in found.values() for record in one.records], drives)
     # A file with pages of different ages can look like another history. It is rebuilt from the drives as usual.
     if own is not None and (
-        isinstance(decide([*paths, own], redundancy), Agreement)
+        isinstance(reconcile_copies([*paths, own], redundancy), Agreement)
         or _read_metadata(directory, cluster_id, verifies=True) is not None
     ):
         paths[own] = str(directory)
@@ -150,10 +150,10 @@ def survey_directory(directory: StoreDirectory) -> StoreSurvey:
 
 
 def _resolve_history(
-    directory: Path, paths: Mapping[Copy, str], redundancy: Redundancy
+    directory: Path, paths: Mapping[MetadataCopy, str], redundancy: LogRedundancy
 ) -> tuple[Agreement, bool]:
     """Return the copies to continue from, and whether an operator chose them. Raises Refused."""
-    decision = decide(list(paths), redundancy)
+    decision = reconcile_copies(list(paths), redundancy)
     wanted = read_choice(directory)
     chosen = next((copy for copy, path in paths.items() if os.path.realpath(path) == wanted), None)
     if not isinstance(decision, Dispute):
@@ -163,17 +163,17 @@ def _resolve_history(
     raise Refused(describe_dispute(decision, paths, directory))
 
 
-def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> Redundancy:
+def _redundancy(records: Sequence[LogRecord], drives: Sequence[DriveEntry]) -> LogRedundancy:
     """Derive the store's redundancy from the log, which is readable even if DIR's metadata is
     not.
     """
     slots = sorted(drive.slot for drive in drives)
     if not records:
-        return Redundancy(frozenset(slots), 0)
+        return LogRedundancy(frozenset(slots), 0)
     newest_first = sorted(records, key=lambda record: (record.place, record.after), reverse=True)
     copies = next((record.copies for record in newest_first if not record.is_short), 1)
     last = newest_first[0]
-    return Redundancy(frozenset(last.members or slots[: last.drives]), copies - 1)
+    return LogRedundancy(frozenset(last.members or slots[: last.drives]), copies - 1)
 
 
 def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> FileState | None:
@@ -193,12 +193,12 @@ def _read_metadata(directory: Path, cluster_id: bytes, *, verifies: bool) -> Fil
         return None
 
 
-def _copy_of(state: FileState, cluster_id: bytes) -> Copy:
-    return Copy(
+def _copy_of(state: FileState, cluster_id: bytes) -> MetadataCopy:
+    return MetadataCopy(
         None,
         decode_lineage(state.value, cluster_id),
-        committed=Point(state.place.incarnation, state.revision),
-        logged=Point(state.place.incarnation, state.logged),
+        committed=HistoryPosition(state.place.incarnation, state.revision),
+        logged=HistoryPosition(state.place.incarnation, state.logged),
         term=TermSpan(state.place, state.revision, state.revision),
     )
 

@@ -29,7 +29,7 @@ SCAN_MAX = 256
 WAITING_MAX = 65_536
 """Maximum number of queued requests. Further requests fail with MetastoreUnavailable."""
 
-FULL_ENOUGH = 16
+EAGER_BATCH_SIZE = 16
 """With this many queued requests, a batch is sent even while another is in flight. Smaller batches
 wait, because measurements show that they cost more CPU than they save in latency.
 """
@@ -47,7 +47,7 @@ class Footprint(NamedTuple):
     spans: tuple[Span, ...]
     written_points: frozenset[bytes]
     written_spans: tuple[Span, ...]
-    plain: bool
+    is_batchable: bool
     """Whether the transaction can join a batch: it writes, has no nested transaction and reads no
     old revision.
     """
@@ -63,7 +63,7 @@ def footprint_of(txn: Txn) -> Footprint:
     written: set[bytes] = set()
     spans: list[Span] = []
     written_spans: list[Span] = []
-    plain = True
+    is_batchable = True
     for compare in txn.compares:
         if compare.range_end is None:
             points.add(compare.key)
@@ -74,7 +74,7 @@ def footprint_of(txn: Txn) -> Footprint:
             if isinstance(operation, Put):
                 written.add(operation.key)
             elif isinstance(operation, Txn):
-                plain = False
+                is_batchable = False
             elif operation.range_end is not None:
                 span = _span(operation.key, operation.range_end)
                 (spans if isinstance(operation, Range) else written_spans).append(span)
@@ -83,18 +83,18 @@ def footprint_of(txn: Txn) -> Footprint:
             else:
                 points.add(operation.key)
             if isinstance(operation, Range) and operation.revision:
-                plain = False
+                is_batchable = False
     return Footprint(
         frozenset(points | written),
         (*spans, *written_spans),
         frozenset(written),
         tuple(written_spans),
-        plain and bool(written or written_spans),
+        is_batchable and bool(written or written_spans),
         max(len(txn.compares), len(txn.success), len(txn.failure)),
     )
 
 
-class WaitingRead:
+class QueuedRead:
     """A queued read of one or more ranges, already encoded for the store."""
 
     __slots__ = ("future", "requests")
@@ -104,7 +104,7 @@ class WaitingRead:
         self.future: asyncio.Future[Any] | None = None
 
 
-class WaitingWrite:
+class QueuedWrite:
     """A queued transaction with its encoded message."""
 
     __slots__ = ("footprint", "future", "message", "txn")
@@ -116,9 +116,9 @@ class WaitingWrite:
         self.future: asyncio.Future[Any] | None = None
 
 
-def take_reads(waiting: deque[WaitingRead]) -> list[WaitingRead]:
+def take_reads(waiting: deque[QueuedRead]) -> list[QueuedRead]:
     """Remove and return as many reads from the front of the queue as fit into one transaction."""
-    taken: list[WaitingRead] = []
+    taken: list[QueuedRead] = []
     count = 0
     while waiting and (not taken or count + len(waiting[0].requests) <= OPERATIONS_MAX):
         taken.append(waiting.popleft())
@@ -126,38 +126,38 @@ def take_reads(waiting: deque[WaitingRead]) -> list[WaitingRead]:
     return taken
 
 
-def take_writes(waiting: deque[WaitingWrite]) -> list[WaitingWrite]:
+def take_writes(waiting: deque[QueuedWrite]) -> list[QueuedWrite]:
     """Remove and return the first queued transaction, plus later ones that fit into its batch
     without conflicts. The remaining transactions keep their order.
     """
     taken = [waiting.popleft()]
     first = taken[0].footprint
-    if not first.plain or not waiting:
+    if not first.is_batchable or not waiting:
         return taken
-    claims = _Claims()
+    claims = _BatchFootprint()
     claims.add(first)
     width, size = first.width, len(taken[0].message)
-    left: list[WaitingWrite] = []
+    left: list[QueuedWrite] = []
     for _ in range(min(len(waiting), SCAN_MAX)):
-        one = waiting.popleft()
-        footprint = one.footprint
+        candidate = waiting.popleft()
+        footprint = candidate.footprint
         wider = max(width, footprint.width)
         if (
-            footprint.plain
+            footprint.is_batchable
             and len(taken) + 1 + wider <= OPERATIONS_MAX
-            and size + len(one.message) <= BATCH_SIZE_BYTES_MAX
-            and not claims.conflict(footprint)
+            and size + len(candidate.message) <= BATCH_SIZE_BYTES_MAX
+            and not claims.conflicts_with(footprint)
         ):
-            taken.append(one)
+            taken.append(candidate)
             claims.add(footprint)
-            width, size = wider, size + len(one.message)
+            width, size = wider, size + len(candidate.message)
         else:
-            left.append(one)
+            left.append(candidate)
     waiting.extendleft(reversed(left))
     return taken
 
 
-class _Claims:
+class _BatchFootprint:
     """The combined footprint of the transactions in a batch."""
 
     __slots__ = ("points", "spans", "written_points", "written_spans")
@@ -175,7 +175,7 @@ class _Claims:
             self.spans += footprint.spans
             self.written_spans += footprint.written_spans
 
-    def conflict(self, footprint: Footprint) -> bool:
+    def conflicts_with(self, footprint: Footprint) -> bool:
         """Return whether the transaction writes a key that the batch touches, or the reverse."""
         if not self.points.isdisjoint(footprint.written_points):
             return True
@@ -212,13 +212,13 @@ def _any_overlap(some: Sequence[Span], others: Sequence[Span]) -> bool:
     )
 
 
-class Waiting(Protocol):
+class QueuedRequest(Protocol):
     """A queued request, with the future that receives its result."""
 
     future: asyncio.Future[Any] | None
 
 
-Item = TypeVar("Item", bound=Waiting)
+Item = TypeVar("Item", bound=QueuedRequest)
 
 
 class Coalescer(Generic[Item]):
@@ -246,7 +246,7 @@ class Coalescer(Generic[Item]):
         self._waiting: deque[Item] = deque()
         self._tasks: set[asyncio.Task[None]] = set()
         self._scheduled = False
-        self._look: asyncio.TimerHandle | None = None
+        self._overdue_timer: asyncio.TimerHandle | None = None
         self._launched_at = 0.0
         self._closed = False
         self.batches = 0
@@ -256,7 +256,7 @@ class Coalescer(Generic[Item]):
         self.seconds = 0.0
         """The total round-trip time of all batches."""
 
-    def ask(self, item: Item) -> asyncio.Future[Any]:
+    def submit(self, item: Item) -> asyncio.Future[Any]:
         """Queue a request and return a future for its result. Raise MetastoreUnavailable if the
         queue is full or closed.
         """
@@ -269,9 +269,9 @@ class Coalescer(Generic[Item]):
         item.future = future
         self._waiting.append(item)
         if self._may_launch(loop):
-            self._gather()
+            self._schedule_after_delay()
         else:
-            self._look_later(loop)
+            self._start_overdue_timer(loop)
         return future
 
     def close(self) -> None:
@@ -280,7 +280,7 @@ class Coalescer(Generic[Item]):
         while self._waiting:
             _fail(self._waiting.popleft(), MetastoreUnavailable("closed"))
 
-    def _gather(self) -> None:
+    def _schedule_after_delay(self) -> None:
         """Send the queued requests after the batch delay, if there is one."""
         if self._delay is None:
             self._schedule()
@@ -295,13 +295,13 @@ class Coalescer(Generic[Item]):
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._launch)
 
-    def _look_later(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _start_overdue_timer(self, loop: asyncio.AbstractEventLoop) -> None:
         """Set a timer that launches the queued requests if the batch in flight takes too long."""
-        if self._look is None:
-            self._look = loop.call_later(OVERDUE_SECONDS, self._look_now)
+        if self._overdue_timer is None:
+            self._overdue_timer = loop.call_later(OVERDUE_SECONDS, self._on_overdue)
 
-    def _look_now(self) -> None:
-        self._look = None
+    def _on_overdue(self) -> None:
+        self._overdue_timer = None
         self._launch()
 
     def _may_launch(self, loop: asyncio.AbstractEventLoop) -> bool:
@@ -310,7 +310,7 @@ class Coalescer(Generic[Item]):
         if len(self._tasks) >= self._in_flight_max:
             return False
         return (
-            len(self._waiting) >= FULL_ENOUGH
+            len(self._waiting) >= EAGER_BATCH_SIZE
             or loop.time() - self._launched_at >= OVERDUE_SECONDS / 2
         )
 
@@ -322,26 +322,26 @@ class Coalescer(Generic[Item]):
             if batch:
                 if self._delay is not None:
                     self._delay.record_sent(len(batch))
-                task = loop.create_task(self._carry_out(batch))
+                task = loop.create_task(self._run_batch(batch))
                 self._launched_at = loop.time()
                 self._tasks.add(task)
-                task.add_done_callback(self._landed)
+                task.add_done_callback(self._on_batch_done)
         if self._waiting:
-            self._look_later(loop)
+            self._start_overdue_timer(loop)
 
-    def _landed(self, task: asyncio.Task[None]) -> None:
+    def _on_batch_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if self._waiting:
-            self._gather()
+            self._schedule_after_delay()
 
-    async def _carry_out(self, batch: list[Item]) -> None:
+    async def _run_batch(self, batch: list[Item]) -> None:
         self.batches += 1
         self.members += len(batch)
         loop = asyncio.get_running_loop()
         began = loop.time()
         try:
             try:
-                answers = await self._send(batch)
+                results = await self._send(batch)
             finally:
                 self.seconds += loop.time() - began
         except BaseException as error:
@@ -350,18 +350,18 @@ class Coalescer(Generic[Item]):
             if not isinstance(error, Exception):
                 raise
             return
-        for item, answer in zip(batch, answers, strict=True):
-            if isinstance(answer, Exception):
-                _fail(item, answer)
+        for item, result in zip(batch, results, strict=True):
+            if isinstance(result, Exception):
+                _fail(item, result)
             elif item.future is not None and not item.future.done():
-                item.future.set_result(answer)
+                item.future.set_result(result)
 
 
-def _is_done(item: Waiting) -> bool:
+def _is_done(item: QueuedRequest) -> bool:
     return item.future is not None and item.future.done()
 
 
-def _fail(item: Waiting, error: BaseException) -> None:
+def _fail(item: QueuedRequest, error: BaseException) -> None:
     """Fail a request. Each caller gets its own copy of a MetastoreUnavailable, because a shared
     exception would accumulate all their tracebacks.
     """
@@ -370,8 +370,8 @@ def _fail(item: Waiting, error: BaseException) -> None:
     if isinstance(error, asyncio.CancelledError):
         item.future.set_exception(OutcomeUnknown("the batch was cancelled"))
     elif isinstance(error, MetastoreUnavailable):
-        own = type(error)(*error.args)
-        own.__cause__ = error.__cause__
-        item.future.set_exception(own)
+        copy = type(error)(*error.args)
+        copy.__cause__ = error.__cause__
+        item.future.set_exception(copy)
     else:
         item.future.set_exception(error)

@@ -20,7 +20,7 @@ from placement.errors import PlacementError
 from placement.metastore.interface import KeyValue
 
 _VERSION = b"\x01"
-AT_ONCE = 256
+RECORDS_PER_FLUSH = 256
 """Number of records that `append_all` writes to the drives with one flush."""
 
 
@@ -28,7 +28,7 @@ class LogDamaged(ValueError):
     """A log record is corrupt or has an unsupported format version."""
 
 
-class Place(NamedTuple):
+class TermId(NamedTuple):
     """Identifies a term of the log within an incarnation of the metadata. Later terms compare
     greater.
     """
@@ -72,9 +72,9 @@ class LogRecord(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The id of the run that wrote this record to the drives. See `placement.metastore.lineage`."""
 
     @property
-    def place(self) -> Place:
+    def place(self) -> TermId:
         """The incarnation and term that the record belongs to."""
-        return Place(self.incarnation, self.term)
+        return TermId(self.incarnation, self.term)
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -96,13 +96,13 @@ def decode_record(data: bytes) -> LogRecord:
         raise LogDamaged(f"a metadata log record is damaged: {error}") from error
 
 
-class CargoLost(PlacementError):
+class AttachedShardsLost(PlacementError):
     """A transaction was not applied, because some of the shards attached to it could not be
     stored.
     """
 
 
-class Cargo(Protocol):
+class AttachedShards(Protocol):
     """Shards that are written together with the record of the transaction that makes them visible."""
 
     @property
@@ -139,7 +139,7 @@ class CommitLog(Protocol):
     def append(
         self,
         record: LogRecord | None,
-        cargo: Sequence[Cargo],
+        cargo: Sequence[AttachedShards],
         done: Callable[[bool], None],
         *,
         everywhere: bool = False,
@@ -169,13 +169,13 @@ def append_all(log: CommitLog, records: Iterator[LogRecord], done: Callable[[boo
         if not group:
             done(is_whole)
             return
-        left, size = len(group), AT_ONCE
+        left, size = len(group), RECORDS_PER_FLUSH
         for record in group:
             # Only the record that starts a term is new, and it comes last.
             is_late = record.before < record.after
-            log.append(record, (), one_ended, everywhere=True, is_late=is_late)
+            log.append(record, (), on_appended, everywhere=True, is_late=is_late)
 
-    def one_ended(is_logged: bool) -> None:
+    def on_appended(is_logged: bool) -> None:
         nonlocal left, is_whole
         left -= 1
         is_whole &= is_logged
@@ -196,13 +196,13 @@ class LogEnd(NamedTuple):
     records: Sequence[LogRecord]
     is_begun: bool
     is_broken: bool
-    newest: Place
+    newest: TermId
 
 
-def follow(
-    found: Iterable[LogRecord],
+def follow_log(
+    log_records: Iterable[LogRecord],
     revision: int,
-    place: Place,
+    place: TermId,
     is_whole: Callable[[LogRecord], bool] = lambda record: True,
 ) -> LogEnd:
     """Select the committed records that follow `revision`, for metadata in term `place` or later.
@@ -213,18 +213,18 @@ def follow(
     # Prefer the original: a resent record claims more copies, which may not have been written.
     records = {
         (r.place, r.before, r.after): r
-        for r in sorted(found, key=lambda r: (r.copies, not r.is_short), reverse=True)
+        for r in sorted(log_records, key=lambda r: (r.copies, not r.is_short), reverse=True)
         if r.incarnation == place.incarnation and (r.place >= place or r.after <= revision)
     }
-    passed_over = _passed_over(records.values())
+    void_terms = _void_terms(records.values())
     left = sorted(
-        (r for r in records.values() if r.term not in passed_over),
+        (r for r in records.values() if r.term not in void_terms),
         key=lambda r: (r.before, r.after),
     )
-    newest = max([place, *(found_place for found_place, _, _ in records)])
+    newest = max([place, *(term_id for term_id, _, _ in records)])
     is_begun = bool(left) and left[0].before <= revision
     chain: list[LogRecord] = []
-    begun: defaultdict[Place, deque[LogRecord]] = defaultdict(deque)
+    begun: defaultdict[TermId, deque[LogRecord]] = defaultdict(deque)
     count = 0
     while is_begun:
         while count < len(left) and left[count].before <= revision:
@@ -248,18 +248,18 @@ def follow(
     return LogEnd(chain, is_begun, is_broken, newest)
 
 
-def _passed_over(records: Collection[LogRecord]) -> set[int]:
+def _void_terms(records: Collection[LogRecord]) -> set[int]:
     """Return the terms that are void because a later term continues from before them."""
     follows = {r.term: r.follows for r in records if 0 < r.follows < r.term}
     terms = {r.term for r in records}
-    passed_over: set[int] = set()
+    void: set[int] = set()
     for term in sorted(follows, reverse=True):
-        if term not in passed_over:
-            passed_over |= {other for other in terms if follows[term] < other < term}
-    return passed_over
+        if term not in void:
+            void |= {other for other in terms if follows[term] < other < term}
+    return void
 
 
-def to_send_again(records: Sequence[LogRecord]) -> list[LogRecord]:
+def records_to_resend(records: Sequence[LogRecord]) -> list[LogRecord]:
     """Return the records that may have too few copies: the last of each term, whose write a crash
     may have interrupted, and those written while drives were offline.
     """
@@ -267,8 +267,8 @@ def to_send_again(records: Sequence[LogRecord]) -> list[LogRecord]:
     return [r for r in records if r.is_short or r is last[r.term]]
 
 
-def is_overtaken(found: Iterable[LogRecord], revision: int, place: Place) -> bool:
+def has_voided_changes(log_records: Iterable[LogRecord], revision: int, place: TermId) -> bool:
     """Return whether metadata at `revision` in term `place` contains changes that a later term
     voided.
     """
-    return any(r.place > place and r.before < revision for r in found)
+    return any(r.place > place and r.before < revision for r in log_records)

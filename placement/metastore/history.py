@@ -51,22 +51,22 @@ class History:
         """Record the changes of a revision, evicting the oldest revisions if a limit is
         exceeded.
         """
-        kept = tuple(changes)
+        recorded = tuple(changes)
         size = 0
-        for key, before, after in kept:
+        for key, before, after in recorded:
             size += _CHANGE_OVERHEAD_BYTES + len(key)
             size += len(before.value) if before is not None else 0
             size += len(after.value) if after is not None else 0
-        self._entries.append(_Entry(revision, kept, size))
-        self._changes += len(kept)
+        self._entries.append(_Entry(revision, recorded, size))
+        self._changes += len(recorded)
         self._size_bytes += size
         while self._changes > self._changes_max or self._size_bytes > self._size_bytes_max:
-            self._forget_oldest()
+            self._evict_oldest()
 
     def compact(self, revision: int) -> None:
         """Discard the changes that are needed only to read revisions below `revision`."""
         while self._entries and self._entries[0].revision <= revision:
-            self._forget_oldest()
+            self._evict_oldest()
         self.floor = max(self.floor, revision)
 
     def drop_after(self, revision: int) -> None:
@@ -98,16 +98,16 @@ class History:
         """
         if revision <= self.floor:
             raise Compacted(self.floor)
-        found: list[tuple[int, tuple[Change, ...]]] = []
+        revisions: list[tuple[int, tuple[Change, ...]]] = []
         for entry in reversed(self._entries):
             if entry.revision < revision:
                 break
             if entry.revision <= present:
-                found.append((entry.revision, entry.changes))
-        found.reverse()
-        return found
+                revisions.append((entry.revision, entry.changes))
+        revisions.reverse()
+        return revisions
 
-    def _forget_oldest(self) -> None:
+    def _evict_oldest(self) -> None:
         entry = self._entries.popleft()
         self.floor = entry.revision
         self._changes -= len(entry.changes)

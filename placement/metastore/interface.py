@@ -39,13 +39,13 @@ class KeyValue(msgspec.Struct, frozen=True, gc=False, array_like=True):
     lease: int = 0
 
 
-Guarded = tuple[int, bytes | None, int | None]
+GuardedValue = tuple[int, bytes | None, int | None]
 """The result of reading a key and a guard key from one snapshot: the guard's mod_revision, the
 key's value and the key's mod_revision. If the guard is absent, its revision is 0 and the key is not
 read.
 """
 
-UNGUARDED: Guarded = (0, None, None)
+UNGUARDED: GuardedValue = (0, None, None)
 
 
 class GuardedScan(NamedTuple):
@@ -265,7 +265,7 @@ class Metastore(Protocol):
 
 
 @runtime_checkable
-class Replicated(Protocol):
+class ReplicatedMetastore(Protocol):
     """A metadata store with several copies, any one of which may have been damaged."""
 
     async def get_by_majority(self, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:

@@ -59,7 +59,7 @@ class Leases:
         """Remove a lease and return whether it existed."""
         return self._deadlines.pop(lease, None) is not None
 
-    def due(self) -> list[int]:
+    def expired_ids(self) -> list[int]:
         """Return the ids of the leases that have expired."""
         now = self._clock.monotonic()
         return [lease for lease, (_, deadline) in self._deadlines.items() if deadline <= now]
@@ -78,7 +78,7 @@ class Leases:
 
     async def _run(self, expire: Callable[[int], Awaitable[None]]) -> None:
         while self._deadlines:
-            for lease in self.due():
+            for lease in self.expired_ids():
                 await expire(lease)
             if not self._deadlines:
                 return

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 import xxhash
 
-from placement.metastore.commit_log import Place
+from placement.metastore.commit_log import TermId
 
 RUNS_MAX = 128
 """The number of recent runs that each copy of the metadata records."""
@@ -22,14 +22,14 @@ _VERSION = b"\x01"
 _CHECKSUM_SIZE_BYTES = 8
 
 
-class Point(NamedTuple):
+class HistoryPosition(NamedTuple):
     """A position in the history of the metadata. Later positions compare greater."""
 
     incarnation: int
     revision: int
 
 
-BEGINNING = Point(0, 0)
+BEGINNING = HistoryPosition(0, 0)
 
 
 class Run(msgspec.Struct, array_like=True, frozen=True):
@@ -41,7 +41,7 @@ class Run(msgspec.Struct, array_like=True, frozen=True):
 
     id: bytes
     number: int
-    start: Point
+    start: HistoryPosition
     merged: tuple[bytes, ...] = ()
 
 
@@ -70,13 +70,13 @@ def decode_lineage(stored: bytes, cluster_id: bytes) -> Lineage:
 class TermSpan(NamedTuple):
     """The newest term of a copy's log, and the first and last committed revisions that the copy shows in it."""
 
-    place: Place
+    place: TermId
     first: int
     last: int
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class MetadataCopy:
     """The history of the metadata copy in the store directory (`slot` is None) or on one drive.
 
     `committed` is a position that was certainly committed. `logged` is the newest position that the
@@ -86,10 +86,10 @@ class Copy:
 
     slot: int | None
     runs: Lineage
-    committed: Point
-    logged: Point
+    committed: HistoryPosition
+    logged: HistoryPosition
     term: TermSpan | None = None
-    witnessed: Mapping[int, Point] = field(default_factory=dict, compare=False)
+    witnessed: Mapping[int, HistoryPosition] = field(default_factory=dict, compare=False)
 
     @property
     def is_drive(self) -> bool:
@@ -97,12 +97,12 @@ class Copy:
         return self.slot is not None
 
     @property
-    def age(self) -> tuple[int, Point, Point]:
+    def age(self) -> tuple[int, HistoryPosition, HistoryPosition]:
         """A key that sorts the copies of one history from oldest to newest."""
         return self.runs[-1].number if self.runs else 0, self.logged, self.committed
 
 
-class Redundancy(NamedTuple):
+class LogRedundancy(NamedTuple):
     """The slots whose drives hold the metadata log, and how many of those drives may be lost."""
 
     slots: frozenset[int]
@@ -113,10 +113,10 @@ class Redundancy(NamedTuple):
 class Agreement:
     """The store continues from the `accepted` copies. The `rejected` copies must not be read."""
 
-    accepted: tuple[Copy, ...]
-    rejected: tuple[Copy, ...] = ()
+    accepted: tuple[MetadataCopy, ...]
+    rejected: tuple[MetadataCopy, ...] = ()
 
-    def next_lineage(self, run_id: bytes, start: Point, *, merges: bool) -> Lineage:
+    def next_lineage(self, run_id: bytes, start: HistoryPosition, *, merges: bool) -> Lineage:
         """Return the lineage of a new run. If it `merges`, rejected drives become part of its history."""
         parent = max(self.accepted, key=lambda copy: copy.age).runs if self.accepted else ()
         others = [copy.runs[-1] for copy in self.rejected if merges and copy.runs]
@@ -125,7 +125,7 @@ class Agreement:
         return (*parent, Run(run_id, number, start, merged))[-RUNS_MAX:]
 
 
-class Trouble(Enum):
+class DisputeReason(Enum):
     """The reason why the copies of the metadata disagree."""
 
     FORKED = "forked"
@@ -134,13 +134,13 @@ class Trouble(Enum):
     """More drives than the scheme tolerates were rolled back to an older state."""
 
 
-class Option(NamedTuple):
+class RecoveryOption(NamedTuple):
     """A state of the metadata that an operator can choose to continue from. The operator selects it
     by naming the copy `keep`. `holders` are all copies in that state.
     """
 
-    keep: Copy
-    holders: tuple[Copy, ...]
+    keep: MetadataCopy
+    holders: tuple[MetadataCopy, ...]
     agreement: Agreement
 
 
@@ -150,11 +150,11 @@ class Dispute:
     `rolled_back` lists the drives that have lost data.
     """
 
-    trouble: Trouble
-    options: tuple[Option, ...]
-    rolled_back: tuple[Copy, ...] = ()
+    trouble: DisputeReason
+    options: tuple[RecoveryOption, ...]
+    rolled_back: tuple[MetadataCopy, ...] = ()
 
-    def option_of(self, copy: Copy) -> Option | None:
+    def option_of(self, copy: MetadataCopy) -> RecoveryOption | None:
         """Return the option that an operator selects by naming this copy, or None if it is
         ambiguous.
         """
@@ -163,14 +163,14 @@ class Dispute:
         return held[0] if len(held) == 1 else None
 
 
-def have_forked(one: Copy, other: Copy) -> bool:
+def have_forked(one: MetadataCopy, other: MetadataCopy) -> bool:
     """Return whether each copy holds committed changes that the other copy's history excludes."""
     if not (one.runs and other.runs):
         return _term_contradicts(one, other) or _term_contradicts(other, one)
     return not (_leads_to(one, other) or _leads_to(other, one))
 
 
-def _leads_to(earlier: Copy, later: Copy) -> bool:
+def _leads_to(earlier: MetadataCopy, later: MetadataCopy) -> bool:
     last = earlier.runs[-1]
     if last.id == later.runs[-1].id or any(last.id in run.merged for run in later.runs):
         return True
@@ -181,7 +181,7 @@ def _leads_to(earlier: Copy, later: Copy) -> bool:
     return last.number < oldest.number and earlier.committed <= oldest.start
 
 
-def _term_contradicts(later: Copy, earlier: Copy) -> bool:
+def _term_contradicts(later: MetadataCopy, earlier: MetadataCopy) -> bool:
     """Return whether a later term continues from a revision that an earlier term had already passed."""
     if later.term is None or earlier.term is None:
         return False
@@ -192,95 +192,111 @@ def _term_contradicts(later: Copy, earlier: Copy) -> bool:
     )
 
 
-def decide(copies: Sequence[Copy], redundancy: Redundancy) -> Agreement | Dispute:
+def reconcile_copies(
+    copies: Sequence[MetadataCopy], redundancy: LogRedundancy
+) -> Agreement | Dispute:
     """Decide which copies the store continues from, or which choices an operator has.
 
     A history wins if it has more copies than any other, DIR does not contradict it, and no more drives are missing,
     rejected or rolled back than the scheme tolerates.
     """
-    histories = _histories(copies)
+    histories = _group_by_history(copies)
     if not histories:
         return Agreement(())
     best, *others = histories
     if others:
         has_directory = all(copy.is_drive or copy in best for copy in copies)
-        if not (has_directory and len(best) > len(others[0]) and _is_enough(best, redundancy)):
+        if not (has_directory and len(best) > len(others[0]) and _has_quorum(best, redundancy)):
             options = [
-                Option(_representative(history, histories), history, _agreement(copies, history))
+                RecoveryOption(
+                    _representative(history, histories), history, _agreement(copies, history)
+                )
                 for history in histories
             ]
-            return Dispute(Trouble.FORKED, tuple(options))
-    rolled_back = _rolled_back(best, redundancy)
+            return Dispute(DisputeReason.FORKED, tuple(options))
+    rolled_back = _rolled_back_drives(best, redundancy)
     current = tuple(copy for copy in best if copy not in rolled_back)
-    if not rolled_back or _is_enough(current, redundancy):
+    if not rolled_back or _has_quorum(current, redundancy):
         return _agreement(copies, best)
     # One drive that is ahead of DIR and all other drives does not overrule them.
     for outlier in (copy for copy in current if copy.is_drive):
-        rest = tuple(copy for copy in best if copy is not outlier)
-        if len(rest) > 1 and _is_enough(rest, redundancy) and not _rolled_back(rest, redundancy):
-            return _agreement(copies, rest)
-    options = [Option(_representative(best, histories), current, _agreement(copies, best))]
+        remaining = tuple(copy for copy in best if copy is not outlier)
+        if (
+            len(remaining) > 1
+            and _has_quorum(remaining, redundancy)
+            and not _rolled_back_drives(remaining, redundancy)
+        ):
+            return _agreement(copies, remaining)
+    options = [RecoveryOption(_representative(best, histories), current, _agreement(copies, best))]
     # Go back no further than to the newest state that the drives hold completely.
     for restored in sorted(rolled_back, key=lambda copy: copy.age, reverse=True):
-        older = _as_old_as(restored, best)
-        lacking = _rolled_back(older, redundancy)
-        if not lacking or _is_enough([copy for copy in older if copy not in lacking], redundancy):
+        older = _copies_as_old_as(restored, best)
+        lacking = _rolled_back_drives(older, redundancy)
+        if not lacking or _has_quorum([copy for copy in older if copy not in lacking], redundancy):
             break
     if len(best) / 2 <= len(older) < len(best):
-        options.insert(0, Option(restored, older, _agreement(copies, older)))
-    return Dispute(Trouble.ROLLED_BACK, tuple(options), rolled_back)
+        options.insert(0, RecoveryOption(restored, older, _agreement(copies, older)))
+    return Dispute(DisputeReason.ROLLED_BACK, tuple(options), rolled_back)
 
 
-def _agreement(copies: Sequence[Copy], accepted: tuple[Copy, ...]) -> Agreement:
+def _agreement(copies: Sequence[MetadataCopy], accepted: tuple[MetadataCopy, ...]) -> Agreement:
     return Agreement(accepted, tuple(copy for copy in copies if copy not in accepted))
 
 
-def _histories(copies: Sequence[Copy]) -> list[tuple[Copy, ...]]:
+def _group_by_history(copies: Sequence[MetadataCopy]) -> list[tuple[MetadataCopy, ...]]:
     """Group the copies by history, largest group first and each group's newest copy first.
 
     A copy from before a fork belongs to both histories.
     """
     ordered = sorted(copies, key=lambda copy: copy.age, reverse=True)
-    histories: list[tuple[Copy, ...]] = []
+    histories: list[tuple[MetadataCopy, ...]] = []
     for head in ordered:
         if not any(head in history for history in histories):
             members = [head]
             for copy in ordered:
-                if copy is not head and not any(_exclude(copy, member, head) for member in members):
+                if copy is not head and not any(
+                    _are_incompatible(copy, member, head) for member in members
+                ):
                     members.append(copy)
             histories.append(tuple(members))
     return sorted(histories, key=len, reverse=True)
 
 
-def _exclude(copy: Copy, member: Copy, head: Copy) -> bool:
+def _are_incompatible(copy: MetadataCopy, member: MetadataCopy, head: MetadataCopy) -> bool:
     """Return whether two copies cannot both be in the history of `head`, which may have merged them."""
     is_settled = member is not head and all(one.runs for one in (copy, member, head))
     return not is_settled and have_forked(copy, member)
 
 
-def _is_enough(copies: Sequence[Copy], redundancy: Redundancy) -> bool:
+def _has_quorum(copies: Sequence[MetadataCopy], redundancy: LogRedundancy) -> bool:
     return len(redundancy.slots - {copy.slot for copy in copies}) <= redundancy.tolerance
 
 
-def _rolled_back(history: Sequence[Copy], redundancy: Redundancy) -> tuple[Copy, ...]:
+def _rolled_back_drives(
+    history: Sequence[MetadataCopy], redundancy: LogRedundancy
+) -> tuple[MetadataCopy, ...]:
     """Return the drives that hold less than they once did. A drive that was merely offline is not among them."""
     drives = tuple(copy for copy in history if copy.is_drive)
     # If too many drives are missing, the records that DIR knows of may be on the missing drives.
-    if _is_enough(history, redundancy) and _is_directory_ahead(history):
+    if _has_quorum(history, redundancy) and _is_directory_ahead(history):
         return drives
-    return tuple(drive for drive in drives if any(_accuses(other, drive) for other in drives))
+    return tuple(
+        drive for drive in drives if any(_proves_rollback(other, drive) for other in drives)
+    )
 
 
-def _is_directory_ahead(history: Sequence[Copy]) -> bool:
+def _is_directory_ahead(history: Sequence[MetadataCopy]) -> bool:
     on_drives = [copy.logged for copy in history if copy.is_drive]
     return bool(on_drives) and any(not c.is_drive and c.logged > max(on_drives) for c in history)
 
 
-def _accuses(witness: Copy, drive: Copy) -> bool:
+def _proves_rollback(witness: MetadataCopy, drive: MetadataCopy) -> bool:
     return drive.slot is not None and witness.witnessed.get(drive.slot, BEGINNING) > drive.logged
 
 
-def _representative(history: tuple[Copy, ...], histories: Sequence[tuple[Copy, ...]]) -> Copy:
+def _representative(
+    history: tuple[MetadataCopy, ...], histories: Sequence[tuple[MetadataCopy, ...]]
+) -> MetadataCopy:
     """Return the copy that stands for a history's newest state: the store directory if it holds
     that state, otherwise a drive.
     """
@@ -291,7 +307,9 @@ def _representative(history: tuple[Copy, ...], histories: Sequence[tuple[Copy, .
     return history[0]
 
 
-def _as_old_as(restored: Copy, history: Sequence[Copy]) -> tuple[Copy, ...]:
+def _copies_as_old_as(
+    restored: MetadataCopy, history: Sequence[MetadataCopy]
+) -> tuple[MetadataCopy, ...]:
     """Return the copies that remain when the store goes back to the state of a restored drive."""
-    older = tuple(copy for copy in history if not _accuses(copy, restored))
+    older = tuple(copy for copy in history if not _proves_rollback(copy, restored))
     return tuple(copy for copy in older if copy.is_drive) if _is_directory_ahead(older) else older

@@ -8,8 +8,8 @@ from placement.metastore.history import Change, History, Watches
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     UNGUARDED,
-    Guarded,
     GuardedScan,
+    GuardedValue,
     KeyValue,
     Range,
     RangeResult,
@@ -30,7 +30,7 @@ from placement.metastore.transactions import (
 from placement.runtime.clock import Clock, Randomness, SystemRandomness
 
 
-class MemorySpace:
+class MemoryKeySpace:
     """An in-memory key space, stored as a dictionary plus a sorted list of keys."""
 
     def __init__(self, leases: Leases) -> None:
@@ -48,8 +48,8 @@ class MemorySpace:
         start, stop = self._bounds(key, range_end)
         if limit:
             stop = min(stop, start + limit)
-        found = [self._kvs[name] for name in self._keys[start:stop]]
-        return [without_value(kv) for kv in found] if keys_only else found
+        entry = [self._kvs[name] for name in self._keys[start:stop]]
+        return [without_value(kv) for kv in entry] if keys_only else entry
 
     def count(self, key: bytes, range_end: bytes | None) -> int:
         start, stop = self._bounds(key, range_end)
@@ -96,7 +96,7 @@ class MemoryMetastore:
         history: History | None = None,
     ) -> None:
         self._leases = Leases(clock, randomness or SystemRandomness())
-        self._space = MemorySpace(self._leases)
+        self._space = MemoryKeySpace(self._leases)
         self._history = history or History(1)
         self._revision = 1
         self._watches = Watches(self._history, self._revision)
@@ -108,29 +108,29 @@ class MemoryMetastore:
             raise RequestTooLarge(f"{len(keys)} keys exceed the limit of {OPERATIONS_MAX}")
         return tuple(self._space.get(key) for key in keys)
 
-    def get_guarded_now(self, key: bytes, guard: bytes) -> Guarded:
+    def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
         """Synchronously read a key and a guard key from one snapshot."""
         self._check_open()
-        present, found = self._space.get(guard), self._space.get(key)
-        if present is None:
+        guard_entry, entry = self._space.get(guard), self._space.get(key)
+        if guard_entry is None:
             return UNGUARDED
-        if found is None:
-            return present.mod_revision, None, None
-        return present.mod_revision, found.value, found.mod_revision
+        if entry is None:
+            return guard_entry.mod_revision, None, None
+        return guard_entry.mod_revision, entry.value, entry.mod_revision
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
         """Synchronously read up to `limit` keys of a range and a guard key from one snapshot."""
         self._check_open()
-        present = self._space.get(guard)
-        if present is None:
+        guard_entry = self._space.get(guard)
+        if guard_entry is None:
             return GuardedScan(0, [], [], more=False)
-        found = self._space.scan(key, end, limit + 1)
-        kvs = found[:limit]
+        entry = self._space.scan(key, end, limit + 1)
+        kvs = entry[:limit]
         return GuardedScan(
-            present.mod_revision,
+            guard_entry.mod_revision,
             [kv.key for kv in kvs],
             [kv.value for kv in kvs],
-            more=len(found) > limit,
+            more=len(entry) > limit,
         )
 
     async def range(self, request: Range) -> RangeResult:

@@ -19,7 +19,7 @@ from placement.metastore.wire import (
     encode_ranges,
     encode_txn,
     encode_values,
-    error_of,
+    from_remote_error,
 )
 from placement.rpc.client import Reply, RpcClient
 from placement.rpc.frames import FRAME_SIZE_BYTES_MAX, ErrorCode, NotSent, RemoteError, ResponseLost
@@ -39,7 +39,7 @@ class EmbeddedMetastore:
     responsible for closing the RPC client.
     """
 
-    is_for_duties = False
+    is_for_jobs = False
     """Set in processes that run only background jobs, so that client transactions take priority
     over theirs.
     """
@@ -74,7 +74,7 @@ class EmbeddedMetastore:
         process.
         """
         if any(request.revision for request in requests):
-            reply = await self._ask(Verb.READ, encode_ranges(requests))
+            reply = await self._call(Verb.READ, encode_ranges(requests))
             return decode_range_results(reply.header)
         return self._reads.read(requests)
 
@@ -87,7 +87,7 @@ class EmbeddedMetastore:
                 Verb.TXN,
                 message,
                 timeout_seconds=self._timeout_seconds,
-                is_job=self.is_for_duties,
+                is_job=self.is_for_jobs,
             )
         except (ResponseLost, NotSent, RemoteError) as error:
             raise txn_failure(error) from error
@@ -110,28 +110,28 @@ class EmbeddedMetastore:
         except (ResponseLost, NotSent) as error:
             raise MetastoreUnavailable(str(error)) from error
         except RemoteError as error:
-            raise error_of(error) from error
+            raise from_remote_error(error) from error
         finally:
             await stream.aclose()
         raise MetastoreUnavailable("the storage process ended the watch")
 
     async def lease_grant(self, ttl_seconds: int) -> int:
-        return await self._ask_number(Verb.LEASE_GRANT, ttl_seconds)
+        return await self._call_for_int(Verb.LEASE_GRANT, ttl_seconds)
 
     async def lease_keep_alive(self, lease: int) -> int:
-        return await self._ask_number(Verb.LEASE_KEEP_ALIVE, lease)
+        return await self._call_for_int(Verb.LEASE_KEEP_ALIVE, lease)
 
     async def lease_revoke(self, lease: int) -> None:
-        await self._ask(Verb.LEASE_REVOKE, encode_values(lease))
+        await self._call(Verb.LEASE_REVOKE, encode_values(lease))
 
     async def compact(self, revision: int) -> None:
-        await self._ask(Verb.COMPACT, encode_values(revision))
+        await self._call(Verb.COMPACT, encode_values(revision))
 
     async def verify(self, *, afresh: bool = False) -> None:
         """Have the owning process check all keys, unless it did so recently. This takes minutes for
         many millions of keys.
         """
-        await self._ask(Verb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS)
+        await self._call(Verb.VERIFY, encode_values(afresh), timeout_seconds=_VERIFY_SECONDS)
 
     async def close(self) -> None:
         """Close the database file."""
@@ -139,7 +139,7 @@ class EmbeddedMetastore:
             self._client.on_connect.remove(self._follow)
         self._reads.close()
 
-    async def _ask(
+    async def _call(
         self, verb: Verb, header: bytes, *, timeout_seconds: float | None = None
     ) -> Reply:
         timeout_seconds = timeout_seconds or self._timeout_seconds
@@ -148,11 +148,11 @@ class EmbeddedMetastore:
         except (ResponseLost, NotSent) as error:
             raise MetastoreUnavailable(str(error)) from error
         except RemoteError as error:
-            raise error_of(error) from error
+            raise from_remote_error(error) from error
 
-    async def _ask_number(self, verb: Verb, argument: int) -> int:
+    async def _call_for_int(self, verb: Verb, argument: int) -> int:
         values: list[Any] = decode_values(
-            (await self._ask(verb, encode_values(argument))).header, 1
+            (await self._call(verb, encode_values(argument))).header, 1
         )
         return int(values[0])
 
@@ -165,4 +165,6 @@ def txn_failure(error: ResponseLost | NotSent | RemoteError) -> Exception:
         return OutcomeUnknown(str(error))
     if isinstance(error, NotSent):
         return MetastoreUnavailable(str(error))
-    return OutcomeUnknown(str(error)) if error.code in _OUTCOME_UNKNOWN else error_of(error)
+    return (
+        OutcomeUnknown(str(error)) if error.code in _OUTCOME_UNKNOWN else from_remote_error(error)
+    )

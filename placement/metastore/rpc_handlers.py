@@ -17,15 +17,15 @@ from placement.metastore.wire import (
     encode_txn_result,
     encode_values,
     encode_watch_batch,
-    failure_of,
+    to_remote_error,
 )
 from placement.rpc.server import Handler, Request
 
-GATHERING_SECONDS = 0.1
+WATCH_BATCH_SECONDS = 0.1
 """How long changes are collected for watches that request previous values. Such watches do
 accounting and are not urgent, and a message per commit would add over 10 % to the cost of a PUT.
 """
-GATHERED_EVENTS = 256
+WATCH_BATCH_EVENTS = 256
 """A batch with at least this many events is followed by the next without a pause, so the watch
 keeps up.
 """
@@ -45,7 +45,7 @@ def serve_metastore(owner: SqliteOwner) -> Mapping[int, Handler]:
         Verb.VERIFY: _verify,
     }
     handlers: dict[int, Handler] = {
-        verb: partial(_translated, owner, work) for verb, work in verbs.items()
+        verb: partial(_run_handler, owner, work) for verb, work in verbs.items()
     }
     handlers[Verb.TXN] = partial(_txn, owner)
     return handlers
@@ -56,11 +56,11 @@ def _txn(owner: SqliteOwner, request: Request) -> None:
     try:
         txn = decode_txn(request.header)
     except ProtocolError as error:
-        raise failure_of(error) from error
-    owner.submit_to(txn, TxnAnswer(request), is_background=request.is_job)
+        raise to_remote_error(error) from error
+    owner.submit_to(txn, TxnResponder(request), is_background=request.is_job)
 
 
-class TxnAnswer:
+class TxnResponder:
     """A `Promise` that sends a transaction's result as the response to an RPC request."""
 
     __slots__ = ("_request",)
@@ -76,12 +76,12 @@ class TxnAnswer:
 
     def set_exception(self, error: Exception, /) -> None:
         if isinstance(error, PlacementError | ValueError):
-            self._request.fail_with_exception(failure_of(error))
+            self._request.fail_with_exception(to_remote_error(error))
         else:
             self._request.fail_with_exception(error)
 
 
-async def _translated(
+async def _run_handler(
     owner: SqliteOwner,
     work: Callable[[SqliteOwner, Request], Awaitable[None]],
     request: Request,
@@ -89,7 +89,7 @@ async def _translated(
     try:
         await work(owner, request)
     except (PlacementError, ValueError) as error:
-        raise failure_of(error) from error
+        raise to_remote_error(error) from error
 
 
 async def _read(owner: SqliteOwner, request: Request) -> None:
@@ -102,8 +102,8 @@ async def _watch(owner: SqliteOwner, request: Request) -> None:
     async with aclosing(changes):  # type: ignore[type-var]
         async for batch in changes:
             request.push(encode_watch_batch(batch))
-            if previous and len(batch.events) < GATHERED_EVENTS:
-                await asyncio.sleep(GATHERING_SECONDS)
+            if previous and len(batch.events) < WATCH_BATCH_EVENTS:
+                await asyncio.sleep(WATCH_BATCH_SECONDS)
     request.end()
 
 

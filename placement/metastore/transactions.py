@@ -34,7 +34,7 @@ EVERYTHING_AFTER = b"\x00"
 
 _OPERATION_OVERHEAD_BYTES = 16
 _PUT_RESULT = PutResult()
-_NOTHING = KeyValue(b"", b"", 0, 0, 0)
+_ABSENT = KeyValue(b"", b"", 0, 0, 0)
 _VALUE = Target.VALUE  # Enum member lookups are slow.
 _MOD_REVISION = Target.MOD_REVISION
 _CREATE_REVISION = Target.CREATE_REVISION
@@ -44,7 +44,7 @@ _NOT_EQUAL = Relation.NOT_EQUAL
 _GREATER = Relation.GREATER
 
 
-class Space(Protocol):
+class KeySpace(Protocol):
     """The current contents of an ordered key-value store, on which transactions are executed."""
 
     def get(self, key: bytes) -> KeyValue | None:
@@ -183,7 +183,7 @@ def _any_covers(ranges: Iterable[tuple[bytes, bytes | None]], key: bytes) -> boo
 
 
 def execute(
-    space: Space, history: History, txn: Txn, revision: int
+    space: KeySpace, history: History, txn: Txn, revision: int
 ) -> tuple[TxnResult, list[Change]]:
     """Apply a validated transaction to a store at `revision`, and return its result and changes.
 
@@ -193,19 +193,19 @@ def execute(
     succeeded = _all_hold(space, txn.compares)
     branch = txn.success if succeeded else txn.failure
     path: list[bool] = []
-    plain = True
+    only_puts = True
     for operation in branch:
         if not isinstance(operation, Put) or operation.lease:
-            plain = False
+            only_puts = False
         if isinstance(operation, Txn):
             _evaluate(space, operation, path)
     path.reverse()
-    if not plain:
+    if not only_puts:
         _check_branch(space, history, branch, list(path), revision)
     run = _Execution(space, history, revision, path)
     results = run.operations(branch)
     after = run.present
-    if not plain and TxnResult in map(type, results):
+    if not only_puts and TxnResult in map(type, results):
         results = _at_revision(results, after)
     return TxnResult(succeeded, after, results), run.changes
 
@@ -220,7 +220,7 @@ def _at_revision(results: tuple[Result, ...], revision: int) -> tuple[Result, ..
     )
 
 
-def end_lease(space: Space, lease: int, revision: int) -> list[Change]:
+def end_lease(space: KeySpace, lease: int, revision: int) -> list[Change]:
     """Delete the keys attached to a lease and return the changes, which belong to revision + 1."""
     changes: list[Change] = []
     for key in space.lease_keys(lease):
@@ -245,7 +245,7 @@ def point_keys(txn: Txn) -> list[bytes]:
     return keys
 
 
-def _evaluate(space: Space, txn: Txn, path: list[bool]) -> None:
+def _evaluate(space: KeySpace, txn: Txn, path: list[bool]) -> None:
     """Append the outcome of each nested transaction's comparisons to `path`, outermost first."""
     succeeded = _all_hold(space, txn.compares)
     path.append(succeeded)
@@ -254,7 +254,7 @@ def _evaluate(space: Space, txn: Txn, path: list[bool]) -> None:
             _evaluate(space, operation, path)
 
 
-def _all_hold(space: Space, compares: Iterable[Compare]) -> bool:
+def _all_hold(space: KeySpace, compares: Iterable[Compare]) -> bool:
     for compare in compares:
         # Fast path for the most common comparison.
         if (
@@ -270,7 +270,7 @@ def _all_hold(space: Space, compares: Iterable[Compare]) -> bool:
     return True
 
 
-def _holds(space: Space, compare: Compare) -> bool:
+def _holds(space: KeySpace, compare: Compare) -> bool:
     """Evaluate a comparison like etcd's applyCompare. An empty range compares like an absent
     key.
     """
@@ -291,8 +291,8 @@ def matches(compare: Compare, kv: KeyValue | None) -> bool:
     if target is _VALUE:
         if kv is None:
             return False
-        return _related(kv.value, compare.relation, operand)
-    present = _NOTHING if kv is None else kv
+        return _compare_values(kv.value, compare.relation, operand)
+    present = _ABSENT if kv is None else kv
     if target is _MOD_REVISION:
         actual = present.mod_revision
     elif target is _VERSION:
@@ -301,10 +301,10 @@ def matches(compare: Compare, kv: KeyValue | None) -> bool:
         actual = present.create_revision
     else:
         actual = present.lease
-    return _related(actual, compare.relation, operand)
+    return _compare_values(actual, compare.relation, operand)
 
 
-def _related(actual: int | bytes, relation: Relation, operand: int | bytes) -> bool:
+def _compare_values(actual: int | bytes, relation: Relation, operand: int | bytes) -> bool:
     if relation is _EQUAL:
         return actual == operand
     if relation is _NOT_EQUAL:
@@ -315,7 +315,7 @@ def _related(actual: int | bytes, relation: Relation, operand: int | bytes) -> b
 
 
 def _check_branch(
-    space: Space,
+    space: KeySpace,
     history: History,
     branch: Iterable[Operation],
     path: list[bool],
@@ -340,7 +340,7 @@ class _Execution:
 
     __slots__ = ("changes", "history", "path", "revision", "space")
 
-    def __init__(self, space: Space, history: History, revision: int, path: list[bool]) -> None:
+    def __init__(self, space: KeySpace, history: History, revision: int, path: list[bool]) -> None:
         self.space = space
         self.history = history
         self.revision = revision
@@ -390,13 +390,13 @@ class _Execution:
     def delete(self, operation: DeleteRange) -> int:
         if operation.range_end is None:
             before = self.space.get(operation.key)
-            gone: Sequence[KeyValue] = () if before is None else (before,)
+            deleted: Sequence[KeyValue] = () if before is None else (before,)
         else:
-            gone = self.space.scan(operation.key, operation.range_end, 0)
-        for kv in gone:
+            deleted = self.space.scan(operation.key, operation.range_end, 0)
+        for kv in deleted:
             self.space.delete(kv.key)
             self.changes.append(Change(kv.key, kv, None))
-        return len(gone)
+        return len(deleted)
 
     def range(self, request: Range) -> RangeResult:
         if not request.revision:
@@ -410,20 +410,20 @@ class _Execution:
 # --- reading ---
 
 
-def check_revision(history: History, asked: int, present: int) -> None:
+def check_revision(history: History, requested: int, present: int) -> None:
     """Raise Compacted if a revision is too old or lies in the future.
 
     A future revision comes from another incarnation of the store. In both cases the caller must
     read the current state.
     """
-    if asked and asked < history.floor:
+    if requested and requested < history.floor:
         raise Compacted(history.floor)
-    if asked > present:
+    if requested > present:
         raise Compacted(present)
 
 
 def read_range(
-    space: Space,
+    space: KeySpace,
     history: History,
     request: Range,
     revision: int,
@@ -463,7 +463,7 @@ def read_range(
     return RangeResult(header_revision, tuple(kvs), more, count)
 
 
-def read_present(space: Space, request: Range, revision: int) -> RangeResult:
+def read_present(space: KeySpace, request: Range, revision: int) -> RangeResult:
     """Read a range at the current revision.
 
     If `limit` truncates the result, `count` is just limit + 1, because counting a large bucket

@@ -52,7 +52,7 @@ class Verb(IntEnum):
     VERIFY = 71
 
 
-class Failure(IntEnum):
+class MetastoreErrorCode(IntEnum):
     """The RPC error codes of the embedded metastore."""
 
     COMPACTED = 16
@@ -227,38 +227,38 @@ def _unpack_range_result(revision: int, kvs: list[Any], more: bool, count: int) 
 # --- errors ---
 
 
-def failure_of(error: Exception) -> RemoteError:
+def to_remote_error(error: Exception) -> RemoteError:
     """Convert a metastore exception to an RPC error for the caller."""
     match error:
         case Compacted():
-            return RemoteError(Failure.COMPACTED, str(error.revision))
+            return RemoteError(MetastoreErrorCode.COMPACTED, str(error.revision))
         case RequestTooLarge():
-            return RemoteError(Failure.TOO_LARGE, str(error))
+            return RemoteError(MetastoreErrorCode.TOO_LARGE, str(error))
         case DuplicateKey():
-            return RemoteError(Failure.DUPLICATE_KEY, str(error))
+            return RemoteError(MetastoreErrorCode.DUPLICATE_KEY, str(error))
         case LeaseNotFound():
-            return RemoteError(Failure.LEASE_NOT_FOUND, str(error))
+            return RemoteError(MetastoreErrorCode.LEASE_NOT_FOUND, str(error))
         case OutcomeUnknown():
-            return RemoteError(Failure.OUTCOME_UNKNOWN, str(error))
+            return RemoteError(MetastoreErrorCode.OUTCOME_UNKNOWN, str(error))
         case MetastoreFull():
-            return RemoteError(Failure.FULL, str(error))
+            return RemoteError(MetastoreErrorCode.FULL, str(error))
         case MetastoreUnavailable():
-            return RemoteError(Failure.UNAVAILABLE, str(error))
+            return RemoteError(MetastoreErrorCode.UNAVAILABLE, str(error))
         case _:
-            return RemoteError(Failure.INVALID, f"{type(error).__name__}: {error}")
+            return RemoteError(MetastoreErrorCode.INVALID, f"{type(error).__name__}: {error}")
 
 
-def error_of(failure: RemoteError) -> Exception:
+def from_remote_error(failure: RemoteError) -> Exception:
     """Convert an RPC error back to the metastore exception that the server raised."""
     kinds: dict[int, type[PlacementError]] = {
-        Failure.TOO_LARGE: RequestTooLarge,
-        Failure.DUPLICATE_KEY: DuplicateKey,
-        Failure.LEASE_NOT_FOUND: LeaseNotFound,
-        Failure.OUTCOME_UNKNOWN: OutcomeUnknown,
-        Failure.FULL: MetastoreFull,
+        MetastoreErrorCode.TOO_LARGE: RequestTooLarge,
+        MetastoreErrorCode.DUPLICATE_KEY: DuplicateKey,
+        MetastoreErrorCode.LEASE_NOT_FOUND: LeaseNotFound,
+        MetastoreErrorCode.OUTCOME_UNKNOWN: OutcomeUnknown,
+        MetastoreErrorCode.FULL: MetastoreFull,
     }
-    if failure.code == Failure.COMPACTED:
+    if failure.code == MetastoreErrorCode.COMPACTED:
         return Compacted(int(failure.message))
-    if failure.code == Failure.INVALID:
+    if failure.code == MetastoreErrorCode.INVALID:
         return ValueError(failure.message)
     return kinds.get(failure.code, MetastoreUnavailable)(failure.message)

@@ -9,9 +9,9 @@ from collections.abc import Collection, Mapping, Sequence
 from placement.metastore.commit_log import LogRecord
 from placement.metastore.lineage import (
     BEGINNING,
-    Copy,
+    HistoryPosition,
     Lineage,
-    Point,
+    MetadataCopy,
     TermSpan,
     decode_lineage,
     encode_lineage,
@@ -50,25 +50,27 @@ def read_last_records(
 
 def describe_drive(
     files: FileLayer, root: str, slot: int, cluster_id: bytes, records: Sequence[LogRecord]
-) -> Copy | None:
+) -> MetadataCopy | None:
     """Describe a drive whose log ends with `records`. Returns None if it has seen no metadata yet."""
     mark = read_newest_mark(files, [root], cluster_id)
-    marked = BEGINNING if mark is None else Point(mark.incarnation, mark.revision)
+    marked = BEGINNING if mark is None else HistoryPosition(mark.incarnation, mark.revision)
     runs = read_lineage(files, root, cluster_id)
     if not records:
-        return None if mark is None else Copy(slot, runs, marked, marked)
+        return None if mark is None else MetadataCopy(slot, runs, marked, marked)
     last = max(records, key=lambda record: (record.place, record.after))
     if last.run and all(run.id != last.run for run in runs):
         runs = ()  # the file is older than the log, and would make the drive look like a clone's
     # A record proves only the revision before it: a crash may have kept the record itself from counting.
     in_term = [record.before for record in records if record.place == last.place]
-    return Copy(
+    return MetadataCopy(
         slot,
         runs,
-        committed=max(marked, *(Point(r.incarnation, r.before) for r in records)),
-        logged=max(marked, *(Point(r.incarnation, r.after) for r in records)),
+        committed=max(marked, *(HistoryPosition(r.incarnation, r.before) for r in records)),
+        logged=max(marked, *(HistoryPosition(r.incarnation, r.after) for r in records)),
         term=TermSpan(last.place, min(in_term), max(in_term)),
-        witnessed={n: Point(last.incarnation, revision) for n, revision in last.flushed.items()},
+        witnessed={
+            n: HistoryPosition(last.incarnation, revision) for n, revision in last.flushed.items()
+        },
     )
 
 
@@ -82,7 +84,7 @@ class LineageAdmission:
         secret: bytes,
         runs: Lineage,
         *,
-        rejected: Collection[Copy],
+        rejected: Collection[MetadataCopy],
         reason: str,
     ) -> None:
         """`rejected` are the drives that the start outvoted. `reason` tells an operator why a drive stays out."""
@@ -109,12 +111,14 @@ class LineageAdmission:
         drive = describe_drive(self._files, root, slot, self._cluster_id, records)
         if drive is None:
             return
-        now = Point(LATEST, LATEST)
+        now = HistoryPosition(LATEST, LATEST)
         is_rejected = (drive.runs, drive.logged) in self._rejected
-        if is_rejected or have_forked(drive, Copy(None, self._runs, now, now)):
+        if is_rejected or have_forked(drive, MetadataCopy(None, self._runs, now, now)):
             raise ForeignContent(self._reason)
         # New records would hide the gap from the next start, which decides whether the store can do without it.
-        if flushed is not None and drive.logged < Point(self._runs[-1].start.incarnation, flushed):
+        if flushed is not None and drive.logged < HistoryPosition(
+            self._runs[-1].start.incarnation, flushed
+        ):
             raise ForeignContent(
                 "it holds less than it did earlier, as after restoring a snapshot. Put the up-to-date drive back,"
                 " or restart the store to use this one"

@@ -21,7 +21,7 @@ import xxhash
 
 from placement.ids import Slot
 from placement.metastore.commit_log import (
-    Cargo,
+    AttachedShards,
     LogDamaged,
     LogRecord,
     decode_record,
@@ -155,7 +155,7 @@ class MetadataLog:
     def append(
         self,
         record: LogRecord | None,
-        cargo: Sequence[Cargo],
+        cargo: Sequence[AttachedShards],
         done: Callable[[bool], None],
         *,
         everywhere: bool = False,
@@ -188,7 +188,7 @@ class _LogAppend:
         node: Node,
         secret: bytes,
         record: LogRecord | None,
-        cargo: Sequence[Cargo],
+        cargo: Sequence[AttachedShards],
         done: Callable[[bool], None],
         target: tuple[int, int],
         flushed: dict[int, int],

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 
-from placement.metastore.commit_log import LogEnd, LogRecord, Place, follow, is_overtaken
+from placement.metastore.commit_log import LogEnd, LogRecord, TermId, follow_log, has_voided_changes
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition, apply_records, read_position
@@ -20,7 +20,7 @@ from storage_node.metadata_log.log import find_shards_in_tail, read_newest_incar
 
 log = logging.getLogger("ostraka.metadata")
 
-_NO_TERM = Place(0, 0)
+_NO_TERM = TermId(0, 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +59,11 @@ class LogTail:
     def _has_gap(self) -> bool:
         """Whether earlier records are missing. They may be on drives that have since left the log."""
         place = self.since.place or _NO_TERM
-        return follow(self.records, self.since.revision, place, lambda _: True).is_broken
+        return follow_log(self.records, self.since.revision, place, lambda _: True).is_broken
 
-    def follow(self, revision: int, place: Place) -> LogEnd:
+    def follow(self, revision: int, place: TermId) -> LogEnd:
         """Where it leads from there."""
-        return follow(self.records, revision, place, self._is_whole)
+        return follow_log(self.records, revision, place, self._is_whole)
 
     def _is_whole(self, record: LogRecord) -> bool:
         """Whether every blob that came with a record can be read."""
@@ -134,7 +134,7 @@ def bring_up_to_date(
         return LogPosition(0, None) if has_log() else None
     found = read(since)
     require_drives(found)
-    if is_overtaken(found.records, since.revision, since.place):
+    if has_voided_changes(found.records, since.revision, since.place):
         return LogPosition(0, since.place)
     end = found.follow(since.revision, since.place)
     if end.is_broken:
@@ -152,7 +152,7 @@ def is_log_ahead(path: str, read: Callable[[LogPosition], LogTail]) -> bool:
         return False
     found = read(since)
     end = found.follow(since.revision, since.place)
-    is_overtaken_there = is_overtaken(found.records, since.revision, since.place)
+    is_overtaken_there = has_voided_changes(found.records, since.revision, since.place)
     return bool(end.records) or end.is_broken or is_overtaken_there
 
 

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from typing import Any, Protocol
 
 from placement.errors import PlacementError, ProtocolError
-from placement.metastore.commit_log import Cargo, CargoLost
+from placement.metastore.commit_log import AttachedShards, AttachedShardsLost
 from placement.metastore.interface import Txn, TxnResult
 from placement.metastore.sqlite.file import TxnPromise
-from placement.metastore.wire import failure_of, pack_txn_result
+from placement.metastore.wire import pack_txn_result, to_remote_error
 from placement.rpc.frames import ErrorCode
 from placement.rpc.server import Handler, Request
 from storage_node.drive.committer import NodeBusy
@@ -32,7 +32,7 @@ class MetadataOwner(Protocol):
         """Whether it has shards stored in one group with the transaction's record."""
         ...
 
-    def submit_to(self, txn: Txn, promise: TxnPromise, cargo: Cargo | None = None) -> None:
+    def submit_to(self, txn: Txn, promise: TxnPromise, cargo: AttachedShards | None = None) -> None:
         """Apply it; the promise hears of it once it is durable."""
         ...
 
@@ -75,11 +75,11 @@ class _WritePromise:
 
     def set_exception(self, error: Exception, /) -> None:
         """See Promise."""
-        if isinstance(error, CargoLost):
+        if isinstance(error, AttachedShardsLost):
             self.reply_not_stored()
             return
         if isinstance(error, PlacementError | ValueError):
-            failure = failure_of(error)
+            failure = to_remote_error(error)
             told = failure.code, failure.message
         else:
             told = int(ErrorCode.INTERNAL), f"{type(error).__name__}: {error}"
@@ -102,7 +102,7 @@ def serve_put_and_commit(node: Node, owner: MetadataOwner) -> Mapping[int, Handl
         try:
             messages = wire.require_batch_size(_read_messages(request.header))
         except (ProtocolError, ValueError) as error:
-            raise failure_of(error) from error
+            raise to_remote_error(error) from error
         answers = _BatchResponse(request, len(messages))
         start = 0
         for number, message in enumerate(messages):

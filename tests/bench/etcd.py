@@ -53,13 +53,13 @@ async def _measure(
             await call(number)
 
     member = cluster.members[0]
-    shared = store.shared
+    shared = store.batch_stats
     etcd_before, before, started = member.cpu_seconds(), _cpu_seconds(), time.perf_counter()
     async with asyncio.TaskGroup() as group:
         for _ in range(concurrency):
             group.create_task(worker())
     elapsed = time.perf_counter() - started
-    batches = sum(store.shared[1:4:2]) - sum(shared[1:4:2])
+    batches = sum(store.batch_stats[1:4:2]) - sum(shared[1:4:2])
     return {
         "case": name,
         "concurrency": concurrency,

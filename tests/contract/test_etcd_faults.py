@@ -318,7 +318,7 @@ def test_out_of_space_writes_are_refused_reads_go_on_and_room_ends_it() -> None:
             assert told.full
             assert told.size_bytes >= told.in_use_bytes > 1_000_000
             assert told.quota_bytes in (0, 8_000_000)  # told from etcd 3.6 on
-            assert second.shared.reads > 0
+            assert second.batch_stats.reads > 0
             started = time.monotonic()
             for _ in range(50):
                 with pytest.raises(MetastoreFull):
@@ -461,7 +461,7 @@ def test_a_refused_member_of_a_batch_harms_no_other(one: EtcdCluster) -> None:
             dead = await store.lease_grant(60)
             await store.lease_revoke(dead)
             revision = await put(store, b"first")
-            batches = store.shared.write_batches
+            batches = store.batch_stats.write_batches
             answers = await asyncio.gather(
                 put(store, b"a"),
                 store.txn(Txn(success=(Put(b"b", b"", dead),))),
@@ -469,7 +469,7 @@ def test_a_refused_member_of_a_batch_harms_no_other(one: EtcdCluster) -> None:
                 put(store, b"d"),
                 return_exceptions=True,
             )
-            assert store.shared.write_batches == batches + 1
+            assert store.batch_stats.write_batches == batches + 1
             assert isinstance(answers[1], LeaseNotFound)
             assert isinstance(answers[2], TxnResult)
             assert answers[2].succeeded

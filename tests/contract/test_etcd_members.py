@@ -41,7 +41,7 @@ def test_members_that_do_not_answer_are_named(etcd_cluster: EtcdCluster) -> None
         options = EtcdOptions((*etcd_cluster.endpoints, gone))
         etcd = await open_etcd(options, clock=SystemClock(), randomness=SystemRandomness())
         try:
-            assert await etcd.silent_members(5.0) == [gone.removeprefix("http://")]
+            assert await etcd.find_unresponsive_members(5.0) == [gone.removeprefix("http://")]
         finally:
             await etcd.close()
 

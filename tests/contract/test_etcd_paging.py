@@ -8,7 +8,7 @@ import pytest
 import uvloop
 
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions, open_etcd
-from placement.metastore.etcd.paging import LIMIT_MIN, Pages
+from placement.metastore.etcd.paging import LIMIT_MIN, PageEstimator
 from placement.metastore.interface import DeleteRange, KeyValue, Put, Range, Txn, prefix_end
 from tests.support.etcd_process import EtcdCluster
 
@@ -115,14 +115,14 @@ def page_of(keys: Sequence[bytes]) -> list[KeyValue]:
 
 
 def test_only_large_ranges_are_guessed_and_never_beyond_their_end() -> None:
-    pages = Pages()
+    pages = PageEstimator()
     request = Range(b"p/", prefix_end(b"p/"), limit=100)
     keys = numbered()
-    assert pages.ends(request) == ()
-    pages.learn(request, page_of(keys[:100]), 300, narrowed=False)
-    assert pages.ends(request) == ()
-    pages.learn(request, page_of(keys[:100]), 3000, narrowed=False)
-    ends = pages.ends(Range(keys[99], prefix_end(b"p/"), limit=100))
+    assert pages.estimate_ends(request) == ()
+    pages.learn(request, page_of(keys[:100]), 300, is_partial=False)
+    assert pages.estimate_ends(request) == ()
+    pages.learn(request, page_of(keys[:100]), 3000, is_partial=False)
+    ends = pages.estimate_ends(Range(keys[99], prefix_end(b"p/"), limit=100))
     assert ends
     assert list(ends) == sorted(ends)
     assert all(keys[99] < end < prefix_end(b"p/") for end in ends)
@@ -133,6 +133,6 @@ def test_only_large_ranges_are_guessed_and_never_beyond_their_end() -> None:
         Range(b"p/", prefix_end(b"p/")),
         Range(b"p/"),
     ):
-        assert pages.ends(other) == ()
-    pages.learn(request, page_of(keys[:5]), 5, narrowed=False)  # it has become small
-    assert pages.ends(request) == ()
+        assert pages.estimate_ends(other) == ()
+    pages.learn(request, page_of(keys[:5]), 5, is_partial=False)  # it has become small
+    assert pages.estimate_ends(request) == ()

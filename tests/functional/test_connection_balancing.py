@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from gateway.http.connection_acceptor import LOOK_SECONDS
+from gateway.http.connection_acceptor import WORKER_CHECK_SECONDS
 from gateway.http.connection_balancing import (
     ConnectionBalancer,
-    mark_away,
-    shared_counts,
-    who_takes,
+    choose_worker,
+    create_shared_counts,
+    mark_offline,
 )
 from gateway.http.message import HttpRequest
 from gateway.s3.message import S3Response
@@ -46,7 +46,7 @@ REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 def test_who_has_fewer_connections_takes_the_next(
     held: int, counts: list[int], taker: int | None
 ) -> None:
-    assert who_takes(held, counts) == taker
+    assert choose_worker(held, counts) == taker
 
 
 @contextlib.asynccontextmanager
@@ -54,7 +54,7 @@ async def workers(
     folder: Path, tls: tuple[Path, Path] | None = None
 ) -> AsyncIterator[tuple[Server, Server]]:
     """Two of one port, as far as they know; each answers with its number."""
-    counts = shared_counts(2)
+    counts = create_shared_counts(2)
 
     def neighbours(number: int) -> ConnectionBalancer:
         return ConnectionBalancer(os.dup(counts), number, lambda n: f"{folder}/{n}.door")
@@ -66,8 +66,8 @@ async def workers(
         return S3Response(200, body=b"1")
 
     async with (
-        serving(first, tls=tls, neighbours=neighbours(0)) as one,
-        serving(second, tls=tls, neighbours=neighbours(1)) as other,
+        serving(first, tls=tls, balancer=neighbours(0)) as one,
+        serving(second, tls=tls, balancer=neighbours(1)) as other,
     ):
         yield one, other
     os.close(counts)
@@ -122,7 +122,7 @@ def test_a_worker_that_is_gone_is_given_nothing(tmp_path: Path) -> None:
 
 def test_what_waits_for_a_worker_that_is_away_is_accepted_by_another(tmp_path: Path) -> None:
     async def scene() -> None:
-        counts = shared_counts(2)
+        counts = create_shared_counts(2)
         waits = socket.create_server(("127.0.0.1", 0))
         waits.setblocking(False)
         others = {1: waits.dup()}
@@ -142,12 +142,12 @@ def test_what_waits_for_a_worker_that_is_away_is_accepted_by_another(tmp_path: P
             finally:
                 await close(writer)
 
-        async with serving(application, neighbours=door):
+        async with serving(application, balancer=door):
             assert not await answered()
-            mark_away(counts, 1)
+            mark_offline(counts, 1)
             assert b"200" in await answered()
             os.pwrite(counts, bytes(4), 4)  # it is back
-            await asyncio.sleep(2 * LOOK_SECONDS)
+            await asyncio.sleep(2 * WORKER_CHECK_SECONDS)
             assert not await answered()
         waits.close()
         os.close(counts)

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from gateway.http.access_log import AccessLog
 from gateway.http.connection_balancing import ConnectionBalancer
-from gateway.http.message import Finished, HttpRequest
+from gateway.http.message import FinishedCallback, HttpRequest
 from gateway.http.server import serve_http
 from gateway.http.settings import HttpSettings
 from gateway.s3.errors import ClientDisconnected
@@ -79,9 +79,9 @@ async def serving(
     *,
     settings: HttpSettings = QUICK,
     tls: tuple[Path, Path] | None = None,
-    finished: Finished | None = None,
+    finished: FinishedCallback | None = None,
     drain_seconds: float = 1,
-    neighbours: ConnectionBalancer | None = None,
+    balancer: ConnectionBalancer | None = None,
 ) -> AsyncIterator[Server]:
     listener = socket.create_server(("127.0.0.1", 0))
     port = listener.getsockname()[1]
@@ -98,7 +98,7 @@ async def serving(
             clock=SystemClock(),
             randomness=SystemRandomness(),
             finished=finished,
-            neighbours=neighbours,
+            balancer=balancer,
             started=started,
         )
     )

@@ -19,10 +19,10 @@ from gateway.domain.policy.evaluation import evaluate
 from gateway.domain.policy.public_access import is_public
 from gateway.domain.transitions import why_refused
 from gateway.http.chunked import ChunkedDecoder as HttpChunkedDecoder
-from gateway.http.error_responses import RefusedError
+from gateway.http.error_responses import InvalidHttpError
 from gateway.http.proxy_protocol import read_proxy_header
 from gateway.http.request_head import HeadParser
-from gateway.http.trusted_proxies import UNKNOWN, Origin, TrustedProxies, address_of
+from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, address_of
 from gateway.iam.request_form import read_form as read_iam_form
 from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
 from gateway.operations.buckets.website import build_website, website_fields
@@ -92,7 +92,7 @@ def _tolerant(parse: Callable[[bytes], object]) -> Callable[[bytes], None]:
             _answer(error)
         except MalformedPolicy as error:
             str(error).encode()
-        except (IamRefused, RefusedError):
+        except (IamRefused, InvalidHttpError):
             return
 
     return feed
@@ -275,19 +275,19 @@ def _proxy_header(data: bytes) -> None:
         return
     if header is not None:
         assert header.size_bytes <= len(data)
-        client = header.client(Origin("10.0.0.1", False))
+        client = header.client(ClientInfo("10.0.0.1", False))
         assert address_of(client.remote) is not None
 
 
 def _forwarded(data: bytes) -> None:
     """The same text in every header that tells of a client, alone and beside another."""
-    text, connection = data.decode("latin-1"), Origin("10.0.0.1", False)
+    text, connection = data.decode("latin-1"), ClientInfo("10.0.0.1", False)
     proxies = TrustedProxies(["10.0.0.0/8"])
     names = ("forwarded", "x-forwarded-for", "x-forwarded-proto", "x-forwarded-host")
     for headers in (*({name: text} for name in names), dict.fromkeys(names, text)):
         try:
             client = proxies.origin({"host": "h", **headers}, connection)
-        except RefusedError:
+        except InvalidHttpError:
             continue
         assert client.remote == UNKNOWN or address_of(client.remote) is not None
 

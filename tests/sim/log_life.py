@@ -20,7 +20,7 @@ import xxhash
 
 from placement.errors import OutcomeUnknown, PlacementError
 from placement.ids import BlobId, DriveId, Slot
-from placement.metastore.commit_log import CargoLost, Place
+from placement.metastore.commit_log import AttachedShardsLost, TermId
 from placement.metastore.interface import DeleteRange, Operation, Put, Txn, TxnResult
 from placement.metastore.sqlite.draft import MetadataDraft
 from placement.metastore.sqlite.log_state import LogPosition
@@ -162,7 +162,7 @@ class World:
                 log_recovery.bring_up_to_date(str(self.path), self._read, demand, is_begun) is None
             ):
                 return
-        since = LogPosition(0, Place(1, 0))
+        since = LogPosition(0, TermId(1, 0))
         draft = MetadataDraft(str(self.path), CLUSTER)
         found = self._read(since)
         demand(found)
@@ -219,7 +219,7 @@ class World:
                 writes = (Put(b"k/%d/a" % number, b"early"), Put(b"k/%d/b" % number, b"early"))
                 self.there[number] = await self._run(Txn((), writes), None)
         self.files.operations_left = operations
-        await self.owner.use_log(log, Place(1, self.now_ms))
+        await self.owner.use_log(log, TermId(1, self.now_ms))
 
     async def die(self) -> None:
         """The process ends without a word. What it would still write to DIR never was."""
@@ -322,7 +322,7 @@ class World:
         self.owner.submit_to(txn, answer, cargo)
         try:
             result = await answer
-        except CargoLost:
+        except AttachedShardsLost:
             return None if self.files.is_dark else False
         except OutcomeUnknown:
             return None

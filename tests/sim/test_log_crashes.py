@@ -150,7 +150,7 @@ def unflushed(patch: Patch) -> None:
 
 def terms_mean_nothing(patch: Patch) -> None:
     """What was decided after a crash is decided anew."""
-    follow = log_recovery.follow  # type: ignore[attr-defined]
+    follow = log_recovery.follow_log  # type: ignore[attr-defined]
 
     def flat(found: Any, revision: int, place: Any, *rest: Any) -> Any:
         import msgspec
@@ -159,7 +159,7 @@ def terms_mean_nothing(patch: Patch) -> None:
         end = follow(same, revision, place._replace(term=0), *rest)
         return end._replace(newest=place)
 
-    patch.setattr(log_recovery, "follow", flat)
+    patch.setattr(log_recovery, "follow_log", flat)
 
 
 def blobs_are_not_looked_for(patch: Patch) -> None:

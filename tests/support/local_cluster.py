@@ -28,7 +28,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from placement.metastore.etcd.versions import forgets_when_killed
+from placement.metastore.etcd.versions import loses_writes_when_killed
 from placement.runtime.clock import SystemRandomness
 from tests.support import warm_start
 from tests.support.load_balancers import Balancer, balancer_of
@@ -165,7 +165,7 @@ class Member:
         An etcd version that can lose writes when killed is made to replay its log first, because
         such a loss would look like a fault of Ostraka.
         """
-        if self.kind == "etcd" and forgets_when_killed(etcd_version(self.command[0])):
+        if self.kind == "etcd" and loses_writes_when_killed(etcd_version(self.command[0])):
             force_log_replay(Path(self.command[self.command.index("--data-dir") + 1]))
         self._read_from = self.log.stat().st_size if self.log.exists() else 0
         with self.log.open("ab") as log:
@@ -544,7 +544,7 @@ def _welcome(cluster: LocalCluster) -> str:
         f"  aws --endpoint-url {cluster.endpoints[0]} s3 mb s3://my-bucket",
     ]
     version = etcd_version(etcd_binary())
-    if forgets_when_killed(version):
+    if loses_writes_when_killed(version):
         lines.append(
             f"etcd {version} can lose writes when it is killed and restarted. For anything but a "
             "quick trial, set the variable ETCD to version 3.5.28, 3.6.9 or newer."

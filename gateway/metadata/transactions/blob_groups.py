@@ -42,7 +42,7 @@ from placement.metastore.interface import (
     Operation,
     Put,
     Range,
-    Replicated,
+    ReplicatedMetastore,
     Txn,
     absent,
     none_under,
@@ -196,7 +196,7 @@ async def confirm_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) ->
     them. A member that has lost a reference would report success for a claim that the others rejected.
     Raises MetastoreUnavailable.
     """
-    if not garbage_keys or not isinstance(metastore, Replicated):
+    if not garbage_keys or not isinstance(metastore, ReplicatedMetastore):
         return
     for key, value in zip(garbage_keys, await metastore.get_by_majority(garbage_keys), strict=True):
         if value is None or not _permits_deletion(value):

@@ -6,7 +6,7 @@ from typing import Any
 from fastapi import FastAPI
 from fastapi.params import Depends
 
-from gateway.http.request_watch import Filter
+from gateway.http.request_watch import TraceFilter
 from ops.admin.request_trace import RequestSights
 
 
@@ -18,7 +18,7 @@ def sight_routes(app: FastAPI, sights: Callable[[], RequestSights], signed: Any)
     async def requests(
         watcher: str, bucket: str = "", prefix: str = "", status: str = "", slower_ms: float = 0.0
     ) -> dict[str, Any]:
-        return await sights().requests(watcher[:64], Filter(bucket, prefix, status, slower_ms))
+        return await sights().requests(watcher[:64], TraceFilter(bucket, prefix, status, slower_ms))
 
     @app.get("/api/v1/request-counts", dependencies=guard)
     async def counts(watcher: str) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from uvicorn.server import ServerState
 
 from gateway.http.connection_acceptor import ConnectionAcceptor
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader
-from gateway.http.server import PatientServer, serve_renewed
+from gateway.http.server import StoppableServer, enable_certificate_reload
 from gateway.http.trusted_proxies import TrustedProxies
 from gateway.s3.addressing import parse_query
 from gateway.s3.authentication import parse_claim
@@ -29,7 +29,7 @@ REGION = "us-east-1"
 """Region of the admin port's signatures, whatever the store's own is."""
 
 
-class _Server(PatientServer):
+class _Server(StoppableServer):
     """Accepts connections as the S3 port does, so that a trusted proxy may send a PROXY header.
 
     Network load balancers send that header with their health checks too.
@@ -49,7 +49,7 @@ class _Server(PatientServer):
             tls=self.config.ssl,
             connected=self.server_state.connections.__len__,
             make_room=lambda: False,
-            neighbours=None,
+            balancer=None,
             proxies=self._proxies,
         )
         acceptor.open()
@@ -100,7 +100,7 @@ class AdminPort:
             ssl_certfile=tls_cert or None,
             ssl_keyfile=tls_key or None,
         )
-        serve_renewed(config)
+        enable_certificate_reload(config)
         self._server = _Server(config, TrustedProxies(trusted_proxies) if trusted_proxies else None)
         self.serving: asyncio.Task[None] = asyncio.get_running_loop().create_task(self._serve())
 

@@ -16,7 +16,13 @@ from ops.errors import Refused
 from ops.processes.forks import fork
 from placement.errors import PlacementError
 from placement.metastore.etcd import MemberStatus
-from placement.metastore.etcd.versions import NEEDED, OLDEST_MINOR, can_join, fault_of, minor_of
+from placement.metastore.etcd.versions import (
+    OLDEST_MINOR,
+    RECOMMENDED_VERSIONS,
+    can_join,
+    minor_of,
+    worst_known_bug,
+)
 
 RELEASES_URL: Final = "https://github.com/etcd-io/etcd/releases/download"
 _RECOMMENDED: Final = "3.6.18"
@@ -32,7 +38,7 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
         missed = f"{given} is no program" if given else "there is no etcd on this machine"
         raise ConfigError(f"{missed}: {_how_to_install()}")
     version = version_of(program)
-    fault = fault_of(version)
+    fault = worst_known_bug(version)
     if fault and (not accept_faulty or minor_of(version) < OLDEST_MINOR):
         # Existing data can only be upgraded by one minor version.
         advice = _how_to_install(_RECOMMENDED_3_5 if minor_of(version) == (3, 4) else _RECOMMENDED)
@@ -69,7 +75,7 @@ def describe_mismatch(version: str, of_cluster: str) -> str:
     if not version or not of_cluster or can_join(version, of_cluster):
         return ""
     wanted = of_cluster
-    if fault_of(of_cluster):
+    if worst_known_bug(of_cluster):
         wanted = _RECOMMENDED_3_5 if minor_of(of_cluster) <= (3, 5) else _RECOMMENDED
     return (
         f"this machine has etcd {version}, which cannot join a cluster that runs etcd {of_cluster}. Install etcd"
@@ -136,7 +142,7 @@ def _tell_refusal(work: Callable[[], None], write: int) -> int:
 
 
 def _how_to_install(version: str = _RECOMMENDED) -> str:
-    return f"install {NEEDED}, for example with\n{install_steps(version)}"
+    return f"install {RECOMMENDED_VERSIONS}, for example with\n{install_steps(version)}"
 
 
 def install_steps(version: str) -> str:

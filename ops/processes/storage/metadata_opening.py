@@ -41,7 +41,7 @@ from placement.membership.records import (
     join_cluster,
 )
 from placement.membership.records import encode as encode_membership
-from placement.metastore.commit_log import Place
+from placement.metastore.commit_log import TermId
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.damage import REPLACED_SUFFIX, confirm_damage, is_corruption_error
 from placement.metastore.sqlite.draft import MetadataDraft, move_database
@@ -243,7 +243,7 @@ async def _write_anew(
                 return
             raise Refused(f"the metadata {trouble}, and {error}") from error
         end = newest.plan.end
-        since = LogPosition(end.last_revision, Place(end.incarnation, 0))
+        since = LogPosition(end.last_revision, TermId(end.incarnation, 0))
         draft = MetadataDraft(path, settings.cluster_id)
         try:
             copied = await fill_draft(draft, newest, nodes, settings.cluster_key, tell)
@@ -319,7 +319,7 @@ async def _write_from_log(
     """The same of a young store, of which there is no copy yet: its log tells all, from the beginning."""
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
-    if await _continue(settings, draft, LogPosition(0, Place(incarnation, 0)), remembered):
+    if await _continue(settings, draft, LogPosition(0, TermId(incarnation, 0)), remembered):
         draft.finish(path + REPLACED_SUFFIX)
         return True
     draft.drop()

@@ -42,7 +42,7 @@ from placement.cluster_map import ClusterMap, DriveState
 from placement.errors import MetastoreUnavailable
 from placement.hashing import partition_of
 from placement.ids import BlobId, Slot
-from placement.metastore.commit_log import Place
+from placement.metastore.commit_log import TermId
 from placement.metastore.interface import OPERATIONS_MAX, Metastore, Put, Txn
 from placement.metastore.rpc_handlers import serve_metastore
 from placement.metastore.sqlite.store import SqliteOwner
@@ -103,7 +103,7 @@ async def run_storage(
                 owner,
                 node,
                 new or now,
-                Place(incarnation, clock.now_ms()),
+                TermId(incarnation, clock.now_ms()),
                 admission.run_id,
             )
             admission.flushed = drives.metadata_log.flushed
@@ -157,7 +157,7 @@ async def _use_log(
     owner: SqliteOwner,
     node: Node,
     now: ClusterMap | None,
-    place: Place,
+    place: TermId,
     run: bytes,
 ) -> MetadataLog:
     """From now on the drives keep the log of the metadata. Raises Refused."""

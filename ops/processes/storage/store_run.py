@@ -11,7 +11,7 @@ from ops.store.metadata_age import supersede_incarnations
 from ops.store.survey import StoreSurvey
 from placement.errors import MetastoreUnavailable
 from placement.metastore.interface import Put, Txn
-from placement.metastore.lineage import Point, encode_lineage
+from placement.metastore.lineage import HistoryPosition, encode_lineage
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import Randomness
 from storage_node.io.files import RealFiles
@@ -34,7 +34,7 @@ async def begin_run(
             incarnation = await supersede_incarnations(owner, survey.incarnation)
         runs = survey.agreement.next_lineage(
             randomness.token(RUN_ID_SIZE_BYTES),
-            Point(incarnation, owner.revision),
+            HistoryPosition(incarnation, owner.revision),
             merges=survey.is_chosen,
         )
         await owner.txn(Txn((), (Put(keys.LINEAGE, encode_lineage(runs, settings.cluster_id)),)))

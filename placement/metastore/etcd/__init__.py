@@ -2,13 +2,13 @@
 
 from placement.metastore.etcd.maintenance import Alarm, AlarmKind, Maintenance, MemberStatus
 from placement.metastore.etcd.member_api import EtcdMember, MemberApi
-from placement.metastore.etcd.options import EtcdOptions, listed_endpoints
+from placement.metastore.etcd.options import EtcdOptions, read_endpoints_file
 from placement.metastore.etcd.store import EtcdMetastore, open_etcd
-from placement.metastore.etcd.versions import NEEDED, fault_of
+from placement.metastore.etcd.versions import RECOMMENDED_VERSIONS, worst_known_bug
 from placement.metastore.etcd.write_limit import headroom_bytes, write_limit_bytes
 
 __all__ = [
-    "NEEDED",
+    "RECOMMENDED_VERSIONS",
     "Alarm",
     "AlarmKind",
     "EtcdMember",
@@ -17,9 +17,9 @@ __all__ = [
     "Maintenance",
     "MemberApi",
     "MemberStatus",
-    "fault_of",
     "headroom_bytes",
-    "listed_endpoints",
     "open_etcd",
+    "read_endpoints_file",
+    "worst_known_bug",
     "write_limit_bytes",
 ]

@@ -8,7 +8,7 @@ from typing import Any
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd.checksums import ChecksumMismatch
-from placement.metastore.etcd.members import Members, Unary
+from placement.metastore.etcd.members import EtcdConnections, Unary
 from placement.metastore.etcd.messages import decode_range, encode_range, encode_reads
 from placement.metastore.interface import Range, RangeResult
 
@@ -16,7 +16,7 @@ log = logging.getLogger("ostraka.etcd")
 
 
 async def read_intact(
-    members: Members, requests: Sequence[Range], mismatch: ChecksumMismatch
+    members: EtcdConnections, requests: Sequence[Range], mismatch: ChecksumMismatch
 ) -> tuple[RangeResult, ...]:
     """Repeat a read that returned a damaged record, and switch to a member whose copy is intact.
 
@@ -38,7 +38,9 @@ async def read_intact(
     return _decode(damaged, strict=False)
 
 
-async def read_by_majority(members: Members, keys: Sequence[bytes]) -> tuple[bytes | None, ...]:
+async def read_by_majority(
+    members: EtcdConnections, keys: Sequence[bytes]
+) -> tuple[bytes | None, ...]:
     """Return the values on which most of the responding members agree.
 
     Raises MetastoreUnavailable if there is no majority, which a concurrent write can also cause.

@@ -18,14 +18,14 @@ from placement.errors import (
 )
 
 
-class Verdict(Enum):
+class FailureKind(Enum):
     """The category of a failed etcd request, which determines whether it can be retried."""
 
     NOT_APPLIED = 0
     """The request had no effect and can be retried on any member."""
     LOST = 1
     """The request may have been applied. Only reads can be retried."""
-    TOKEN = 2
+    INVALID_TOKEN = 2
     """The request was rejected because its authentication token is no longer valid."""
     COMPACTED = 3
     """The request was rejected because its revision has been compacted."""
@@ -33,8 +33,8 @@ class Verdict(Enum):
     """The request was rejected because its revision lies in the future."""
     FULL = 5
     """etcd is out of space. The write that crosses the quota is applied despite this error."""
-    REFUSED = 6
-    """The request was rejected for another reason, which `refusal` converts to an exception."""
+    REJECTED = 6
+    """The request was rejected for another reason, which `rejection_error` converts to an exception."""
 
 
 NOT_SENT = "failed to connect to all addresses"
@@ -57,23 +57,23 @@ def status_code(number: int) -> grpc.StatusCode:
     return _STATUSES.get(number, grpc.StatusCode.UNKNOWN)
 
 
-def failure_of(error: grpc.aio.AioRpcError) -> CallFailed:
+def from_grpc_error(error: grpc.aio.AioRpcError) -> CallFailed:
     """Convert a grpcio error to CallFailed."""
     return CallFailed(error.code(), error.details() or "")
 
 
 _BY_MESSAGE = {
-    "etcdserver: no leader": Verdict.NOT_APPLIED,
-    "etcdserver: too many requests": Verdict.NOT_APPLIED,
-    "etcdserver: rpc not supported for learner": Verdict.NOT_APPLIED,
-    "etcdserver: invalid auth token": Verdict.TOKEN,
-    "etcdserver: revision of auth store is old": Verdict.TOKEN,
-    "etcdserver: mvcc: required revision has been compacted": Verdict.COMPACTED,
-    "etcdserver: mvcc: required revision is a future revision": Verdict.FUTURE,
-    "etcdserver: mvcc: database space exceeded": Verdict.FULL,
+    "etcdserver: no leader": FailureKind.NOT_APPLIED,
+    "etcdserver: too many requests": FailureKind.NOT_APPLIED,
+    "etcdserver: rpc not supported for learner": FailureKind.NOT_APPLIED,
+    "etcdserver: invalid auth token": FailureKind.INVALID_TOKEN,
+    "etcdserver: revision of auth store is old": FailureKind.INVALID_TOKEN,
+    "etcdserver: mvcc: required revision has been compacted": FailureKind.COMPACTED,
+    "etcdserver: mvcc: required revision is a future revision": FailureKind.FUTURE,
+    "etcdserver: mvcc: database space exceeded": FailureKind.FULL,
 }
 
-_REFUSALS: dict[str, type[PlacementError]] = {
+_REJECTIONS: dict[str, type[PlacementError]] = {
     "etcdserver: duplicate key given in txn request": DuplicateKey,
     "etcdserver: too many operations in txn request": RequestTooLarge,
     "etcdserver: request is too large": RequestTooLarge,
@@ -86,24 +86,24 @@ _REFUSALS: dict[str, type[PlacementError]] = {
 }
 
 
-def verdict_of(failure: CallFailed) -> Verdict:
+def classify_failure(failure: CallFailed) -> FailureKind:
     """Classify a failed call by its gRPC status and etcd's error message."""
     code, details = failure.status, failure.details
     known = _BY_MESSAGE.get(details)
     if known is not None:
         return known
-    if details in _REFUSALS or code is grpc.StatusCode.INVALID_ARGUMENT:
-        return Verdict.REFUSED
+    if details in _REJECTIONS or code is grpc.StatusCode.INVALID_ARGUMENT:
+        return FailureKind.REJECTED
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "trying to send message larger" in details:
-        return Verdict.REFUSED
+        return FailureKind.REJECTED
     if code is grpc.StatusCode.UNAVAILABLE and details.startswith(NOT_SENT):
-        return Verdict.NOT_APPLIED
-    return Verdict.LOST
+        return FailureKind.NOT_APPLIED
+    return FailureKind.LOST
 
 
-def refusal(details: str) -> Exception:
+def rejection_error(details: str) -> Exception:
     """Return the exception to raise for a request that etcd rejected with these details."""
-    kind = _REFUSALS.get(details)
+    kind = _REJECTIONS.get(details)
     if kind is None and "larger than max" in details:
         kind = RequestTooLarge
     return ValueError(details) if kind is None else kind(details)

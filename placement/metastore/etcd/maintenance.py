@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.etcd.calls import Http2Calls, Metadata
-from placement.metastore.etcd.errors import CallFailed, Verdict, verdict_of
-from placement.metastore.etcd.members import Members, Unary
+from placement.metastore.etcd.errors import CallFailed, FailureKind, classify_failure
+from placement.metastore.etcd.members import EtcdConnections, Unary
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock
@@ -98,13 +98,13 @@ class MemberCallFailed(MetastoreUnavailable):
 
     def __init__(self, address: str, failure: CallFailed) -> None:
         super().__init__(f"etcd member {address}: {failure}")
-        self.verdict = verdict_of(failure)
+        self.kind = classify_failure(failure)
 
 
 class Maintenance:
     """Sends maintenance requests to the individual members of an etcd cluster."""
 
-    def __init__(self, members: Members, options: EtcdOptions, clock: Clock) -> None:
+    def __init__(self, members: EtcdConnections, options: EtcdOptions, clock: Clock) -> None:
         self._members = members
         self._options = options
         self._clock = clock
@@ -209,7 +209,7 @@ class Maintenance:
         try:
             response = parser.FromString(await self._call(address, path, b"", timeout_seconds))
         except MemberCallFailed as error:
-            denied = error.verdict in (Verdict.REFUSED, Verdict.TOKEN)
+            denied = error.kind in (FailureKind.REJECTED, FailureKind.INVALID_TOKEN)
             reason = str(error.__cause__)
             return MemberStatus(id=0, name=address, address=address, reachable=denied, error=reason)
         return MemberStatus(
@@ -262,8 +262,8 @@ class Maintenance:
             text = b""
             while len(text) < _METRICS_SIZE_BYTES_MAX and (chunk := await reader.read(1 << 16)):
                 text += chunk
-                if found := _QUOTA_METRIC.search(text):
-                    return max(int(float(found[1])), 0)
+                if match := _QUOTA_METRIC.search(text):
+                    return max(int(float(match[1])), 0)
             return 0
         finally:
             writer.transport.abort()
@@ -281,7 +281,7 @@ class Maintenance:
                 try:
                     return await self._send(connection, path, request, timeout_seconds)
                 except MemberCallFailed as error:
-                    if error.verdict is not Verdict.NOT_APPLIED:
+                    if error.kind is not FailureKind.NOT_APPLIED:
                         raise
             return await self._send(connection, path, request, timeout_seconds)
         finally:
@@ -296,7 +296,7 @@ class Maintenance:
                 path, request, timeout_seconds=timeout_seconds, metadata=metadata
             )
         except CallFailed as error:
-            if verdict_of(error) is Verdict.TOKEN:
+            if classify_failure(error) is FailureKind.INVALID_TOKEN:
                 self._members.forget_token(metadata)
             self._quotas.pop(address, None)  # the member may restart with another quota
             raise MemberCallFailed(address, error) from error
@@ -308,15 +308,17 @@ class Maintenance:
         except MetastoreUnavailable:
             return ()  # logging in needs a quorum; a member that requires a token will say so
 
-    async def _close_connections_except(self, kept: set[str]) -> None:
-        closing = [self._connections.pop(address) for address in self._connections.keys() - kept]
+    async def _close_connections_except(self, addresses: set[str]) -> None:
+        closing = [
+            self._connections.pop(address) for address in self._connections.keys() - addresses
+        ]
         await asyncio.gather(*(connection.close() for connection in closing))
 
 
 def parse_alarms(errors: Iterable[str]) -> tuple[Alarm, ...]:
     """Extract the alarms from a status response, which lists them as text: "memberID:7 alarm:NOSPACE"."""
     matches = filter(None, map(_ALARM_TEXT.search, errors))
-    return tuple(Alarm(AlarmKind(found[2]), int(found[1] or 0)) for found in matches)
+    return tuple(Alarm(AlarmKind(match[2]), int(match[1] or 0)) for match in matches)
 
 
 def _first_address(urls: Iterable[str]) -> str:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from placement.metastore.etcd.members import Members, Unary
+from placement.metastore.etcd.members import EtcdConnections, Unary
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 
 
@@ -25,20 +25,20 @@ class MemberApi:
     applied or rejected, so list the members again to find out.
     """
 
-    def __init__(self, members: Members) -> None:
+    def __init__(self, members: EtcdConnections) -> None:
         self._members = members
 
     async def all(self) -> list[EtcdMember]:
         """Return the member list, read linearizably."""
         request = pb.MemberListRequest(linearizable=True)
-        answer = await self._members.read(Unary.MEMBER_LIST, request.SerializeToString())
-        return _told(answer.members)
+        response = await self._members.read(Unary.MEMBER_LIST, request.SerializeToString())
+        return _convert_members(response.members)
 
     async def add_learner(self, peer_url: str) -> list[EtcdMember]:
         """Add a non-voting member and return the new member list."""
         request = pb.MemberAddRequest(peerURLs=[peer_url], isLearner=True)
-        answer = await self._members.write(Unary.MEMBER_ADD, request.SerializeToString())
-        return _told(answer.members)
+        response = await self._members.write(Unary.MEMBER_ADD, request.SerializeToString())
+        return _convert_members(response.members)
 
     async def set_peer_url(self, member_id: int, peer_url: str) -> None:
         """Change the URL at which the other members reach a member."""
@@ -58,7 +58,7 @@ class MemberApi:
         await self._members.write(Unary.MEMBER_REMOVE, request.SerializeToString())
 
 
-def _told(members: Iterable[Any]) -> list[EtcdMember]:
+def _convert_members(members: Iterable[Any]) -> list[EtcdMember]:
     return [
         EtcdMember(m.ID, m.name, tuple(m.peerURLs), tuple(m.clientURLs), m.isLearner)
         for m in members

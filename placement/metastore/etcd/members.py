@@ -16,7 +16,13 @@ import grpc.aio
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.etcd.calls import Http2Calls, Metadata
-from placement.metastore.etcd.errors import CallFailed, Verdict, failure_of, refusal, verdict_of
+from placement.metastore.etcd.errors import (
+    CallFailed,
+    FailureKind,
+    classify_failure,
+    from_grpc_error,
+    rejection_error,
+)
 from placement.metastore.etcd.options import EtcdOptions
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.runtime.clock import Clock, Randomness
@@ -56,7 +62,7 @@ _CHANNEL_OPTIONS = (
 )
 
 
-class NotKept(Exception):
+class RevisionUnavailable(Exception):
     """etcd rejected a request because its revision is compacted or, if `future` is set, does not
     exist yet.
     """
@@ -152,7 +158,7 @@ class Member(NamedTuple):
     calls: Http2Calls
 
 
-class Members:
+class EtcdConnections:
     """Sends requests to an etcd cluster, choosing a member and failing over to the others."""
 
     def __init__(self, options: EtcdOptions, *, clock: Clock, randomness: Randomness) -> None:
@@ -162,7 +168,7 @@ class Members:
         self._randomness = randomness
         self._tls = client_context(options.files, alpn=["h2"]) if options.tls else None
         self._credentials = _credentials(options.files) if options.tls else None
-        self._listed = (
+        self._endpoints_file = (
             FileReloader([options.endpoints_file], options.newest_addresses)
             if options.endpoints_file
             else None
@@ -200,8 +206,8 @@ class Members:
         """
         if member is self.preferred:
             self._preferred = (self._preferred + 1) % len(self._members)
-        if self._listed is not None and not self._closed:
-            self._replace(self._listed.get())
+        if self._endpoints_file is not None and not self._closed:
+            self._replace(self._endpoints_file.get())
 
     async def read(self, call: Unary, request: bytes) -> Any:
         """Send a request that is safe to retry, and return the response.
@@ -217,18 +223,18 @@ class Members:
 
         Members that fail or time out are skipped.
         """
-        if self._listed is not None and not self._closed:
-            self._replace(self._listed.get())
+        if self._endpoints_file is not None and not self._closed:
+            self._replace(self._endpoints_file.get())
         metadata = await self.metadata()
         deadline = self._clock.monotonic() + self._options.timeout_seconds
 
         async def read_from(member: Member) -> tuple[Member, Any] | None:
             try:
-                return member, await self._guarded(
+                return member, await self._attempt_once(
                     _unary(call, request), member, metadata, deadline
                 )
             except CallFailed as error:
-                if verdict_of(error) is Verdict.TOKEN:
+                if classify_failure(error) is FailureKind.INVALID_TOKEN:
                     self.forget_token(metadata)
                 return None
 
@@ -264,7 +270,7 @@ class Members:
         if ("token", self._token) in metadata:
             self._token = None
 
-    async def silent(self, timeout_seconds: float) -> list[str]:
+    async def find_unresponsive(self, timeout_seconds: float) -> list[str]:
         """Return the addresses of the members that do not respond in time. An error from etcd
         counts as a response.
         """
@@ -281,8 +287,8 @@ class Members:
             return False
 
         members = list(self._members)
-        answers = await asyncio.gather(*map(is_silent, members))
-        return [member.address for member, silent in zip(members, answers, strict=True) if silent]
+        results = await asyncio.gather(*map(is_silent, members))
+        return [member.address for member, silent in zip(members, results, strict=True) if silent]
 
     async def close(self) -> None:
         """Close all connections. Pending calls fail."""
@@ -319,21 +325,25 @@ class Members:
             stream = member.channel.stream(call)(timeout=timeout_seconds, metadata=metadata)
             try:
                 await stream.write(request)
-                answer = await stream.read()
-                if answer is grpc.aio.EOF:
-                    raise ended(await stream.code(), await stream.details())
-                return answer
+                response = await stream.read()
+                if response is grpc.aio.EOF:
+                    raise stream_end_error(await stream.code(), await stream.details())
+                return response
             finally:
                 stream.cancel()
 
-        return await self._repeat(attempt, repeatable=True)
+        return await self._call_with_failover(attempt, repeatable=True)
 
     async def _call(
         self, call: Unary, request: bytes, *, repeatable: bool, anonymous: bool = False
     ) -> Any:
-        return await self._repeat(_unary(call, request), repeatable=repeatable, anonymous=anonymous)
+        return await self._call_with_failover(
+            _unary(call, request), repeatable=repeatable, anonymous=anonymous
+        )
 
-    async def _repeat(self, attempt: Attempt, *, repeatable: bool, anonymous: bool = False) -> Any:
+    async def _call_with_failover(
+        self, attempt: Attempt, *, repeatable: bool, anonymous: bool = False
+    ) -> Any:
         """Try the members in turn until one succeeds, the deadline passes or an error cannot be
         retried.
         """
@@ -343,14 +353,14 @@ class Members:
             metadata = _LEADER if anonymous else await self.metadata()
             member = self.preferred
             try:
-                return await self._guarded(attempt, member, metadata, deadline)
+                return await self._attempt_once(attempt, member, metadata, deadline)
             except CallFailed as error:
-                verdict = verdict_of(error)
-                if verdict is Verdict.TOKEN and tokens < _TOKENS_PER_CALL:
+                kind = classify_failure(error)
+                if kind is FailureKind.INVALID_TOKEN and tokens < _TOKENS_PER_CALL:
                     tokens += 1
                     self.forget_token(metadata)
                     continue
-                self._settle(verdict, error, member, repeatable=repeatable)
+                self._raise_unless_retryable(kind, error, member, repeatable=repeatable)
                 failure = error
             self.avoid(member)
             tries += 1
@@ -364,13 +374,13 @@ class Members:
         """Return the backoff before the next attempt. It is zero within a round of all members and
         grows after each round.
         """
-        rounds, rest = divmod(tries, len(self._members))
-        if rest:
+        rounds, remainder = divmod(tries, len(self._members))
+        if remainder:
             return 0.0
         longest = min(_PAUSE_SECONDS * (1 << min(rounds - 1, 8)), _PAUSE_SECONDS_MAX)
         return longest * (0.5 + self._randomness.uniform() / 2)
 
-    async def _guarded(
+    async def _attempt_once(
         self, attempt: Attempt, member: Member, metadata: Metadata, deadline: float
     ) -> Any:
         """Make one attempt within the deadline, converting gRPC errors to CallFailed. Raise
@@ -383,7 +393,7 @@ class Members:
         try:
             return await attempt(member, metadata, max(left, 0.001))
         except grpc.aio.AioRpcError as error:
-            raise failure_of(error) from error
+            raise from_grpc_error(error) from error
         except (asyncio.CancelledError, grpc.aio.UsageError) as error:
             if is_being_cancelled():
                 raise
@@ -397,26 +407,26 @@ class Members:
         if self._closed:
             raise MetastoreUnavailable("closed")
 
-    def _settle(
-        self, verdict: Verdict, error: CallFailed, member: Member, *, repeatable: bool
+    def _raise_unless_retryable(
+        self, kind: FailureKind, error: CallFailed, member: Member, *, repeatable: bool
     ) -> None:
         """Raise the appropriate error for a failed call, unless it can be retried on another
         member.
         """
-        if verdict is Verdict.NOT_APPLIED or (verdict is Verdict.LOST and repeatable):
+        if kind is FailureKind.NOT_APPLIED or (kind is FailureKind.LOST and repeatable):
             return
-        if verdict is Verdict.LOST:
+        if kind is FailureKind.LOST:
             self.avoid(member)
             raise OutcomeUnknown(f"etcd's response was lost: {error}") from error
-        if verdict is Verdict.COMPACTED or verdict is Verdict.FUTURE:
-            raise NotKept(future=verdict is Verdict.FUTURE) from error
-        if verdict is Verdict.FULL:
+        if kind is FailureKind.COMPACTED or kind is FailureKind.FUTURE:
+            raise RevisionUnavailable(future=kind is FailureKind.FUTURE) from error
+        if kind is FailureKind.FULL:
             if repeatable:
                 raise MetastoreFull(str(error)) from error
             raise NoSpace(str(error)) from error
-        if verdict is Verdict.TOKEN:
+        if kind is FailureKind.INVALID_TOKEN:
             raise MetastoreDenied(f"etcd rejected the authentication token: {error}") from error
-        raise refusal(error.details) from error
+        raise rejection_error(error.details) from error
 
     async def _renew_token(self) -> None:
         """Log in to etcd. Concurrent callers share one request."""
@@ -427,18 +437,20 @@ class Members:
                 name=self._options.user or "", password=self._options.password or ""
             ).SerializeToString()
 
-            answer = await self._call(Unary.AUTHENTICATE, request, repeatable=True, anonymous=True)
-            self._token = str(answer.token)
+            response = await self._call(
+                Unary.AUTHENTICATE, request, repeatable=True, anonymous=True
+            )
+            self._token = str(response.token)
 
 
 def _unary(call: Unary, request: bytes) -> Attempt:
     path, parser = call.value
 
     async def attempt(member: Member, metadata: Metadata, timeout_seconds: float) -> Any:
-        answer = await member.calls.call(
+        response = await member.calls.call(
             path, request, timeout_seconds=timeout_seconds, metadata=metadata
         )
-        return parser.FromString(answer)
+        return parser.FromString(response)
 
     return attempt
 
@@ -469,7 +481,7 @@ def _content(path: str) -> bytes | None:
     return Path(path).read_bytes() if path else None
 
 
-def ended(code: Any, details: str | None) -> CallFailed:
+def stream_end_error(code: Any, details: str | None) -> CallFailed:
     """Return the error for a stream that ended. A normal end counts as UNAVAILABLE."""
     if code is grpc.StatusCode.OK:
         code = grpc.StatusCode.UNAVAILABLE

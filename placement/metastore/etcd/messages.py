@@ -63,9 +63,9 @@ def encode_range(request: Range) -> bytes:
     if request.range_end:
         message += _field(_RANGE_END, request.range_end)
     if request.limit:
-        message += _LIMIT + _number(request.limit)
+        message += _LIMIT + _varint(request.limit)
     if request.revision:
-        message += _REVISION + _number(request.revision)
+        message += _REVISION + _varint(request.revision)
     if request.keys_only:
         message += _KEYS_ONLY
     if request.count_only:
@@ -75,7 +75,7 @@ def encode_range(request: Range) -> bytes:
 
 def at_revision(message: bytes, revision: int) -> bytes:
     """Add a revision to an encoded RangeRequest that has none."""
-    return message + _REVISION + _number(revision)
+    return message + _REVISION + _varint(revision)
 
 
 def encode_reads(ranges: Iterable[bytes]) -> bytes:
@@ -112,10 +112,10 @@ def _field(tag: bytes, content: bytes) -> bytes:
         return b"%b%c%b" % (tag, size, content)
     if size < 16384:
         return b"%b%c%c%b" % (tag, size & 127 | 128, size >> 7, content)
-    return tag + _number(size) + content
+    return tag + _varint(size) + content
 
 
-def _number(value: int) -> bytes:
+def _varint(value: int) -> bytes:
     """Encode a protobuf varint."""
     if 0 <= value < 128:
         return b"%c" % value
@@ -133,11 +133,11 @@ def _compare(compare: Compare) -> bytes:
     if isinstance(operand, bytes):
         tail = _field(_OPERAND[compare.target], operand)
     elif compare.target is _MOD_REVISION:
-        tail = b"\x30" + _number(operand)
+        tail = b"\x30" + _varint(operand)
         if compare.relation is _EQUAL and compare.range_end is None:  # the common case
             return b"\x10\x02" + _field(_COMPARE_KEY, key) + tail
     else:
-        tail = _OPERAND[compare.target] + _number(operand)
+        tail = _OPERAND[compare.target] + _varint(operand)
     if compare.range_end:
         tail += _field(_COMPARE_RANGE_END, compare.range_end)
     head = b"\x08%c\x10%c" % (compare.relation.value, compare.target.value)
@@ -151,7 +151,7 @@ def _operation(operation: Operation, checksums: bool) -> bytes:
             _RANGE_END, add_checksum(key, value) if checksums else value
         )
         if operation.lease:
-            message += _LEASE + _number(operation.lease)
+            message += _LEASE + _varint(operation.lease)
         return _field(_PUT, message)
     if isinstance(operation, Range):
         return _field(_RANGE, encode_range(operation))

@@ -9,27 +9,27 @@ nothing was applied.
 import logging
 
 from placement.errors import MetastoreDenied, MetastoreFull, MetastoreUnavailable
-from placement.metastore.etcd.members import Members, NoSpace, Unary
+from placement.metastore.etcd.members import EtcdConnections, NoSpace, Unary
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.interface import Put, Txn
 from placement.runtime.clock import Clock
 
 _log = logging.getLogger("ostraka.etcd")
 
-ASK_SECONDS = 1.0
+CHECK_INTERVAL_SECONDS = 1.0
 """Minimum interval between checks of the alarm. It is checked only when there is a write."""
 
 
 class SpaceAlarm:
     """Tracks whether etcd's NOSPACE alarm is active."""
 
-    def __init__(self, members: Members, clock: Clock) -> None:
+    def __init__(self, members: EtcdConnections, clock: Clock) -> None:
         self.active = False
         self._members = members
         self._clock = clock
-        self._asked_at = 0.0
+        self._checked_at = 0.0
 
-    def raise_(self) -> None:
+    def activate(self) -> None:
         """Record that etcd reported being out of space."""
         if not self.active:
             _log.error(
@@ -37,15 +37,15 @@ class SpaceAlarm:
                 "members and disarm the NOSPACE alarm."
             )
         self.active = True
-        self._asked_at = self._clock.monotonic()
+        self._checked_at = self._clock.monotonic()
 
-    async def refuse(self, txn: Txn) -> None:
+    async def reject_puts(self, txn: Txn) -> None:
         """Raise MetastoreFull if the transaction contains a put and the alarm is still active."""
-        if not _puts(txn):
+        if not _contains_put(txn):
             return
         now = self._clock.monotonic()
-        if now - self._asked_at >= ASK_SECONDS:
-            self._asked_at = now
+        if now - self._checked_at >= CHECK_INTERVAL_SECONDS:
+            self._checked_at = now
             if not await self._is_on():
                 self.active = False
                 _log.warning("etcd accepts writes again")
@@ -55,16 +55,16 @@ class SpaceAlarm:
     async def _is_on(self) -> bool:
         request = pb.AlarmRequest(action=pb.AlarmRequest.GET, alarm=pb.NOSPACE)
         try:
-            answer = await self._members.read(Unary.ALARM, request.SerializeToString())
+            response = await self._members.read(Unary.ALARM, request.SerializeToString())
         except (MetastoreDenied, NoSpace):
             return False  # The alarm cannot be queried, so let the next write find out.
         except MetastoreUnavailable:
             return True
-        return any(alarm.alarm == pb.NOSPACE for alarm in answer.alarms)
+        return any(alarm.alarm == pb.NOSPACE for alarm in response.alarms)
 
 
-def _puts(txn: Txn) -> bool:
+def _contains_put(txn: Txn) -> bool:
     return any(
-        isinstance(operation, Put) or (isinstance(operation, Txn) and _puts(operation))
+        isinstance(operation, Put) or (isinstance(operation, Txn) and _contains_put(operation))
         for operation in (*txn.success, *txn.failure)
     )

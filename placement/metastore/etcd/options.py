@@ -76,10 +76,10 @@ class EtcdOptions:
         """Read the current addresses from `endpoints_file`. Raise OSError or ValueError if it is
         unusable.
         """
-        return replace(self, endpoints=listed_endpoints(self.endpoints_file)).addresses
+        return replace(self, endpoints=read_endpoints_file(self.endpoints_file)).addresses
 
 
-def listed_endpoints(path: str) -> tuple[str, ...]:
+def read_endpoints_file(path: str) -> tuple[str, ...]:
     """Return the URLs in a file, one per line. Raise OSError if it cannot be read."""
     return tuple(Path(path).read_text().split())
 

@@ -15,9 +15,9 @@ from placement.metastore.transactions import EVERYTHING_AFTER
 
 LIMIT_MIN = 32
 """Smaller pages are read without an estimate. They are usually short ranges or existence checks."""
-WIDER = (2, 32, 1024, 1 << 20)
+WIDTH_FACTORS = (2, 32, 1024, 1 << 20)
 """Multiples of the estimated page width that are tried in turn before the whole range."""
-_LARGE = 8
+_LARGE_RANGE_PAGES = 8
 """Page ends are estimated only for ranges of at least this many pages."""
 _RANGES_MAX = 1024
 _DIGITS = 8
@@ -32,7 +32,7 @@ class _Density(NamedTuple):
     spread: float
 
 
-class Pages:
+class PageEstimator:
     """Estimates page ends from the key density of recently read ranges, which are identified by
     their end.
     """
@@ -40,7 +40,7 @@ class Pages:
     def __init__(self) -> None:
         self._known: dict[bytes, _Density] = {}
 
-    def ends(self, request: Range) -> tuple[bytes, ...]:
+    def estimate_ends(self, request: Range) -> tuple[bytes, ...]:
         """Return the estimated range ends to try, in ascending order, or nothing if the density is
         unknown.
         """
@@ -50,8 +50,8 @@ class Pages:
             return ()
         size = known.depth + _DIGITS
         begin = int.from_bytes(request.key[:size].ljust(size, b"\x00"))
-        found = []
-        for times in WIDER:
+        ends = []
+        for times in WIDTH_FACTORS:
             # An overflow carries into the shared prefix, such as the next directory or the next ten
             # thousand.
             beyond = begin + int(known.spread * request.limit * times) + 1
@@ -60,17 +60,19 @@ class Pages:
             guess = beyond.to_bytes(size)
             if guess >= end != EVERYTHING_AFTER:
                 break
-            found.append(guess)
-        return tuple(found)
+            ends.append(guess)
+        return tuple(ends)
 
-    def learn(self, request: Range, kvs: Sequence[KeyValue], count: int, *, narrowed: bool) -> None:
+    def learn(
+        self, request: Range, kvs: Sequence[KeyValue], count: int, *, is_partial: bool
+    ) -> None:
         """Update the density estimate from a page. `count` is the number of keys in the requested
         range.
         """
         end = request.range_end
         if not end or request.limit < LIMIT_MIN or request.count_only:
             return
-        if not narrowed and count < request.limit * _LARGE:
+        if not is_partial and count < request.limit * _LARGE_RANGE_PAGES:
             self._known.pop(end, None)
             return
         if len(kvs) < LIMIT_MIN:

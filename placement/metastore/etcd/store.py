@@ -17,8 +17,8 @@ from placement.errors import (
 )
 from placement.metastore.coalesce import (
     Coalescer,
-    WaitingRead,
-    WaitingWrite,
+    QueuedRead,
+    QueuedWrite,
     take_reads,
     take_writes,
 )
@@ -27,7 +27,13 @@ from placement.metastore.etcd.checksums import ChecksumMismatch, has_checksum
 from placement.metastore.etcd.cross_checks import read_by_majority, read_intact
 from placement.metastore.etcd.maintenance import Maintenance
 from placement.metastore.etcd.member_api import MemberApi
-from placement.metastore.etcd.members import Members, NoSpace, NotKept, Stream, Unary
+from placement.metastore.etcd.members import (
+    EtcdConnections,
+    NoSpace,
+    RevisionUnavailable,
+    Stream,
+    Unary,
+)
 from placement.metastore.etcd.messages import (
     at_revision,
     decode_key_value,
@@ -41,7 +47,7 @@ from placement.metastore.etcd.messages import (
 )
 from placement.metastore.etcd.no_space import SpaceAlarm
 from placement.metastore.etcd.options import EtcdOptions
-from placement.metastore.etcd.paging import Pages
+from placement.metastore.etcd.paging import PageEstimator
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
 from placement.metastore.etcd.write_limit import WriteLimit, write_limit_bytes
 from placement.metastore.interface import (
@@ -64,7 +70,7 @@ reads.
 """
 
 
-class Shared(NamedTuple):
+class BatchStats(NamedTuple):
     """Counters of the etcd client's requests and batches since it started."""
 
     reads: int
@@ -76,7 +82,7 @@ class Shared(NamedTuple):
     write_seconds: float
 
 
-class Status(NamedTuple):
+class EtcdStatus(NamedTuple):
     """The status of the etcd member that the client prefers."""
 
     revision: int
@@ -103,18 +109,18 @@ class EtcdMetastore:
         """Create the client without connecting. All calls must come from the current event loop."""
         self._options = options
         self._clock = clock
-        self._members = Members(options, clock=clock, randomness=randomness)
+        self._members = EtcdConnections(options, clock=clock, randomness=randomness)
         self.maintenance = Maintenance(self._members, options, clock)
         self._alarm = SpaceAlarm(self._members, clock)
         self._limit = WriteLimit(self.maintenance, options.data_prefixes, clock)
         self.writes_checksums = False
         """Whether values get a checksum, which earlier releases cannot read. It turns on when
         this client reads a value that has one."""
-        self._pages = Pages()
-        self._reads: Coalescer[WaitingRead] = Coalescer(
+        self._pages = PageEstimator()
+        self._reads: Coalescer[QueuedRead] = Coalescer(
             take_reads, self._send_reads, in_flight_max=options.reads_in_flight
         )
-        self._writes: Coalescer[WaitingWrite] = Coalescer(
+        self._writes: Coalescer[QueuedWrite] = Coalescer(
             take_writes,
             self._send_writes,
             in_flight_max=options.writes_in_flight,
@@ -128,10 +134,10 @@ class EtcdMetastore:
         return self._alarm.active or self._limit.reached
 
     @property
-    def shared(self) -> Shared:
+    def batch_stats(self) -> BatchStats:
         """The request and batch counters, for metrics."""
         reads, writes = self._reads, self._writes
-        return Shared(
+        return BatchStats(
             reads.members,
             reads.batches,
             writes.members,
@@ -145,9 +151,11 @@ class EtcdMetastore:
             raise RequestTooLarge(f"{len(keys)} keys exceed the limit of {OPERATIONS_MAX}")
         if not keys:
             return ()
-        found, _ = await self._reads.ask(WaitingRead([encode_key(key) for key in keys]))
+        responses, _ = await self._reads.submit(QueuedRead([encode_key(key) for key in keys]))
         try:
-            return tuple([decode_key_value(one.kvs[0], True) if one.kvs else None for one in found])
+            return tuple(
+                [decode_key_value(one.kvs[0], True) if one.kvs else None for one in responses]
+            )
         except ChecksumMismatch as mismatch:
             results = await read_intact(self._members, [Range(key) for key in keys], mismatch)
             return tuple(result.kvs[0] if result.kvs else None for result in results)
@@ -159,8 +167,8 @@ class EtcdMetastore:
     async def list_without_checksum(self, request: Range) -> tuple[list[KeyValue], bytes | None]:
         """Return the records of one page that have no checksum, and the page's last key if more follow."""
         page = await self._read(Unary.RANGE, encode_range(request))
-        plain = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
-        return plain, page.kvs[-1].key if page.more else None
+        unchecked = [decode_key_value(kv) for kv in page.kvs if not has_checksum(kv.value)]
+        return unchecked, page.kvs[-1].key if page.more else None
 
     async def range(self, request: Range) -> RangeResult:
         return (await self.read((request,)))[0]
@@ -177,13 +185,15 @@ class EtcdMetastore:
 
     async def _read_verified(self, requests: Sequence[Range]) -> tuple[RangeResult, ...]:
         if all(map(_is_small, requests)):
-            found, revision = await self._reads.ask(WaitingRead(list(map(encode_range, requests))))
-            return tuple([decode_range(one, revision, strict=True) for one in found])
-        guesses = [self._pages.ends(request) for request in requests]
+            responses, revision = await self._reads.submit(
+                QueuedRead(list(map(encode_range, requests)))
+            )
+            return tuple([decode_range(one, revision, strict=True) for one in responses])
+        guesses = [self._pages.estimate_ends(request) for request in requests]
         if not any(guesses):
             return await self._read_pages(requests, requests)
         try:
-            return await self._read_guessed(requests, guesses)
+            return await self._read_with_estimates(requests, guesses)
         # Retry in one request, in case the compaction happened between the parts.
         except Compacted:
             return await self._read_pages(requests, requests)
@@ -195,9 +205,9 @@ class EtcdMetastore:
         check_txn(txn)
         self._limit.admit(txn)
         if self._alarm.active:
-            await self._alarm.refuse(txn)
+            await self._alarm.reject_puts(txn)
         message = encode_txn(txn, checksums=self.writes_checksums)
-        result: TxnResult = await self._writes.ask(WaitingWrite(txn, message))
+        result: TxnResult = await self._writes.submit(QueuedWrite(txn, message))
         return result
 
     def watch(
@@ -209,21 +219,21 @@ class EtcdMetastore:
         previous: bool = False,
     ) -> AsyncIterator[WatchBatch]:
         """Yield every change to a range, resuming on another member if the connection breaks."""
-        changes = watch.Changes(key, range_end, previous)
+        changes = watch.WatchRange(key, range_end, previous)
         return watch.watch(self._members, self._options, self._clock, changes, start_revision)
 
     async def lease_grant(self, ttl_seconds: int) -> int:
         """Create a lease and return its id. Retrying is safe, because an unused lease expires."""
         request = pb.LeaseGrantRequest(TTL=clamp_ttl(ttl_seconds))
-        answer = await self._members.read(Unary.GRANT, request.SerializeToString())
-        return int(answer.ID)
+        response = await self._members.read(Unary.GRANT, request.SerializeToString())
+        return int(response.ID)
 
     async def lease_keep_alive(self, lease: int) -> int:
         request = pb.LeaseKeepAliveRequest(ID=lease)
-        answer = await self._members.stream_once(Stream.KEEP_ALIVE, request.SerializeToString())
-        if answer.TTL <= 0:
+        response = await self._members.stream_once(Stream.KEEP_ALIVE, request.SerializeToString())
+        if response.TTL <= 0:
             raise LeaseNotFound(f"lease {lease} has expired or does not exist")
-        return int(answer.TTL)
+        return int(response.TTL)
 
     async def lease_revoke(self, lease: int) -> None:
         request = pb.LeaseRevokeRequest(ID=lease)
@@ -236,32 +246,32 @@ class EtcdMetastore:
         request = pb.CompactionRequest(revision=revision)
         try:
             await self._members.write(Unary.COMPACT, request.SerializeToString())
-        except NotKept as error:
-            raise await watch.not_kept(self._members, self._options, error) from error
+        except RevisionUnavailable as error:
+            raise await watch.compacted_error(self._members, self._options, error) from error
 
     @property
     def member_api(self) -> MemberApi:
         """The client for listing and changing etcd's members."""
         return MemberApi(self._members)
 
-    async def status(self) -> Status:
+    async def status(self) -> EtcdStatus:
         """Return the status of the preferred member. This read is not linearizable."""
-        answer = await self._members.read(Unary.STATUS, b"")
-        return Status(
-            answer.header.revision,
-            answer.dbSize,
-            answer.dbSizeInUse,
-            answer.version,
-            bool(answer.leader),
-            answer.dbSizeQuota,
+        response = await self._members.read(Unary.STATUS, b"")
+        return EtcdStatus(
+            response.header.revision,
+            response.dbSize,
+            response.dbSizeInUse,
+            response.version,
+            bool(response.leader),
+            response.dbSizeQuota,
             # etcd reports alarms as text: "memberID:… alarm:NOSPACE".
-            any("NOSPACE" in error for error in answer.errors)
-            or 0 < write_limit_bytes(answer.dbSizeQuota) <= answer.dbSizeInUse,
+            any("NOSPACE" in error for error in response.errors)
+            or 0 < write_limit_bytes(response.dbSizeQuota) <= response.dbSizeInUse,
         )
 
-    async def silent_members(self, timeout_seconds: float) -> list[str]:
+    async def find_unresponsive_members(self, timeout_seconds: float) -> list[str]:
         """Return the addresses of the members that do not respond within the timeout."""
-        return await self._members.silent(timeout_seconds)
+        return await self._members.find_unresponsive(timeout_seconds)
 
     async def close(self) -> None:
         """Close all connections. Pending calls fail."""
@@ -274,42 +284,42 @@ class EtcdMetastore:
     async def _read(self, call: Unary, request: bytes) -> Any:
         try:
             return await self._members.read(call, request)
-        except NotKept as error:
-            raise await watch.not_kept(self._members, self._options, error) from error
+        except RevisionUnavailable as error:
+            raise await watch.compacted_error(self._members, self._options, error) from error
 
     async def _read_pages(
-        self, requests: Sequence[Range], asked: Sequence[Range]
+        self, requests: Sequence[Range], parts: Sequence[Range]
     ) -> tuple[RangeResult, ...]:
-        """Read the ranges in `asked` and update the page estimates. Each is the matching range in
+        """Read the ranges in `parts` and update the page estimates. Each is the matching range in
         `requests` or a leading part of it.
         """
-        pinned = [request.revision > 0 for request in asked]
-        found, revision = await self._read_at_once(list(map(encode_range, asked)), pinned)
-        results = [decode_range(one, revision, strict=True) for one in found]
-        for request, part, result in zip(requests, asked, results, strict=True):
-            narrowed = part is not request
-            self._pages.learn(request, result.kvs, result.count, narrowed=narrowed)
+        pinned = [request.revision > 0 for request in parts]
+        responses, revision = await self._read_snapshot(list(map(encode_range, parts)), pinned)
+        results = [decode_range(one, revision, strict=True) for one in responses]
+        for request, part, result in zip(requests, parts, results, strict=True):
+            is_partial = part is not request
+            self._pages.learn(request, result.kvs, result.count, is_partial=is_partial)
         return tuple(results)
 
-    async def _read_guessed(
+    async def _read_with_estimates(
         self, requests: Sequence[Range], guesses: Sequence[tuple[bytes, ...]]
     ) -> tuple[RangeResult, ...]:
         """Read each range up to its first estimated end, then complete short pages at the same
         revision.
         """
-        asked = [
+        parts = [
             msgspec.structs.replace(request, range_end=ends[0]) if ends else request
             for request, ends in zip(requests, guesses, strict=True)
         ]
-        results = await self._read_pages(requests, asked)
+        results = await self._read_pages(requests, parts)
         return tuple(
             [
-                await self._completed(request, ends, result) if ends else result
+                await self._complete_page(request, ends, result) if ends else result
                 for request, ends, result in zip(requests, guesses, results, strict=True)
             ]
         )
 
-    async def _completed(
+    async def _complete_page(
         self, request: Range, ends: tuple[bytes, ...], result: RangeResult
     ) -> RangeResult:
         """Complete a page. `result` covers the range up to `ends[0]`, and the other ends are tried
@@ -327,15 +337,15 @@ class EtcdMetastore:
                 limit=max(request.limit - len(kvs), 1),
                 revision=revision,
             )
-            (rest,) = await self._read_pages((part,), (part,))
+            (remainder,) = await self._read_pages((part,), (part,))
             missing = request.limit - len(kvs)
-            kvs += rest.kvs[:missing]
-            more = rest.more or len(rest.kvs) > missing
+            kvs += remainder.kvs[:missing]
+            more = remainder.more or len(remainder.kvs) > missing
             begin = end or b""
         count = request.limit + 1 if more else len(kvs)
         return RangeResult(result.revision, tuple(kvs), more, count)
 
-    async def _read_at_once(
+    async def _read_snapshot(
         self, messages: Sequence[bytes], pinned: Sequence[bool]
     ) -> tuple[list[Any], int]:
         """Read encoded ranges from one snapshot, and return the RangeResponses and their revision.
@@ -345,41 +355,41 @@ class EtcdMetastore:
         is read alone and the others at its revision.
         """
         if len(messages) == 1:
-            answer = await self._read(Unary.RANGE, messages[0])
-            return [answer], answer.header.revision
+            response = await self._read(Unary.RANGE, messages[0])
+            return [response], response.header.revision
         try:
-            answer = await self._read(Unary.TXN, encode_reads(messages))
+            response = await self._read(Unary.TXN, encode_reads(messages))
         except MetastoreFull:
-            self._alarm.raise_()
+            self._alarm.activate()
         else:
-            return [one.response_range for one in answer.responses], answer.header.revision
+            return [one.response_range for one in response.responses], response.header.revision
         first = await self._read(Unary.RANGE, messages[0])
         revision = first.header.revision
-        rest = [
+        remainder = [
             self._read(Unary.RANGE, message if own else at_revision(message, revision))
             for message, own in zip(messages[1:], pinned[1:], strict=True)
         ]
-        return [first, *await asyncio.gather(*rest)], revision
+        return [first, *await asyncio.gather(*remainder)], revision
 
-    async def _send_reads(self, batch: list[WaitingRead]) -> Sequence[Any]:
+    async def _send_reads(self, batch: list[QueuedRead]) -> Sequence[Any]:
         """Send a batch of reads, and return each member's RangeResponses with the snapshot's
         revision.
         """
         messages = [request for item in batch for request in item.requests]
-        found, revision = await self._read_at_once(messages, [False] * len(messages))
+        responses, revision = await self._read_snapshot(messages, [False] * len(messages))
         if not self.writes_checksums and any(
-            has_checksum(one.kvs[0].value) for one in found if one.kvs
+            has_checksum(one.kvs[0].value) for one in responses if one.kvs
         ):
             self.writes_checksums = True
-        answers = []
+        results = []
         position = 0
         for item in batch:
             end = position + len(item.requests)
-            answers.append((found[position:end], revision))
+            results.append((responses[position:end], revision))
             position = end
-        return answers
+        return results
 
-    async def _send_writes(self, batch: list[WaitingWrite]) -> Sequence[Any]:
+    async def _send_writes(self, batch: list[QueuedWrite]) -> Sequence[Any]:
         if len(batch) == 1:
             return (await self._send_alone(batch[0]),)
         if self._alarm.active:  # A full etcd accepts deletes but no batches, which count as puts.
@@ -388,28 +398,28 @@ class EtcdMetastore:
         any_key = next(iter(footprint.written_points), None) or footprint.written_spans[0][0]
         message = encode_batch([item.message for item in batch], any_key)
         try:
-            answer = await self._members.write(Unary.TXN, message)
+            response = await self._members.write(Unary.TXN, message)
         except NoSpace as error:
-            self._alarm.raise_()
+            self._alarm.activate()
             raise OutcomeUnknown(f"etcd ran out of space: {error}") from error
-        except (DuplicateKey, RequestTooLarge, LeaseNotFound, NotKept, ValueError):
+        except (DuplicateKey, RequestTooLarge, LeaseNotFound, RevisionUnavailable, ValueError):
             return await asyncio.gather(*map(self._send_alone, batch))
-        revision = answer.header.revision
+        revision = response.header.revision
         return [
             decode_txn(item.txn, one.response_txn, revision)
-            for item, one in zip(batch, answer.responses, strict=True)
+            for item, one in zip(batch, response.responses, strict=True)
         ]
 
-    async def _send_alone(self, item: WaitingWrite) -> TxnResult | Exception:
+    async def _send_alone(self, item: QueuedWrite) -> TxnResult | Exception:
         """Send one transaction without a batch, and return its result or its error."""
         try:
-            answer = await self._members.write(Unary.TXN, item.message)
+            response = await self._members.write(Unary.TXN, item.message)
         except NoSpace as error:
-            self._alarm.raise_()
+            self._alarm.activate()
             return OutcomeUnknown(f"etcd ran out of space: {error}")
-        except NotKept as error:
+        except RevisionUnavailable as error:
             try:
-                return await watch.not_kept(self._members, self._options, error)
+                return await watch.compacted_error(self._members, self._options, error)
             except MetastoreUnavailable as unavailable:
                 return unavailable
         except (
@@ -420,7 +430,7 @@ class EtcdMetastore:
             ValueError,
         ) as e:
             return e
-        return decode_txn(item.txn, answer, answer.header.revision)
+        return decode_txn(item.txn, response, response.header.revision)
 
 
 def _is_small(request: Range) -> bool:

@@ -2,19 +2,19 @@
 
 from typing import Final, NamedTuple
 
-NEEDED: Final = "3.5.28, 3.6.9 or newer"
+RECOMMENDED_VERSIONS: Final = "3.5.28, 3.6.9 or newer"
 """The recommended etcd versions, as text for messages."""
 
 OLDEST_MINOR: Final = (3, 5)
 
-_FORGETFUL: Final = frozenset(("3.5.0", "3.5.1", "3.5.2"))
+_LOSSY_VERSIONS: Final = frozenset(("3.5.0", "3.5.1", "3.5.2"))
 
 
 class _Fault(NamedTuple):
     """An etcd bug, with the first fixed release of each affected minor version."""
 
-    mended: tuple[tuple[int, int, int], ...]
-    words: str
+    fixed_in: tuple[tuple[int, int, int], ...]
+    description: str
 
 
 # Ordered by severity, worst first. Source: etcd's CHANGELOG-3.5 and CHANGELOG-3.6.
@@ -30,15 +30,15 @@ _FAULTS: Final = (
 )
 
 
-def forgets_when_killed(version: str) -> bool:
+def loses_writes_when_killed(version: str) -> bool:
     """Return whether this etcd version can silently lose applied writes when killed under load.
 
     This is etcd issue 13766, which was fixed in 3.5.3.
     """
-    return version in _FORGETFUL
+    return version in _LOSSY_VERSIONS
 
 
-def fault_of(version: str) -> str:
+def worst_known_bug(version: str) -> str:
     """Describe the worst known bug of an etcd version, as a phrase such as "may apply a transaction
     partially". Return "" if none is known.
     """
@@ -49,9 +49,9 @@ def fault_of(version: str) -> str:
     if (major, minor) < OLDEST_MINOR:
         return "is too old to be supported"
     for fault in _FAULTS:
-        for mended in fault.mended:
-            if mended[:2] == (major, minor) and patch < mended[2]:
-                return fault.words
+        for fixed_in in fault.fixed_in:
+            if fixed_in[:2] == (major, minor) and patch < fixed_in[2]:
+                return fault.description
     return ""
 
 

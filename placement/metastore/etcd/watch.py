@@ -14,13 +14,19 @@ import grpc
 import grpc.aio
 
 from placement.errors import Compacted, MetastoreDenied, MetastoreUnavailable
-from placement.metastore.etcd.errors import CallFailed, Verdict, failure_of, refusal, verdict_of
+from placement.metastore.etcd.errors import (
+    CallFailed,
+    FailureKind,
+    classify_failure,
+    from_grpc_error,
+    rejection_error,
+)
 from placement.metastore.etcd.members import (
-    Members,
-    NotKept,
+    EtcdConnections,
+    RevisionUnavailable,
     Stream,
     Unary,
-    ended,
+    stream_end_error,
 )
 from placement.metastore.etcd.messages import decode_event
 from placement.metastore.etcd.options import EtcdOptions
@@ -36,7 +42,7 @@ _PAUSE_SECONDS_MAX = 1.0
 _SOME_KEY = b"\x00"
 
 
-class Changes(NamedTuple):
+class WatchRange(NamedTuple):
     """The key range of a watch. With `previous`, events include each key's earlier state."""
 
     key: bytes
@@ -44,15 +50,15 @@ class Changes(NamedTuple):
     previous: bool = False
 
 
-class _Lost(Exception):
+class _StreamLost(Exception):
     """A watch stream broke and can be resumed on a new stream."""
 
 
 async def watch(
-    members: Members,
+    members: EtcdConnections,
     options: EtcdOptions,
     clock: Clock,
-    changes: Changes,
+    changes: WatchRange,
     start_revision: int,
 ) -> AsyncIterator[WatchBatch]:
     """Yield every change to a range, reconnecting as needed. Raise Compacted or
@@ -71,7 +77,7 @@ async def watch(
                     first = False
                     position = batch.revision + 1
                     yield batch
-        except _Lost as error:
+        except _StreamLost as error:
             now = clock.monotonic()
             lost_at = now if lost_at is None else lost_at
             if members.closed or now + pause - lost_at >= options.watch_resume_seconds:
@@ -83,43 +89,47 @@ async def watch(
         pause = min(pause * 2, _PAUSE_SECONDS_MAX)
 
 
-async def not_kept(members: Members, options: EtcdOptions, error: NotKept) -> Compacted:
+async def compacted_error(
+    members: EtcdConnections, options: EtcdOptions, error: RevisionUnavailable
+) -> Compacted:
     """Return a Compacted error that carries a revision etcd can still serve. Raise
     MetastoreUnavailable if etcd cannot be queried.
     """
     # The revision is from another incarnation of the store, so report the current one.
     if error.future:
         request = pb.RangeRequest(key=_SOME_KEY, count_only=True)
-        answer = await members.read(Unary.RANGE, request.SerializeToString())
-        return Compacted(answer.header.revision)
-    stream = _follow(members, options, Changes(_SOME_KEY), 1)
+        response = await members.read(Unary.RANGE, request.SerializeToString())
+        return Compacted(response.header.revision)
+    stream = _follow(members, options, WatchRange(_SOME_KEY), 1)
     try:
         async with asyncio.timeout(options.timeout_seconds):
             async for _ in stream:
                 pass  # etcd reveals its compaction revision only by rejecting a watch.
     except Compacted as compacted:
         return compacted
-    except (_Lost, TimeoutError) as lost:
+    except (_StreamLost, TimeoutError) as lost:
         raise MetastoreUnavailable(f"etcd did not report its compaction revision: {lost}") from lost
     finally:
         await stream.aclose()
     raise AssertionError("a watch stream ended without an error")
 
 
-async def _check_kept(members: Members, options: EtcdOptions, position: int) -> None:
+async def _require_revision(members: EtcdConnections, options: EtcdOptions, position: int) -> None:
     """Raise Compacted unless etcd still has all changes from revision `position` onward."""
     request = pb.RangeRequest(key=_SOME_KEY, count_only=True, revision=position - 1)
     try:
         await members.read(Unary.RANGE, request.SerializeToString())
-    except NotKept as error:
-        raise await not_kept(members, options, error) from error
+    except RevisionUnavailable as error:
+        raise await compacted_error(members, options, error) from error
     except MetastoreDenied:
         raise
     except MetastoreUnavailable as error:
-        raise _Lost(str(error)) from error
+        raise _StreamLost(str(error)) from error
 
 
-async def _follow(members: Members, options: EtcdOptions, changes: Changes, position: int) -> Any:
+async def _follow(
+    members: EtcdConnections, options: EtcdOptions, changes: WatchRange, position: int
+) -> Any:
     """Yield the batches of one watch stream, starting with an empty one. Raise _Lost if it breaks.
 
     A watch that starts exactly at the revision being compacted may miss that revision's deletes.
@@ -146,7 +156,7 @@ async def _follow(members: Members, options: EtcdOptions, changes: Changes, posi
         revision = response.header.revision
         _check_canceled(response)
         if position > 1:  # etcd would report the compaction only later.
-            await _check_kept(members, options, position)
+            await _require_revision(members, options, position)
         yield WatchBatch(position - 1 if position else revision, ())
         held: list[Event] = []
         while True:
@@ -156,24 +166,24 @@ async def _follow(members: Members, options: EtcdOptions, changes: Changes, posi
             if batch is not None:
                 yield batch
     except (CallFailed, grpc.aio.AioRpcError) as error:
-        failure = failure_of(error) if isinstance(error, grpc.aio.AioRpcError) else error
-        verdict = verdict_of(failure)
+        failure = from_grpc_error(error) if isinstance(error, grpc.aio.AioRpcError) else error
+        kind = classify_failure(failure)
         members.avoid(member)
-        if verdict is Verdict.TOKEN:
+        if kind is FailureKind.INVALID_TOKEN:
             members.forget_token(metadata)
-        elif verdict is Verdict.REFUSED:
-            raise refusal(failure.details) from error
-        raise _Lost(f"{member.address}: {failure}") from error
+        elif kind is FailureKind.REJECTED:
+            raise rejection_error(failure.details) from error
+        raise _StreamLost(f"{member.address}: {failure}") from error
     except TimeoutError as error:
         members.avoid(member)
-        raise _Lost(f"{member.address} does not respond") from error
+        raise _StreamLost(f"{member.address} does not respond") from error
     except (asyncio.CancelledError, grpc.aio.UsageError) as error:
         if is_being_cancelled():
             raise
         if members.closed:
             raise MetastoreUnavailable("closed") from error
         members.avoid(member)
-        raise _Lost(f"{member.address}: the stream was interrupted: {error!r}") from error
+        raise _StreamLost(f"{member.address}: the stream was interrupted: {error!r}") from error
     finally:
         if stream is not None:
             stream.cancel()
@@ -182,7 +192,7 @@ async def _follow(members: Members, options: EtcdOptions, changes: Changes, posi
 async def _next(stream: Any) -> Any:
     response = await stream.read()
     if response is grpc.aio.EOF:
-        raise ended(await stream.code(), await stream.details())
+        raise stream_end_error(await stream.code(), await stream.details())
     return response
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from placement.metastore.commit_log import Cargo
+from placement.metastore.commit_log import AttachedShards
 from placement.metastore.history import Change
 from placement.metastore.interface import Txn
 
@@ -20,7 +20,7 @@ class QueuedTxn(NamedTuple):
 
     work: Txn | BatchWork
     promise: Any
-    cargo: Cargo | None = None
+    cargo: AttachedShards | None = None
     is_background: bool = False
 
 

@@ -15,7 +15,14 @@ from functools import partial
 from typing import Any
 
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown, PlacementError
-from placement.metastore.commit_log import Cargo, CargoLost, CommitLog, LogRecord, Place, append_all
+from placement.metastore.commit_log import (
+    AttachedShards,
+    AttachedShardsLost,
+    CommitLog,
+    LogRecord,
+    TermId,
+    append_all,
+)
 from placement.metastore.history import Change, History, Watches
 from placement.metastore.interface import Txn
 from placement.metastore.leases import Leases
@@ -154,7 +161,7 @@ class GroupCommit:
         self,
         work: Txn | BatchWork,
         promise: Any,
-        cargo: Cargo | None = None,
+        cargo: AttachedShards | None = None,
         *,
         is_duty: bool = False,
     ) -> None:
@@ -364,7 +371,7 @@ class GroupCommit:
         self._is_behind = False
 
     async def use_log(
-        self, log: CommitLog, place: Place, cpu_pressure: CpuPressure = no_cpu_pressure
+        self, log: CommitLog, place: TermId, cpu_pressure: CpuPressure = no_cpu_pressure
     ) -> None:
         """Commit through a log from now on, in a new term. Where too few drives take it, the file goes on being
         flushed until they do. Raises MetastoreUnavailable."""
@@ -429,7 +436,7 @@ class GroupCommit:
             if one.cargo is None or one.cargo.is_stored:
                 again.append(one._replace(cargo=None))
             else:
-                fail_promise(one.promise, CargoLost("a shard was not stored"))
+                fail_promise(one.promise, AttachedShardsLost("a shard was not stored"))
             if one.cargo is not None:
                 self._cargo_bytes -= one.cargo.size_bytes
         self._committing = False
@@ -476,7 +483,7 @@ class GroupCommit:
             if promise.done():
                 continue
             if cargo is not None and not cargo.is_stored:
-                promise.set_exception(CargoLost("a shard was not stored"))
+                promise.set_exception(AttachedShardsLost("a shard was not stored"))
             elif isinstance(result, PlacementError):
                 promise.set_exception(result)
             else:

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from operator import add
 
 from placement.errors import MetastoreUnavailable
-from placement.metastore.commit_log import LogRecord, Place, to_send_again
+from placement.metastore.commit_log import LogRecord, TermId, records_to_resend
 from placement.metastore.interface import KeyValue
 from placement.metastore.sqlite.check import read_sums
 from placement.metastore.sqlite.damage import DAMAGE_MARKER_SUFFIX
@@ -92,12 +92,12 @@ class MetadataDraft:
         """What the draft holds."""
         return SqliteReader(self._connection).get(key)
 
-    def keep_log(self, place: Place, records: Sequence[LogRecord]) -> None:
+    def keep_log(self, place: TermId, records: Sequence[LogRecord]) -> None:
         """The store has a log, of which these records were applied, up to that term."""
         use = LogState(self._connection)
         use.set_term(place)
         use.write_term()
-        for record in to_send_again(records):
+        for record in records_to_resend(records):
             use.add_to_backlog(record)
 
     def finish(self, old_path: str) -> None:

@@ -15,12 +15,12 @@ from typing import NamedTuple
 import msgspec
 
 from placement.metastore.commit_log import (
-    AT_ONCE,
+    RECORDS_PER_FLUSH,
     LogRecord,
-    Place,
+    TermId,
     decode_record,
     encode_record,
-    to_send_again,
+    records_to_resend,
 )
 from placement.metastore.history import Change
 from placement.metastore.interface import KeyValue
@@ -48,7 +48,7 @@ from placement.metastore.sqlite.upgrade import upgrade_tables
 from placement.metastore.transactions import EVERYTHING_AFTER
 
 INITIAL_RECORD_KEYS_MAX = 500
-_NO_TERM = Place(0, 0)
+_NO_TERM = TermId(0, 0)
 _SELECT_BACKLOG = (
     "SELECT before, record, checksum FROM unlogged WHERE before > ? ORDER BY before LIMIT ?"
 )
@@ -61,7 +61,7 @@ class LogPosition(NamedTuple):
     """Where a file stands that nobody has open; `place` None: its store has no log."""
 
     revision: int
-    place: Place | None
+    place: TermId | None
 
 
 def read_position(path: str) -> LogPosition | None:
@@ -87,7 +87,7 @@ class FileState(NamedTuple):
     """A file's position, the revision up to which the drives have confirmed its log, and the value of one key."""
 
     revision: int
-    place: Place
+    place: TermId
     logged: int
     value: bytes
 
@@ -120,7 +120,7 @@ def read_file_state(
 
 
 def apply_records(
-    path: str, records: Sequence[LogRecord], newest: Place, report_progress: Callable[[str], None]
+    path: str, records: Sequence[LogRecord], newest: TermId, report_progress: Callable[[str], None]
 ) -> None:
     """Bring a file that nobody has open up to date, durably; `newest` is the term that was seen last. Records
     that perhaps too few drives have are kept for them. Raises sqlite3.Error."""
@@ -133,7 +133,7 @@ def apply_records(
         connection.execute("BEGIN IMMEDIATE")
         for record in records:
             apply_record(connection, sums, record)
-        for record in to_send_again(records):
+        for record in records_to_resend(records):
             use.add_to_backlog(record)
         if records:
             write_header(connection, facts._replace(revision=records[-1].after, sums=sums.encode()))
@@ -195,12 +195,12 @@ class LogState:
         self.begin_term(self.place._replace(term=number))
         self._is_startup_term = True
 
-    def begin_term(self, place: Place) -> None:
+    def begin_term(self, place: TermId) -> None:
         """That of a new process, or a later one."""
         self._follows, self._is_startup_term = self._last, False
         self.set_term(max(place, self.place._replace(term=self.place.term + 1)))
 
-    def set_term(self, place: Place) -> None:
+    def set_term(self, place: TermId) -> None:
         """A new term, written down with the next transaction."""
         self.place, self._is_term_unwritten = place, True
 
@@ -268,7 +268,7 @@ class LogState:
         memory. Each stays of its own term: a later one may have begun behind it. Raises sqlite3.Error."""
         last = -1
         while self.has_log and (
-            rows := self._connection.execute(_SELECT_BACKLOG, (last, AT_ONCE)).fetchall()
+            rows := self._connection.execute(_SELECT_BACKLOG, (last, RECORDS_PER_FLUSH)).fetchall()
         ):
             for last, data, checksum in rows:
                 if checksum != checksum_fields(data, numbers=(last,)):
@@ -310,15 +310,15 @@ class LogState:
         self._connection.execute("DELETE FROM unlogged")
 
 
-def _read_term(connection: sqlite3.Connection) -> Place:
+def _read_term(connection: sqlite3.Connection) -> TermId:
     facts = read_header(connection)
     if facts is None or facts.format_version == 1:
         row = connection.execute("SELECT incarnation, term FROM log_place").fetchone()
-        return Place(*(row or _NO_TERM))
+        return TermId(*(row or _NO_TERM))
     row = connection.execute("SELECT incarnation, term, checksum FROM log_place").fetchone()
     if row is None:
         return _NO_TERM
-    place = Place(*row[:2])
+    place = TermId(*row[:2])
     if row[2] != checksum_fields(numbers=place):
         raise RowDamaged("the row about the log on the drives fails its checksum")
     return place

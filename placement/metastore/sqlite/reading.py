@@ -15,8 +15,8 @@ from placement.metastore.history import History
 from placement.metastore.interface import (
     OPERATIONS_MAX,
     UNGUARDED,
-    Guarded,
     GuardedScan,
+    GuardedValue,
     KeyValue,
     Range,
     RangeResult,
@@ -95,7 +95,7 @@ class CommittedReader:
             raise self._handle_read_error(error) from error
         return tuple(map(found.get, keys))
 
-    def get_guarded(self, key: bytes, guard: bytes) -> Guarded:
+    def get_guarded(self, key: bytes, guard: bytes) -> GuardedValue:
         """See `port.Guarded`."""
         try:
             # For bytes the module looks for an adapter first, which takes a tenth of the read.

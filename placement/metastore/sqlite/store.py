@@ -10,11 +10,11 @@ import sqlite3
 from collections.abc import AsyncIterator, Callable, Sequence
 
 from placement.errors import LeaseNotFound, MetastoreFull, MetastoreUnavailable, PlacementError
-from placement.metastore.commit_log import Cargo
+from placement.metastore.commit_log import AttachedShards
 from placement.metastore.history import Change
 from placement.metastore.interface import (
-    Guarded,
     GuardedScan,
+    GuardedValue,
     KeyValue,
     Range,
     RangeResult,
@@ -61,7 +61,7 @@ class SqliteOwner(GroupCommit):
         """The named keys at one instant."""
         return self._reads.get_many(keys)
 
-    def get_guarded_now(self, key: bytes, guard: bytes) -> Guarded:
+    def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
         """A key beside a guard, without waiting."""
         return self._reads.get_guarded(key, guard)
 
@@ -91,7 +91,7 @@ class SqliteOwner(GroupCommit):
         self,
         txn: Txn,
         promise: TxnPromise,
-        cargo: Cargo | None = None,
+        cargo: AttachedShards | None = None,
         *,
         is_background: bool = False,
     ) -> None:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from gateway.http import audit_log
-from gateway.http.audit_log import AuditLog, WebhookLines
+from gateway.http.audit_log import AuditLog, WebhookSink
 from gateway.http_client.webhook import DeliveryFailed, Webhook
 from gateway.s3.message import ObjectAccess
 from ops.admin.api.audited_names import named_in, signer_of
@@ -92,7 +92,7 @@ def test_a_webhook_gets_every_line_or_they_are_counted(monkeypatch: Any) -> None
 
         monkeypatch.setattr(audit_log, "WAITING_BYTES_MAX", 1000)
         clock = SimpleNamespace(sleep=sleep)
-        lines = WebhookLines(Webhook("http://hook"), clock)
+        lines = WebhookSink(Webhook("http://hook"), clock)
         monkeypatch.setattr(lines, "_webhooks", SimpleNamespace(post=post, close=lambda: None))
         for number in range(120):
             lines.write_line(f"line {number:03}\n")
@@ -124,7 +124,7 @@ def test_a_process_that_ends_tries_a_webhook_again_that_was_away(monkeypatch: An
             pauses.append(seconds)
             await asyncio.sleep(seconds if len(pauses) != 2 else 60)
 
-        lines = WebhookLines(Webhook("http://hook"), SimpleNamespace(sleep=sleep))
+        lines = WebhookSink(Webhook("http://hook"), SimpleNamespace(sleep=sleep))
         monkeypatch.setattr(lines, "_webhooks", SimpleNamespace(post=post, close=lambda: None))
         lines.write_line("line\n")
         await eventually_async(lambda: len(pauses) == 2, 5)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.http.chunked import ChunkedDecoder
-from gateway.http.error_responses import RefusedError
+from gateway.http.error_responses import InvalidHttpError
 
 
 def decode(data: bytes, *, cuts: list[int] | None = None) -> tuple[bytes, bool, bytes]:
@@ -71,16 +71,16 @@ def test_what_is_encoded_is_decoded(chunks: list[bytes], surplus: bytes) -> None
     ],
 )
 def test_malformed_codings_are_refused_whole_and_byte_by_byte(data: bytes) -> None:
-    with pytest.raises(RefusedError):
+    with pytest.raises(InvalidHttpError):
         decode(data + b"more\r\n")
-    with pytest.raises(RefusedError):
+    with pytest.raises(InvalidHttpError):
         decode(data + b"more\r\n", cuts=list(range(1, len(data) + 6)))
 
 
 def test_lines_and_trailers_are_bounded() -> None:
-    with pytest.raises(RefusedError):
+    with pytest.raises(InvalidHttpError):
         decode(b"1;" + b"a" * 5000)
-    with pytest.raises(RefusedError):
+    with pytest.raises(InvalidHttpError):
         decode(b"0\r\n" + b"name: value\r\n" * 1000)
 
 
@@ -93,6 +93,6 @@ def test_an_unfinished_body_is_not_finished() -> None:
 def test_random_bytes_are_decoded_or_refused(data: bytes) -> None:
     try:
         payload, _, surplus = decode(data)
-    except RefusedError:
+    except InvalidHttpError:
         return
     assert len(payload) + len(surplus) <= len(data)

@@ -8,7 +8,7 @@ import pytest
 
 from gateway.http.proxied_connections import receive_proxy_header
 from gateway.http.proxy_protocol import NO_HEADER, ProxyHeader, read_proxy_header
-from gateway.http.trusted_proxies import Origin
+from gateway.http.trusted_proxies import ClientInfo
 
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
 LINE = b"PROXY TCP4 203.0.113.9 192.0.2.1 51234 443\r\n"
@@ -73,9 +73,9 @@ def test_what_is_not_valid(data: bytes) -> None:
 
 
 def test_what_is_told_of_tls_counts_for_the_client() -> None:
-    connection = Origin("10.0.0.1", True, "1.2")
-    assert ProxyHeader(9, "1.1.1.1").client(connection) == Origin("1.1.1.1", True, "1.2")
-    assert ProxyHeader(9, "1.1.1.1", False).client(connection) == Origin("1.1.1.1", False)
+    connection = ClientInfo("10.0.0.1", True, "1.2")
+    assert ProxyHeader(9, "1.1.1.1").client(connection) == ClientInfo("1.1.1.1", True, "1.2")
+    assert ProxyHeader(9, "1.1.1.1", False).client(connection) == ClientInfo("1.1.1.1", False)
     assert NO_HEADER.client(connection) == connection
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.http import error_responses
-from gateway.http.error_responses import Refusal, RefusedError
+from gateway.http.error_responses import ErrorResponse, InvalidHttpError
 from gateway.http.request_head import HeadParser, RequestHead, cannot_become_head
 
 
@@ -15,10 +15,10 @@ def parse(text: bytes, *, headers_max: int = 100) -> RequestHead:
     return HeadParser(headers_max).parse(text)
 
 
-def refusal(text: bytes) -> Refusal:
-    with pytest.raises(RefusedError) as caught:
+def refusal(text: bytes) -> ErrorResponse:
+    with pytest.raises(InvalidHttpError) as caught:
         parse(text)
-    return caught.value.refusal
+    return caught.value.response
 
 
 def with_headers(*lines: bytes, start: bytes = b"PUT /b/k HTTP/1.1") -> bytes:
@@ -86,7 +86,7 @@ def test_malformed_header_lines_are_bad_requests(line: bytes) -> None:
         (b"GET http://u@h/k HTTP/1.1", error_responses.BAD_HOST),
     ],
 )
-def test_request_lines_that_are_refused(start: bytes, expected: Refusal) -> None:
+def test_request_lines_that_are_refused(start: bytes, expected: ErrorResponse) -> None:
     assert refusal(with_headers(start=start)) is expected
 
 
@@ -132,7 +132,7 @@ def test_host_is_required_once_and_checked() -> None:
         ([b"Transfer-Encoding: identity"], error_responses.TRANSFER_ENCODING),
     ],
 )
-def test_framings_that_are_refused(lines: list[bytes], expected: Refusal) -> None:
+def test_framings_that_are_refused(lines: list[bytes], expected: ErrorResponse) -> None:
     assert refusal(with_headers(*lines)) is expected
 
 
@@ -166,9 +166,9 @@ def test_an_upgrade_is_ignored() -> None:
 def test_too_many_headers_are_refused() -> None:
     lines = [b"x-%d: v" % number for number in range(9)]
     assert len(parse(with_headers(*lines), headers_max=10).headers) == 10
-    with pytest.raises(RefusedError) as caught:
+    with pytest.raises(InvalidHttpError) as caught:
         parse(with_headers(*lines), headers_max=9)
-    assert caught.value.refusal is error_responses.HEAD_TOO_LARGE
+    assert caught.value.response is error_responses.HEAD_TOO_LARGE
 
 
 def test_hopeless_beginnings_are_recognised() -> None:
@@ -181,7 +181,7 @@ def test_hopeless_beginnings_are_recognised() -> None:
 def test_random_bytes_are_parsed_or_refused(data: bytes) -> None:
     try:
         head = parse(data + b"\r\n\r\n")
-    except RefusedError:
+    except InvalidHttpError:
         return
     assert head.target.startswith(b"/")
 
@@ -200,7 +200,7 @@ def test_likely_bytes_are_parsed_or_refused_and_never_with_two_framings(
 ) -> None:
     try:
         head = parse(b"".join(pieces) + b"\r\n\r\n")
-    except RefusedError:
+    except InvalidHttpError:
         return
     assert head.target.startswith(b"/")
     assert not (head.chunked and head.content_length is not None)
@@ -274,8 +274,8 @@ def test_what_came_before_changes_nothing(heads: list[bytes]) -> None:
     def outcome(parser: HeadParser, text: bytes) -> object:
         try:
             return msgspec.structs.astuple(parser.parse(text))
-        except RefusedError as error:
-            return error.refusal
+        except InvalidHttpError as error:
+            return error.response
 
     for text in heads:
         assert outcome(shared, text) == outcome(HeadParser(100), text)

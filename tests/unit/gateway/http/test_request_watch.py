@@ -5,13 +5,13 @@ from typing import Any
 
 from gateway.http.message import HttpRequest
 from gateway.http.request_watch import (
-    PATIENCE_SECONDS,
-    PLACES_MAX,
-    SEEN_MAX,
+    BUFFERED_REQUESTS_MAX,
+    STATS_ENTRIES_MAX,
+    WATCHER_TIMEOUT_SECONDS,
     WATCHERS_MAX,
-    Filter,
-    Question,
     RequestWatch,
+    TraceFilter,
+    TracePoll,
 )
 from ops.cli.admin.requests import drives_since, request_line
 
@@ -44,49 +44,51 @@ def finished(**noted: Any) -> HttpRequest:
 
 def test_each_watcher_sees_what_it_wants_once_and_no_secret() -> None:
     watch = RequestWatch(Hands())  # type: ignore[arg-type]
-    slow = Question("slow", wanted=Filter(bucket="b", key_prefix="a/", status="5", slower_ms=100))
-    every = Question("all")
+    slow = TracePoll(
+        "slow", wanted=TraceFilter(bucket="b", key_prefix="a/", status="5", slower_ms=100)
+    )
+    every = TracePoll("all")
     for question in (slow, every):
-        assert watch.answer(question).requests == []
+        assert watch.collect(question).requests == []
     assert watch.is_on
     watch.note(finished(key="a/1", status=503, total_seconds=0.2))
     watch.note(finished(key="a/2", status=503, total_seconds=0.05))
     watch.note(finished(key="b/3", status=503, total_seconds=0.2))
     watch.note(finished(key="a/4", status=200, total_seconds=0.2))
-    assert [seen.key for seen in watch.answer(slow).requests] == ["a/1"]
-    seen = watch.answer(every).requests
+    assert [seen.key for seen in watch.collect(slow).requests] == ["a/1"]
+    seen = watch.collect(every).requests
     assert [one.key for one in seen] == ["a/1", "a/2", "b/3", "a/4"]
     assert "0123" not in repr(seen)
     assert "s3cret" not in repr(seen)
-    assert watch.answer(every).requests == []
+    assert watch.collect(every).requests == []
 
 
 def test_watching_is_bounded_and_ends_by_itself() -> None:
     hands = Hands()
     watch = RequestWatch(hands)  # type: ignore[arg-type]
     for number in range(WATCHERS_MAX + 5):
-        watch.answer(Question(str(number)))
-    last = Question(str(WATCHERS_MAX + 4))
-    for _ in range(SEEN_MAX + 3):
+        watch.collect(TracePoll(str(number)))
+    last = TracePoll(str(WATCHERS_MAX + 4))
+    for _ in range(BUFFERED_REQUESTS_MAX + 3):
         watch.note(finished())
-    sight = watch.answer(last)
-    assert (len(sight.requests), sight.lost) == (SEEN_MAX, 3)
-    hands.now += PATIENCE_SECONDS + 1
+    sight = watch.collect(last)
+    assert (len(sight.requests), sight.lost) == (BUFFERED_REQUESTS_MAX, 3)
+    hands.now += WATCHER_TIMEOUT_SECONDS + 1
     watch.note(finished())
     assert not watch.is_on, "nobody asks any more: nothing is kept, and nothing is spent"
 
 
 def test_counts_are_by_operation_and_bucket_and_bounded() -> None:
     watch = RequestWatch(Hands())  # type: ignore[arg-type]
-    question = Question("top", counts=True)
-    watch.answer(question)
-    for number in range(PLACES_MAX + 10):
+    question = TracePoll("top", counts=True)
+    watch.collect(question)
+    for number in range(STATS_ENTRIES_MAX + 10):
         watch.note(finished(bucket=f"b{number}", status=404 if number == 0 else 200, bytes_out=5))
     watch.note(finished(bucket="b0", total_seconds=2.0))
     places = {
-        (operation, bucket): place for operation, bucket, place in watch.answer(question).places
+        (operation, bucket): place for operation, bucket, place in watch.collect(question).places
     }
-    assert len(places) == PLACES_MAX + 1
+    assert len(places) == STATS_ENTRIES_MAX + 1
     first = places["GetObject", "b0"]
     assert (first.requests, first.errors, first.slowest_seconds) == (2, 1, 2.0)
     assert places["…", "…"].requests == 10

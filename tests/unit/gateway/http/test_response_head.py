@@ -2,7 +2,7 @@
 
 import pytest
 
-from gateway.http.admission import Admission
+from gateway.http.admission import AdmissionControl
 from gateway.http.deadlines import Deadline
 from gateway.http.response_head import UnsafeHeaderError, encode_head, fixed_headers, has_body
 from gateway.s3.message import S3Response
@@ -52,7 +52,7 @@ def test_the_date_has_the_form_of_http() -> None:
 
 
 def test_admission_bounds_requests_and_body_memory() -> None:
-    admission = Admission(
+    admission = AdmissionControl(
         requests_max=2, body_bytes_max=100, body_request_bytes_max=60, body_stream_bytes=20
     )
     assert admission.cost_bytes(None) == 60
@@ -64,16 +64,16 @@ def test_admission_bounds_requests_and_body_memory() -> None:
     assert not admission.enter(0), "both requests are taken"
     admission.leave(60)
     assert admission.enter(50)
-    assert admission.refused_total == 2
+    assert admission.rejected_total == 2
 
 
 def test_a_deadline_passes_when_neither_state_nor_progress_change() -> None:
     deadline = Deadline(10)
-    assert not deadline.passed(0, "a", 0, 5)
-    assert not deadline.passed(4, "a", 9, 5)
-    assert deadline.passed(5, "a", 9, 5), "9 bytes are no progress"
-    assert not deadline.passed(6, "a", 10, 5)
-    assert not deadline.passed(12, "b", 10, 5)
-    deadline.rest()
-    assert not deadline.passed(30, "b", 10, 5)
-    assert deadline.passed(35, "b", 10, 5)
+    assert not deadline.has_expired(0, "a", 0, 5)
+    assert not deadline.has_expired(4, "a", 9, 5)
+    assert deadline.has_expired(5, "a", 9, 5), "9 bytes are no progress"
+    assert not deadline.has_expired(6, "a", 10, 5)
+    assert not deadline.has_expired(12, "b", 10, 5)
+    deadline.reset()
+    assert not deadline.has_expired(30, "b", 10, 5)
+    assert deadline.has_expired(35, "b", 10, 5)

@@ -4,15 +4,15 @@ import time
 
 import pytest
 
-from gateway.http.error_responses import RefusedError
-from gateway.http.trusted_proxies import UNKNOWN, Origin, TrustedProxies, address_of
+from gateway.http.error_responses import InvalidHttpError
+from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, address_of
 
 PROXIES = TrustedProxies(["10.0.0.0/8", "192.0.2.7", "2001:db8::/32"])
-PEER = Origin("10.0.0.1", False)
+PEER = ClientInfo("10.0.0.1", False)
 CLIENT = "203.0.113.9"
 
 
-def origin(connection: Origin = PEER, /, **headers: str) -> Origin:
+def origin(connection: ClientInfo = PEER, /, **headers: str) -> ClientInfo:
     named = {name.replace("_", "-"): text for name, text in headers.items()}
     return PROXIES.origin({"host": "s3.example.com", **named}, connection)
 
@@ -41,19 +41,19 @@ def test_the_client_is_who_came_to_the_first_trusted_proxy(chain: str, remote: s
 
 def test_forwarded_says_the_same_in_its_own_way() -> None:
     chain = f'for=1.2.3.4;proto=http, For="{CLIENT}:80";proto=HTTPS;host="a.example", for=10.0.0.2;proto=http'
-    assert origin(forwarded=chain) == Origin(CLIENT, True, host="a.example")
+    assert origin(forwarded=chain) == ClientInfo(CLIENT, True, host="a.example")
     assert origin(forwarded='for="[2a00::1]"').remote == "2a00::1"
     assert origin(forwarded="for=_hidden").remote == UNKNOWN
-    assert origin(forwarded="proto=https") == Origin("10.0.0.1", True)
+    assert origin(forwarded="proto=https") == ClientInfo("10.0.0.1", True)
     for text in ('for="1.2.3.4', "for=1.2.3.4;for=1.2.3.5", "for", "for=a b", '"'):
-        with pytest.raises(RefusedError):
+        with pytest.raises(InvalidHttpError):
             origin(forwarded=text)
 
 
 def test_two_headers_that_name_two_clients_are_refused() -> None:
     """A proxy that writes one of them passes on the other as the client made it up."""
     assert origin(forwarded=f"for={CLIENT}", x_forwarded_for=CLIENT).remote == CLIENT
-    with pytest.raises(RefusedError):
+    with pytest.raises(InvalidHttpError):
         origin(forwarded="for=10.9.9.9", x_forwarded_for=CLIENT)
     made_up = {"forwarded": f"for={CLIENT};proto=https", "x-forwarded-proto": "http"}
     assert not PROXIES.origin(made_up, PEER).secure
@@ -63,11 +63,11 @@ def test_two_headers_that_name_two_clients_are_refused() -> None:
     ("told", "secure"), [("https", True), ("HTTPS", True), ("http", False), ("wss", False)]
 )
 def test_the_protocol_is_the_clients(told: str, secure: bool) -> None:
-    for connection in (PEER, Origin("10.0.0.1", True, "1.3")):
-        assert origin(connection, x_forwarded_for=CLIENT, x_forwarded_proto=told) == Origin(
+    for connection in (PEER, ClientInfo("10.0.0.1", True, "1.3")):
+        assert origin(connection, x_forwarded_for=CLIENT, x_forwarded_proto=told) == ClientInfo(
             CLIENT, secure
         )
-    assert origin(Origin("10.0.0.1", True, "1.3")) == Origin("10.0.0.1", True, "1.3")
+    assert origin(ClientInfo("10.0.0.1", True, "1.3")) == ClientInfo("10.0.0.1", True, "1.3")
 
 
 def test_each_hop_may_tell_protocol_and_host() -> None:
@@ -95,7 +95,7 @@ def test_the_host_is_what_the_client_signed(received: str, told: str, host: str)
 
 
 def test_a_host_that_is_none_is_refused() -> None:
-    with pytest.raises(RefusedError):
+    with pytest.raises(InvalidHttpError):
         origin(x_forwarded_host="a/b")
 
 
@@ -105,7 +105,7 @@ def test_long_headers_take_no_long_time() -> None:
     for text in ('a="' + "\\" * 15_000, "a=" * 7000, "for=10.0.0.2," * 1000 + "for=1.1.1.1"):
         try:
             origin(forwarded=text)
-        except RefusedError:
+        except InvalidHttpError:
             continue
     assert time.process_time() - begun < 0.5
 

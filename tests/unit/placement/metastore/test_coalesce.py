@@ -13,11 +13,11 @@ from placement.errors import DuplicateKey, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore import coalesce
 from placement.metastore.coalesce import (
     BATCH_SIZE_BYTES_MAX,
-    FULL_ENOUGH,
+    EAGER_BATCH_SIZE,
     OVERDUE_SECONDS,
     Coalescer,
-    WaitingRead,
-    WaitingWrite,
+    QueuedRead,
+    QueuedWrite,
     footprint_of,
     take_reads,
     take_writes,
@@ -42,8 +42,8 @@ from placement.metastore.transactions import check_txn
 from placement.runtime.clock import SystemClock
 
 
-def waiting(*txns: Txn, size_bytes: int = 100) -> deque[WaitingWrite]:
-    return deque(WaitingWrite(txn, bytes(size_bytes)) for txn in txns)
+def waiting(*txns: Txn, size_bytes: int = 100) -> deque[QueuedWrite]:
+    return deque(QueuedWrite(txn, bytes(size_bytes)) for txn in txns)
 
 
 def together(*txns: Txn) -> bool:
@@ -129,7 +129,7 @@ def test_a_batch_keeps_within_the_limits_of_etcd() -> None:
 
 
 def test_reads_fill_a_flat_transaction() -> None:
-    queue = deque(WaitingRead([b"r"] * count) for count in (100, 20, 9, 128, 1))
+    queue = deque(QueuedRead([b"r"] * count) for count in (100, 20, 9, 128, 1))
     assert [[len(item.requests) for item in take_reads(queue)] for _ in range(4)] == [
         [100, 20],
         [9],
@@ -215,7 +215,7 @@ def test_a_footprint_names_both_branches() -> None:
     assert footprint.written_points == {b"p", b"d"}
     assert footprint.spans == ((b"s", b"t"), (b"e", b""))
     assert footprint.written_spans == ((b"e", b""),)
-    assert (footprint.plain, footprint.width) == (True, 3)
+    assert (footprint.is_batchable, footprint.width) == (True, 3)
 
 
 class Wire:
@@ -224,15 +224,15 @@ class Wire:
     def __init__(self, in_flight_max: int = 2) -> None:
         self.sent: list[list[Any]] = []
         self.answers: list[asyncio.Future[Sequence[Any]]] = []
-        self.shared = Coalescer[WaitingRead](take_reads, self.send, in_flight_max=in_flight_max)
+        self.shared = Coalescer[QueuedRead](take_reads, self.send, in_flight_max=in_flight_max)
 
-    async def send(self, batch: list[WaitingRead]) -> Sequence[Any]:
+    async def send(self, batch: list[QueuedRead]) -> Sequence[Any]:
         self.sent.append([item.requests[0] for item in batch])
         self.answers.append(asyncio.get_running_loop().create_future())
         return await self.answers[-1]
 
     def ask(self, name: bytes) -> asyncio.Future[Any]:
-        return self.shared.ask(WaitingRead([name]))
+        return self.shared.submit(QueuedRead([name]))
 
 
 def run(scene: Coroutine[Any, Any, None]) -> None:
@@ -280,14 +280,14 @@ def test_many_that_wait_do_not_wait_for_the_batch_before_them(
         wire = Wire()
         wire.ask(b"first")
         await settle()
-        for i in range(2 * FULL_ENOUGH):
+        for i in range(2 * EAGER_BATCH_SIZE):
             wire.ask(b"%d" % i)
             await settle()
         # Two batches under way; the others wait for either.
-        assert [len(batch) for batch in wire.sent] == [1, FULL_ENOUGH]
+        assert [len(batch) for batch in wire.sent] == [1, EAGER_BATCH_SIZE]
         wire.answers[0].set_result([""])
         await settle()
-        assert [len(batch) for batch in wire.sent] == [1, FULL_ENOUGH, FULL_ENOUGH]
+        assert [len(batch) for batch in wire.sent] == [1, EAGER_BATCH_SIZE, EAGER_BATCH_SIZE]
         for answer, batch in zip(wire.answers[1:], wire.sent[1:], strict=True):
             answer.set_result([""] * len(batch))
         await settle()
@@ -317,16 +317,16 @@ def test_what_a_batch_left_behind_does_not_wait_for_one_that_is_stuck() -> None:
     async def scene() -> None:
         stuck = asyncio.Event()
 
-        async def send(batch: list[WaitingWrite]) -> Sequence[str]:
+        async def send(batch: list[QueuedWrite]) -> Sequence[str]:
             if not batch[0].txn.compares:
                 await stuck.wait()
             return ["done"] * len(batch)
 
-        shared = Coalescer[WaitingWrite](take_writes, send, in_flight_max=2)
-        late = shared.ask(WaitingWrite(Txn((), (Put(b"stuck", b""),)), b""))
+        shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=2)
+        late = shared.submit(QueuedWrite(Txn((), (Put(b"stuck", b""),)), b""))
         await asyncio.sleep(OVERDUE_SECONDS)
         same_key = Txn((exists(b"k"),), (Put(b"k", b""),))
-        await asyncio.gather(*[shared.ask(WaitingWrite(same_key, b"")) for _ in range(3)])
+        await asyncio.gather(*[shared.submit(QueuedWrite(same_key, b"")) for _ in range(3)])
         assert not late.done()
         stuck.set()
         await late

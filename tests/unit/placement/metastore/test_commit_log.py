@@ -12,30 +12,30 @@ import pytest
 
 from placement.errors import MetastoreUnavailable
 from placement.metastore.commit_log import (
-    Cargo,
+    AttachedShards,
     LogDamaged,
     LogRecord,
-    Place,
+    TermId,
     decode_record,
     encode_record,
-    follow,
-    is_overtaken,
-    to_send_again,
+    follow_log,
+    has_voided_changes,
+    records_to_resend,
 )
 from placement.metastore.interface import DeleteRange, KeyValue, Put, Txn
 from placement.metastore.sqlite.store import SqliteOwner
 from placement.runtime.clock import SystemClock
 
-NOWHERE = Place(1, 0)
+NOWHERE = TermId(1, 0)
 
 
 def record(term: int, before: int, after: int, incarnation: int = 1) -> LogRecord:
     return LogRecord(incarnation, term, before, after, 3)
 
 
-def revisions(found: list[LogRecord], since: int, place: Place = NOWHERE) -> list[int]:
+def revisions(found: list[LogRecord], since: int, place: TermId = NOWHERE) -> list[int]:
     """The last one of each record that counts."""
-    end = follow(found, since, place)
+    end = follow_log(found, since, place)
     assert not end.is_broken
     return [one.after for one in end.records]
 
@@ -80,9 +80,9 @@ def test_what_a_later_term_began_without_never_happened() -> None:
     assert revisions(began, 10) == [12]
     assert revisions([*began, record(7, 12, 13), record(7, 13, 45)], 10) == [12, 13, 45]
     # The file's own term says the same, when no drive does.
-    assert revisions(log, 12, Place(1, 7)) == []
-    assert is_overtaken(began, 40, Place(1, 5))
-    assert not is_overtaken(began, 12, Place(1, 5))
+    assert revisions(log, 12, TermId(1, 7)) == []
+    assert has_voided_changes(began, 40, TermId(1, 5))
+    assert not has_voided_changes(began, 12, TermId(1, 5))
 
 
 def test_a_term_that_nobody_went_on_from_is_passed_over() -> None:
@@ -104,26 +104,26 @@ def test_what_too_few_drives_may_have_is_sent_again() -> None:
         record(7, 14, 15),
         record(7, 15, 16),
     ]
-    assert [one.after for one in to_send_again(log)] == [13, 14, 16]
-    assert to_send_again([]) == []
+    assert [one.after for one in records_to_resend(log)] == [13, 14, 16]
+    assert records_to_resend([]) == []
     # It was sent again already, but perhaps not to all.
     sent_again = msgspec.structs.replace(written_short, is_short=False)
     for found in ([written_short, sent_again], [sent_again, written_short]):
-        assert to_send_again(follow([*found, *log[2:]], 12, NOWHERE).records)[0].is_short
+        assert records_to_resend(follow_log([*found, *log[2:]], 12, NOWHERE).records)[0].is_short
 
 
 def test_a_gap_and_another_life_of_the_metadata_are_noticed() -> None:
     log = [record(5, 10, 12), record(5, 13, 14)]
-    end = follow(log, 10, NOWHERE)
+    end = follow_log(log, 10, NOWHERE)
     assert end.is_broken
     assert [one.after for one in end.records] == [12]
-    assert not follow(log, 9, NOWHERE).is_begun
+    assert not follow_log(log, 9, NOWHERE).is_begun
     assert revisions([record(5, 10, 12), record(9, 12, 13, incarnation=2)], 10) == [12]
 
 
 def test_the_last_batch_counts_only_with_its_blobs() -> None:
     log = [record(5, 10, 12), record(5, 12, 14)]
-    end = follow(log, 10, NOWHERE, lambda last: last.after != 14)
+    end = follow_log(log, 10, NOWHERE, lambda last: last.after != 14)
     assert [one.after for one in end.records] == [12]
 
 
@@ -138,7 +138,7 @@ class Drives:
     def append(
         self,
         record: LogRecord | None,
-        cargo: Sequence[Cargo],
+        cargo: Sequence[AttachedShards],
         done: Callable[[bool], None],
         *,
         everywhere: bool = False,
@@ -155,7 +155,7 @@ def test_a_lease_that_began_while_drives_were_away_is_in_the_log(tmp_path: Path)
     async def scene() -> None:
         log = Drives()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
-        await owner.use_log(log, Place(1, 5))
+        await owner.use_log(log, TermId(1, 5))
         log.drives = 0
         await owner.txn(Txn((), (Put(b"k", b""),)))
         lease = await owner.lease_grant(60)
@@ -174,7 +174,7 @@ def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_p
         def append(
             self,
             record: LogRecord | None,
-            cargo: Sequence[Cargo],
+            cargo: Sequence[AttachedShards],
             done: Callable[[bool], None],
             **_: bool,
         ) -> None:
@@ -183,7 +183,7 @@ def test_drives_that_refuse_the_log_are_not_sent_all_of_it_again_and_again(tmp_p
     async def scene() -> None:
         log = Drives()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
-        await owner.use_log(log, Place(1, 5))
+        await owner.use_log(log, TermId(1, 5))
         log.drives = 0
         for number in range(20):
             await owner.txn(Txn((), (Put(b"%d" % number, b""),)))
@@ -204,7 +204,7 @@ def test_a_file_that_cannot_tell_what_the_drives_lack_is_given_up(tmp_path: Path
     async def scene() -> None:
         log = Drives()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
-        await owner.use_log(log, Place(1, 5))
+        await owner.use_log(log, TermId(1, 5))
         log.drives = 0
         await owner.txn(Txn((), (Put(b"k", b""),)))
         owner._connection.execute("UPDATE unlogged SET record = x'00'")
@@ -239,7 +239,7 @@ def test_a_full_disk_when_drives_come_back_stops_nothing(tmp_path: Path) -> None
     async def scene() -> None:
         log = Drives()
         owner = SqliteOwner(str(tmp_path / "m"), SystemClock())
-        await owner.use_log(log, Place(1, 5))
+        await owner.use_log(log, TermId(1, 5))
         log.drives = 0
         await owner.txn(Txn((), (Put(b"k", b""),)))
         log.drives = 1

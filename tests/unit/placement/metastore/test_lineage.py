@@ -4,35 +4,35 @@ import itertools
 import random
 from dataclasses import replace
 
-from placement.metastore.commit_log import Place
+from placement.metastore.commit_log import TermId
 from placement.metastore.lineage import (
     RUNS_MAX,
     Agreement,
-    Copy,
     Dispute,
-    Point,
-    Redundancy,
+    DisputeReason,
+    HistoryPosition,
+    LogRedundancy,
+    MetadataCopy,
     Run,
     TermSpan,
-    Trouble,
-    decide,
     decode_lineage,
     encode_lineage,
     have_forked,
+    reconcile_copies,
 )
 
-SIX = Redundancy(frozenset(range(6)), 2)
-FIRST = Run(b"first", 1, Point(1, 1))
+SIX = LogRedundancy(frozenset(range(6)), 2)
+FIRST = Run(b"first", 1, HistoryPosition(1, 1))
 SNAPSHOT = ((FIRST,), 100)
-STORE = ((FIRST, Run(b"store", 2, Point(1, 100))), 200)
-CLONE = ((FIRST, Run(b"clone", 2, Point(1, 100))), 900)
+STORE = ((FIRST, Run(b"store", 2, HistoryPosition(1, 100))), 200)
+CLONE = ((FIRST, Run(b"clone", 2, HistoryPosition(1, 100))), 900)
 
 
 def copy(slot, state, in_use=range(6)):
     runs, revision = state
-    at = Point(1, revision)
-    witnessed = {} if slot is None else dict.fromkeys(in_use, Point(1, revision - 1))
-    return Copy(slot, runs, at, at, witnessed=witnessed)
+    at = HistoryPosition(1, revision)
+    witnessed = {} if slot is None else dict.fromkeys(in_use, HistoryPosition(1, revision - 1))
+    return MetadataCopy(slot, runs, at, at, witnessed=witnessed)
 
 
 def copies(directory, *drives):
@@ -55,75 +55,83 @@ def choices(verdict, trouble):
 
 def test_a_minority_from_a_clone_is_outvoted_however_new_it_is():
     for directory in (STORE, SNAPSHOT, None):
-        assert rejected(decide(copies(directory, CLONE, *[STORE] * 5), SIX)) == {0}
-        assert rejected(decide(copies(directory, CLONE, CLONE, *[STORE] * 4), SIX)) == {0, 1}
+        assert rejected(reconcile_copies(copies(directory, CLONE, *[STORE] * 5), SIX)) == {0}
+        assert rejected(reconcile_copies(copies(directory, CLONE, CLONE, *[STORE] * 4), SIX)) == {
+            0,
+            1,
+        }
 
 
 def test_a_clone_of_a_running_store_forks_where_the_store_continued():
     continued = ((FIRST,), 101)
-    assert rejected(decide(copies(continued, CLONE, *[continued] * 5), SIX)) == {0}
+    assert rejected(reconcile_copies(copies(continued, CLONE, *[continued] * 5), SIX)) == {0}
 
 
 def test_one_drive_that_is_ahead_is_outvoted_but_two_need_an_operator():
-    assert rejected(decide(copies(SNAPSHOT, CLONE, *[SNAPSHOT] * 5), SIX)) == {0}
-    verdict = decide(copies(SNAPSHOT, CLONE, CLONE, *[SNAPSHOT] * 4), SIX)
-    assert choices(verdict, Trouble.ROLLED_BACK) == [{0, 1}, set()]
+    assert rejected(reconcile_copies(copies(SNAPSHOT, CLONE, *[SNAPSHOT] * 5), SIX)) == {0}
+    verdict = reconcile_copies(copies(SNAPSHOT, CLONE, CLONE, *[SNAPSHOT] * 4), SIX)
+    assert choices(verdict, DisputeReason.ROLLED_BACK) == [{0, 1}, set()]
 
 
 def test_a_tie_and_a_dissenting_dir_need_an_operator():
     halves = [CLONE] * 3 + [STORE] * 3
-    assert choices(decide(copies(STORE, *halves), SIX), Trouble.FORKED) == [
+    assert choices(reconcile_copies(copies(STORE, *halves), SIX), DisputeReason.FORKED) == [
         {0, 1, 2},
         {None, 3, 4, 5},
     ]
-    assert choices(decide(copies(None, *halves), SIX), Trouble.FORKED) == [{3, 4, 5}, {0, 1, 2}]
-    alone = decide(copies(CLONE, *[STORE] * 6), SIX)
-    assert choices(alone, Trouble.FORKED) == [{None}, set(range(6))]
+    assert choices(reconcile_copies(copies(None, *halves), SIX), DisputeReason.FORKED) == [
+        {3, 4, 5},
+        {0, 1, 2},
+    ]
+    alone = reconcile_copies(copies(CLONE, *[STORE] * 6), SIX)
+    assert choices(alone, DisputeReason.FORKED) == [{None}, set(range(6))]
 
 
 def test_missing_rejected_and_restored_drives_share_the_tolerance():
-    assert rejected(decide(copies(STORE, SNAPSHOT, None, *[STORE] * 4), SIX)) == set()
-    assert isinstance(decide(copies(STORE, SNAPSHOT, None, CLONE, *[STORE] * 3), SIX), Dispute)
+    assert rejected(reconcile_copies(copies(STORE, SNAPSHOT, None, *[STORE] * 4), SIX)) == set()
+    assert isinstance(
+        reconcile_copies(copies(STORE, SNAPSHOT, None, CLONE, *[STORE] * 3), SIX), Dispute
+    )
 
 
 def test_drives_that_are_older_than_dir_need_an_operator():
-    verdict = decide(copies(STORE, *[SNAPSHOT] * 6), SIX)
-    assert choices(verdict, Trouble.ROLLED_BACK) == [{None}, set()]
-    assert rejected(decide(copies(SNAPSHOT, *[STORE] * 6), SIX)) == set()
+    verdict = reconcile_copies(copies(STORE, *[SNAPSHOT] * 6), SIX)
+    assert choices(verdict, DisputeReason.ROLLED_BACK) == [{None}, set()]
+    assert rejected(reconcile_copies(copies(SNAPSHOT, *[STORE] * 6), SIX)) == set()
 
 
 def test_going_back_skips_a_state_that_only_one_drive_holds():
     almost_current = (STORE[0], STORE[1] - 1)
-    verdict = decide(copies(STORE, almost_current, *[SNAPSHOT] * 5), SIX)
-    assert choices(verdict, Trouble.ROLLED_BACK) == [{None, 0}, set()]
+    verdict = reconcile_copies(copies(STORE, almost_current, *[SNAPSHOT] * 5), SIX)
+    assert choices(verdict, DisputeReason.ROLLED_BACK) == [{None, 0}, set()]
 
 
 def test_drives_that_were_merely_offline_are_not_rolled_back():
     stayed = [copy(slot, STORE, in_use=range(3)) for slot in range(3)]
     returned = [copy(slot, SNAPSHOT) for slot in range(3, 6)]
-    assert rejected(decide([copy(None, STORE), *stayed, *returned], SIX)) == set()
+    assert rejected(reconcile_copies([copy(None, STORE), *stayed, *returned], SIX)) == set()
     # With all drives offline, DIR alone keeps the records.
-    unconfirmed = replace(copy(None, STORE), logged=Point(1, 100))
-    assert rejected(decide([unconfirmed, *copies(None, *[SNAPSHOT] * 6)], SIX)) == set()
+    unconfirmed = replace(copy(None, STORE), logged=HistoryPosition(1, 100))
+    assert rejected(reconcile_copies([unconfirmed, *copies(None, *[SNAPSHOT] * 6)], SIX)) == set()
 
 
 def test_copies_without_a_lineage_are_compared_by_their_terms():
     def earlier_release(slot, term, first, last):
-        at = Point(1, last)
-        return Copy(slot, (), at, at, TermSpan(Place(1, term), first, last))
+        at = HistoryPosition(1, last)
+        return MetadataCopy(slot, (), at, at, TermSpan(TermId(1, term), first, last))
 
     store = [earlier_release(slot, 5, 150, 200) for slot in (None, 1, 2, 3, 4, 5)]
-    assert rejected(decide([earlier_release(0, 9, 100, 300), *store], SIX)) == {0}
-    assert rejected(decide([earlier_release(0, 9, 200, 200), *store], SIX)) == set()
-    assert rejected(decide([earlier_release(0, 3, 50, 100), *store], SIX)) == set()
+    assert rejected(reconcile_copies([earlier_release(0, 9, 100, 300), *store], SIX)) == {0}
+    assert rejected(reconcile_copies([earlier_release(0, 9, 200, 200), *store], SIX)) == set()
+    assert rejected(reconcile_copies([earlier_release(0, 3, 50, 100), *store], SIX)) == set()
 
 
 def test_a_drive_may_be_away_for_more_starts_than_are_remembered():
     newest = copy(None, STORE)
     for number in range(RUNS_MAX + 5):
-        start = Point(1, 200 + number)
+        start = HistoryPosition(1, 200 + number)
         runs = Agreement((newest,)).next_lineage(b"%d" % number, start, merges=False)
-        newest = Copy(None, runs, start, start)
+        newest = MetadataCopy(None, runs, start, start)
     assert len(newest.runs) == RUNS_MAX
     assert not have_forked(copy(0, SNAPSHOT), newest)
     assert have_forked(copy(0, CLONE), newest)
@@ -136,7 +144,10 @@ def test_every_mixture_has_one_verdict_and_every_choice_settles_it():
         states, itertools.combinations_with_replacement(states, 6)
     ):
         found = copies(directory, *drives)
-        verdict, shuffled = decide(found, SIX), decide(chance.sample(found, len(found)), SIX)
+        verdict, shuffled = (
+            reconcile_copies(found, SIX),
+            reconcile_copies(chance.sample(found, len(found)), SIX),
+        )
         if isinstance(verdict, Agreement):
             assert rejected(verdict) == rejected(shuffled)
             assert None not in rejected(verdict)
@@ -145,15 +156,15 @@ def test_every_mixture_has_one_verdict_and_every_choice_settles_it():
         assert isinstance(shuffled, Dispute)
         for option in verdict.options:
             assert verdict.option_of(option.keep) is option, (directory, drives)
-            start = Point(2, 1000)
-            chosen = Copy(
+            start = HistoryPosition(2, 1000)
+            chosen = MetadataCopy(
                 None, option.agreement.next_lineage(b"next", start, merges=True), start, start
             )
             assert not any(have_forked(chosen, one) for one in found if one.is_drive)
 
 
 def test_a_damaged_or_foreign_lineage_is_ignored():
-    runs = (FIRST, Run(b"second", 7, Point(2, 300), (b"clone",)))
+    runs = (FIRST, Run(b"second", 7, HistoryPosition(2, 300), (b"clone",)))
     stored = encode_lineage(runs, b"c" * 16)
     assert stored[:-8].hex() == (
         "019294c4056669727374019201019094c4067365636f6e64079202cd012c91c405636c6f6e65"

@@ -121,7 +121,7 @@ def test_what_one_process_committed_another_reads_at_once() -> None:
 
 def test_changes_are_gathered_for_who_keeps_books(monkeypatch: pytest.MonkeyPatch) -> None:
     pace_seconds = 0.5
-    monkeypatch.setattr(rpc_handlers, "GATHERING_SECONDS", pace_seconds)
+    monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_SECONDS", pace_seconds)
 
     async def scene(store: EmbeddedMetastore) -> None:
         loop = asyncio.get_running_loop()
@@ -146,8 +146,8 @@ def test_changes_are_gathered_for_who_keeps_books(monkeypatch: pytest.MonkeyPatc
 
 def test_who_keeps_books_does_not_fall_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     """Batches as large as they may be follow each other without a pause."""
-    monkeypatch.setattr(rpc_handlers, "GATHERING_SECONDS", 3600.0)
-    monkeypatch.setattr(rpc_handlers, "GATHERED_EVENTS", 8)
+    monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_SECONDS", 3600.0)
+    monkeypatch.setattr(rpc_handlers, "WATCH_BATCH_EVENTS", 8)
 
     async def scene(store: EmbeddedMetastore) -> None:
         for number in range(4):

@@ -44,8 +44,8 @@ from placement.metastore.wire import (
     encode_txn_result,
     encode_values,
     encode_watch_batch,
-    error_of,
-    failure_of,
+    from_remote_error,
+    to_remote_error,
 )
 
 TXN = Txn(
@@ -171,11 +171,11 @@ def test_random_bytes_are_a_transaction_or_a_protocol_error(data: bytes) -> None
     ],
 )
 def test_errors_arrive_as_what_they_were(error: Exception) -> None:
-    arrived = error_of(failure_of(error))
+    arrived = from_remote_error(to_remote_error(error))
     assert (type(arrived), str(arrived)) == (type(error), str(error))
 
 
 def test_compacted_arrives_with_its_revision() -> None:
-    arrived = error_of(failure_of(Compacted(42)))
+    arrived = from_remote_error(to_remote_error(Compacted(42)))
     assert isinstance(arrived, Compacted)
     assert arrived.revision == 42

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from placement.ids import DriveId
-from placement.metastore.coalesce import Coalescer, WaitingWrite, take_writes
-from placement.metastore.commit_log import Place
+from placement.metastore.coalesce import Coalescer, QueuedWrite, take_writes
+from placement.metastore.commit_log import TermId
 from placement.metastore.interface import Put, Txn
 from placement.metastore.remote import EmbeddedMetastore
 from placement.metastore.sqlite.batches import BACKGROUND_TXNS_MIN
@@ -180,9 +180,9 @@ def test_a_client_does_not_wait_for_the_keeper(tmp_path: Path) -> None:
 
     async def scene(one: Scene) -> None:
         log = MetadataLog(one.node, bytes(32), 2, 3)
-        await one.owner.use_log(log, Place(1, 1))
+        await one.owner.use_log(log, TermId(1, 1))
         keeper, client = (EmbeddedMetastore(str(tmp_path / "metadata"), one.rpc) for _ in range(2))
-        keeper.is_for_duties = True
+        keeper.is_for_jobs = True
 
         def write(store: EmbeddedMetastore, number: int) -> asyncio.Task[Any]:
             return asyncio.create_task(store.txn(Txn(success=(Put(b"%d" % number, b""),))))
@@ -207,14 +207,14 @@ def test_transactions_wait_for_more_writers_where_they_are_told_to() -> None:
     async def scene() -> None:
         sent: list[int] = []
 
-        async def send(batch: list[WaitingWrite]) -> Sequence[str]:
+        async def send(batch: list[QueuedWrite]) -> Sequence[str]:
             sent.append(len(batch))
             return ["done"] * len(batch)
 
-        shared = Coalescer[WaitingWrite](take_writes, send, in_flight_max=1, batch_delay=True)
+        shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=1, batch_delay=True)
 
         def ask(number: int) -> asyncio.Future[Any]:
-            return shared.ask(WaitingWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
+            return shared.submit(QueuedWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
 
         await asyncio.gather(*[ask(number) for number in range(3)])
         two = [ask(number) for number in range(2)]
@@ -228,13 +228,13 @@ def test_transactions_wait_for_more_writers_where_they_are_told_to() -> None:
 
 def test_nobody_waits_for_ever_after_one_who_gave_up() -> None:
     async def scene() -> None:
-        async def send(batch: list[WaitingWrite]) -> Sequence[str]:
+        async def send(batch: list[QueuedWrite]) -> Sequence[str]:
             return ["done"] * len(batch)
 
-        shared = Coalescer[WaitingWrite](take_writes, send, in_flight_max=1, batch_delay=True)
+        shared = Coalescer[QueuedWrite](take_writes, send, in_flight_max=1, batch_delay=True)
 
         def ask(number: int) -> asyncio.Future[Any]:
-            return shared.ask(WaitingWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
+            return shared.submit(QueuedWrite(Txn(success=(Put(b"%d" % number, b""),)), b""))
 
         await asyncio.gather(*[ask(number) for number in range(8)])
         ask(0).cancel()

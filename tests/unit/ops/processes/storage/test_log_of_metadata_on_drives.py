@@ -22,7 +22,7 @@ from ops.store.directory import StoreDirectory
 from ops.store.serve_map import next_map
 from placement.errors import MetastoreFull
 from placement.ids import DriveId, Slot
-from placement.metastore.commit_log import LogRecord, Place
+from placement.metastore.commit_log import LogRecord, TermId
 from placement.metastore.interface import KeyValue, Put, Txn
 from placement.metastore.sqlite import commits as sqlite_commits
 from placement.metastore.sqlite.checkpoints import checkpoint
@@ -95,7 +95,7 @@ class Store:
 
     def revisions(self) -> list[int]:
         """What the log tells from the beginning."""
-        found = read_drives_log(self.settings, LogPosition(0, Place(1, 0))).follow(0, Place(1, 0))
+        found = read_drives_log(self.settings, LogPosition(0, TermId(1, 0))).follow(0, TermId(1, 0))
         assert not found.is_broken
         return [record.after for record in found.records]
 
@@ -144,10 +144,10 @@ def test_a_place_that_cannot_be_read_keeps_no_store_from_its_last_batch(store: S
     files, (root,) = FaultyFiles(), store.roots
     *_, before, _ = sorted(Path(root, "segments").iterdir())
     files.unreadable[str(before)] = range(4096, 8192)
-    since = LogPosition(9, Place(1, 5))
+    since = LogPosition(9, TermId(1, 5))
     found = log_recovery.read_log(files, store.roots, store.roots, derive_log_secret(KEY), since)
     assert not found.offline
-    assert [record.after for record in found.follow(9, Place(1, 5)).records] == [10]
+    assert [record.after for record in found.follow(9, TermId(1, 5)).records] == [10]
 
 
 def test_a_place_that_cannot_be_read_hides_no_other_records(store: Store) -> None:
@@ -165,15 +165,15 @@ def test_a_place_that_cannot_be_read_hides_no_other_records(store: Store) -> Non
     files, (root,) = FaultyFiles(), store.roots
     *_, last = sorted(Path(root, "segments").iterdir())
     files.unreadable[str(last)] = range(4096, 8192)
-    since = LogPosition(10, Place(1, 5))
+    since = LogPosition(10, TermId(1, 5))
     found = log_recovery.read_log(files, store.roots, store.roots, derive_log_secret(KEY), since)
-    assert [record.after for record in found.follow(10, Place(1, 5)).records] == [11]
+    assert [record.after for record in found.follow(10, TermId(1, 5)).records] == [11]
     assert found.partly_readable == {root}
     assert not found.drives_needed
 
 
 def test_what_a_place_hides_that_cannot_be_read_may_be_on_drives_that_are_away() -> None:
-    since = LogPosition(0, Place(1, 0))
+    since = LogPosition(0, TermId(1, 0))
     last = LogRecord(1, 5, 0, 1, copies=2, drives=3)
 
     def lacks(here: str, partly: str) -> int:
@@ -199,7 +199,7 @@ def test_metadata_that_a_full_disk_keeps_from_its_log_is_not_served(
     async def scene() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             before, _ = store.saved()
             await owner.txn(Txn((), (Put(b"acknowledged", b""),)))
             await owner.close()
@@ -222,7 +222,7 @@ def test_an_older_file_is_not_moved_to_a_cluster(store: Store) -> None:
     async def scene() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             before, _ = store.saved()
             await owner.txn(Txn((), (Put(b"acknowledged", b""),)))
             await owner.close()
@@ -241,7 +241,7 @@ def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
     async def scene() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             before = len(store.saved()[0])
             for number in range(20):
                 await owner.txn(Txn((), (Put(b"k%d" % number, bytes(4000)),)))
@@ -250,7 +250,7 @@ def test_a_file_whose_checkpoint_was_interrupted_is_whole(store: Store) -> None:
             revision = owner.revision
             await owner.close()
         store.put_back(main[:before], own_log)
-        assert read_position(store.path) == LogPosition(revision, Place(1, 5))
+        assert read_position(store.path) == LogPosition(revision, TermId(1, 5))
 
     asyncio.run(scene())
 
@@ -266,7 +266,7 @@ def test_one_of_two_drives_may_be_away_at_several_starts(tmp_path: Path) -> None
                 assert _bring_log(store.settings, store.path) is None
             async with store.served() as log:
                 owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-                await owner.use_log(log, Place(1, 5))
+                await owner.use_log(log, TermId(1, 5))
                 if start != 2:
                     await owner.txn(Txn((), (Put(b"k%d" % start, b""),)))
                 await owner.close()
@@ -290,7 +290,7 @@ def test_a_start_on_a_full_disk_writes_what_it_must(
         opened, _ = await _open(store.settings, RealFiles(), store.path, clock, randomness)
         await _have_repaired(opened.owner, now, {b"b" * 16})
         async with store.served() as log:
-            await opened.owner.use_log(log, Place(1, 5))
+            await opened.owner.use_log(log, TermId(1, 5))
             with pytest.raises(MetastoreFull):
                 await opened.owner.txn(put)
             await opened.owner.close()
@@ -309,7 +309,7 @@ def test_drives_may_go_one_after_the_other_with_each_start(tmp_path: Path) -> No
                 assert _bring_log(store.settings, store.path) is None
             async with store.served() as log:
                 owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-                await owner.use_log(log, Place(1, 5))
+                await owner.use_log(log, TermId(1, 5))
                 await owner.txn(Txn((), (Put(b"k%d" % start, b""),)))
                 await owner.close()
 
@@ -322,12 +322,12 @@ def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) ->
     async def scene() -> None:
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             await owner.close()
         os.rename(store.roots[1], store.roots[1] + ".away")
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             for number in range(300):
                 await owner.txn(Txn((), (Put(b"k%d" % number, b""),)))
             await owner.trim_backlog(250)
@@ -337,11 +337,11 @@ def test_what_a_copy_has_is_not_kept_for_drives_that_are_away(tmp_path: Path) ->
         os.rename(store.roots[1] + ".away", store.roots[1])
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             assert not list(owner._use.read_backlog())
             await owner.close()
         os.rename(store.roots[0], store.roots[0] + ".away")
-        place = Place(1, 0)
+        place = TermId(1, 0)
         end = read_drives_log(store.settings, LogPosition(250, place)).follow(250, place)
         assert end.is_begun
         assert end.records[-1].after == 301
@@ -366,7 +366,7 @@ def test_nobody_waits_for_a_commit_while_it_is_looked_what_a_copy_has(
         os.rename(store.roots[1], store.roots[1] + ".away")
         async with store.served() as log:
             owner = SqliteOwner(store.path, SystemClock(), cluster_id=CLUSTER)
-            await owner.use_log(log, Place(1, 5))
+            await owner.use_log(log, TermId(1, 5))
             with monkeypatch.context() as patch:
                 patch.setattr(sqlite_commits, "_commit", slowly)
                 written = owner.submit(Txn((), (Put(b"k", b""),)))
@@ -387,7 +387,7 @@ def test_only_members_of_the_log_count_as_missing_or_as_present():
     last = LogRecord(1, 5, 4, 5, copies=3, drives=7, members=range(6))
 
     def lacks(here, revision=4):
-        since = LogPosition(revision, Place(1, 5))
+        since = LogPosition(revision, TermId(1, 5))
         return LogTail(RealFiles(), list(here), b"", since, [last], slots=slots).drives_needed
 
     assert lacks("cdef") == 0

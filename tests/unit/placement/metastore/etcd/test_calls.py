@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from placement.metastore.etcd import frames
 from placement.metastore.etcd.calls import Http2Calls
-from placement.metastore.etcd.errors import CallFailed, Verdict, verdict_of
+from placement.metastore.etcd.errors import CallFailed, FailureKind, classify_failure
 from placement.metastore.etcd.frames import Frame, FrameError, HeaderReader, frame, take_frames
 
 PATH = "/etcdserverpb.KV/Txn"
@@ -254,7 +254,7 @@ def test_what_etcd_refuses_is_told_with_its_words() -> None:
         async with served(script) as calls:
             refused = await failure(calls)
             assert refused.status is grpc.StatusCode.INVALID_ARGUMENT
-            assert verdict_of(refused) is Verdict.REFUSED
+            assert classify_failure(refused) is FailureKind.REJECTED
             assert "502" in (await failure(calls)).details
             lost = await failure(calls)
             assert (lost.status, lost.details) == (grpc.StatusCode.UNAVAILABLE, "100% lost")
@@ -282,7 +282,7 @@ def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
             begun, not_begun = await asyncio.gather(ask(calls), ask(calls), return_exceptions=True)
             assert begun == b"begun"
             assert isinstance(not_begun, CallFailed)
-            assert verdict_of(not_begun) is Verdict.NOT_APPLIED
+            assert classify_failure(not_begun) is FailureKind.NOT_APPLIED
             assert await ask(calls) == b"new connection"
 
     run(scene)
@@ -291,29 +291,29 @@ def test_a_member_that_goes_away_says_what_it_has_not_begun() -> None:
 @pytest.mark.parametrize(
     ("said", "verdict"),
     [
-        (lambda s: frame(frames.RST_STREAM, 0, s, (7).to_bytes(4)), Verdict.NOT_APPLIED),
-        (lambda s: frame(frames.RST_STREAM, 0, s, (2).to_bytes(4)), Verdict.LOST),
-        (lambda s: frame(frames.DATA, frames.END_STREAM, s, b""), Verdict.LOST),
-        (lambda s: frame(frames.PUSH_PROMISE, 0, s, bytes(8)), Verdict.LOST),
-        (lambda s: frame(frames.CONTINUATION, 4, s, b"\x88"), Verdict.LOST),
+        (lambda s: frame(frames.RST_STREAM, 0, s, (7).to_bytes(4)), FailureKind.NOT_APPLIED),
+        (lambda s: frame(frames.RST_STREAM, 0, s, (2).to_bytes(4)), FailureKind.LOST),
+        (lambda s: frame(frames.DATA, frames.END_STREAM, s, b""), FailureKind.LOST),
+        (lambda s: frame(frames.PUSH_PROMISE, 0, s, bytes(8)), FailureKind.LOST),
+        (lambda s: frame(frames.CONTINUATION, 4, s, b"\x88"), FailureKind.LOST),
         (
             lambda s: frame(frames.HEADERS, 0, s, b"\x88") + frame(frames.PING, 0, 0, bytes(8)),
-            Verdict.LOST,
+            FailureKind.LOST,
         ),
-        (lambda s: frame(frames.HEADERS, 0xD, s, b"\xff\xff\xff\xff\xff"), Verdict.LOST),
-        (lambda s: frame(frames.HEADERS, 0xD, s, b"\x09\x88"), Verdict.LOST),
-        (lambda s: frame(frames.DATA, 0, s, bytes(16_385)), Verdict.LOST),
-        (lambda s: frame(frames.SETTINGS, 0, 0, b"12345"), Verdict.LOST),
-        (lambda s: frames.settings({frames.MAX_FRAME_SIZE: 1}), Verdict.LOST),
-        (lambda s: frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 31}), Verdict.LOST),
-        (lambda s: frames.window_update(0, (1 << 31) - 1), Verdict.LOST),
-        (lambda s: frame(frames.GOAWAY, 0, 0, b"12"), Verdict.LOST),
-        (lambda s: b"HTTP/1.1 400 Bad Request\r\n\r\n", Verdict.LOST),
-        (None, Verdict.LOST),  # it hangs up
+        (lambda s: frame(frames.HEADERS, 0xD, s, b"\xff\xff\xff\xff\xff"), FailureKind.LOST),
+        (lambda s: frame(frames.HEADERS, 0xD, s, b"\x09\x88"), FailureKind.LOST),
+        (lambda s: frame(frames.DATA, 0, s, bytes(16_385)), FailureKind.LOST),
+        (lambda s: frame(frames.SETTINGS, 0, 0, b"12345"), FailureKind.LOST),
+        (lambda s: frames.settings({frames.MAX_FRAME_SIZE: 1}), FailureKind.LOST),
+        (lambda s: frames.settings({frames.INITIAL_WINDOW_SIZE: 1 << 31}), FailureKind.LOST),
+        (lambda s: frames.window_update(0, (1 << 31) - 1), FailureKind.LOST),
+        (lambda s: frame(frames.GOAWAY, 0, 0, b"12"), FailureKind.LOST),
+        (lambda s: b"HTTP/1.1 400 Bad Request\r\n\r\n", FailureKind.LOST),
+        (None, FailureKind.LOST),  # it hangs up
     ],
 )
 def test_what_breaks_a_call_leaves_it_unknown_unless_it_surely_had_no_effect(
-    said: Callable[[int], bytes] | None, verdict: Verdict
+    said: Callable[[int], bytes] | None, verdict: FailureKind
 ) -> None:
     async def bad(peer: Peer) -> None:
         await peer.greet()
@@ -330,7 +330,7 @@ def test_what_breaks_a_call_leaves_it_unknown_unless_it_surely_had_no_effect(
 
     async def scene() -> None:
         async with served(bad, good) as calls:
-            assert verdict_of(await failure(calls)) is verdict
+            assert classify_failure(await failure(calls)) is verdict
             if said is None or said(1)[3] != frames.RST_STREAM:
                 assert await ask(calls) == b"again"
 
@@ -358,7 +358,7 @@ def test_a_silent_peer_is_left_at_the_deadline() -> None:
         async with served(silent, slow) as calls:
             first = await failure(calls, seconds=0.1)
             assert first.status is grpc.StatusCode.DEADLINE_EXCEEDED
-            assert verdict_of(first) is Verdict.LOST
+            assert classify_failure(first) is FailureKind.LOST
             # Somebody is there on this connection: it is kept.
             assert (await failure(calls, seconds=0.2)).status is first.status
             assert await ask(calls) == b"in time"
@@ -434,8 +434,8 @@ def test_nobody_there_means_not_applied() -> None:
 
     async def scene() -> None:
         async with served(hangs_up) as calls:
-            assert verdict_of(await failure(calls)) is Verdict.NOT_APPLIED
-        assert verdict_of(await failure(calls)) is Verdict.NOT_APPLIED
+            assert classify_failure(await failure(calls)) is FailureKind.NOT_APPLIED
+        assert classify_failure(await failure(calls)) is FailureKind.NOT_APPLIED
 
     run(scene)
 
@@ -452,7 +452,7 @@ def test_all_who_wait_for_a_connection_give_up_in_time() -> None:
             began = loop.time()
             failures = await asyncio.gather(*(failure(calls, seconds=0.3) for _ in range(5)))
             assert loop.time() - began < 0.9
-            assert {verdict_of(one) for one in failures} == {Verdict.NOT_APPLIED}
+            assert {classify_failure(one) for one in failures} == {FailureKind.NOT_APPLIED}
 
     run(scene)
 

@@ -13,9 +13,9 @@ import pytest
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.etcd import EtcdMetastore, EtcdOptions
 from placement.metastore.etcd import members as members_module
-from placement.metastore.etcd.members import Members, NoSpace, Stream, Unary
+from placement.metastore.etcd.members import EtcdConnections, NoSpace, Stream, Unary
 from placement.metastore.etcd.stubs import rpc_pb2 as pb
-from placement.metastore.etcd.watch import Changes, watch
+from placement.metastore.etcd.watch import WatchRange, watch
 from placement.metastore.interface import DeleteRange, Txn, TxnResult
 from placement.runtime.clock import SystemClock, SystemRandomness
 
@@ -86,7 +86,7 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
 
     async def scene(port: int) -> None:
         options = EtcdOptions((f"http://127.0.0.1:{port}",))
-        alone = Members(options, clock=SystemClock(), randomness=SystemRandomness())
+        alone = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
         stream = alone.preferred.channel.stream(Stream.WATCH)()
         await stream.read()
         await asyncio.sleep(0.5)  # more pings than grpcio sends by itself
@@ -104,11 +104,11 @@ def test_a_watch_notices_a_member_that_stands_still(monkeypatch: pytest.MonkeyPa
         peer.stdout.close()
 
 
-def members(*streams: type[BreaksOff]) -> Members:
+def members(*streams: type[BreaksOff]) -> EtcdConnections:
     """One member for each kind of stream; the first is asked first."""
     urls = tuple(f"http://127.0.0.1:{port}" for port in range(1, len(streams) + 1))
     options = EtcdOptions(urls, timeout_seconds=0.3)
-    made = Members(options, clock=SystemClock(), randomness=SystemRandomness())
+    made = EtcdConnections(options, clock=SystemClock(), randomness=SystemRandomness())
     made._members = [
         member._replace(channel=FakeChannel(kind))  # type: ignore[arg-type]
         for member, kind in zip(made._members, streams, strict=True)
@@ -135,7 +135,7 @@ def test_a_watch_that_breaks_off_says_so() -> None:
         alone = members(BreaksOff)
         options = EtcdOptions(("http://127.0.0.1:1",), watch_resume_seconds=0.2)
         with pytest.raises(MetastoreUnavailable, match="was interrupted"):
-            async for _ in watch(alone, options, SystemClock(), Changes(b"a"), 1):
+            async for _ in watch(alone, options, SystemClock(), WatchRange(b"a"), 1):
                 pass
         await alone.close()
 

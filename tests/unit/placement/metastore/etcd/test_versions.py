@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ops.store.clients import _warn_about_etcd_version
-from placement.metastore.etcd.versions import fault_of, forgets_when_killed
+from placement.metastore.etcd.versions import loses_writes_when_killed, worst_known_bug
 from tests.support.local_cluster import force_log_replay
 
 
@@ -17,7 +17,7 @@ from tests.support.local_cluster import force_log_replay
     [("3.4.23", False), ("3.5.0", True), ("3.5.2", True), ("3.5.3", False), ("3.5.21", False), ("3.6.1", False)],
 )  # fmt: skip
 def test_those_before_the_mend_forget(version: str, forgets: bool) -> None:
-    assert forgets_when_killed(version) is forgets
+    assert loses_writes_when_killed(version) is forgets
 
 
 @pytest.mark.parametrize(
@@ -29,14 +29,14 @@ def test_those_before_the_mend_forget(version: str, forgets: bool) -> None:
 )  # fmt: skip
 def test_each_fault_is_told_until_the_version_that_mends_it(first_good: str, fault: str) -> None:
     head, _, patch = first_good.rpartition(".")
-    assert fault in fault_of(f"{head}.{int(patch) - 1}")
-    assert fault not in fault_of(first_good)
+    assert fault in worst_known_bug(f"{head}.{int(patch) - 1}")
+    assert fault not in worst_known_bug(first_good)
 
 
 def test_nothing_is_said_of_what_is_good_or_unknown() -> None:
     for version in ("3.5.28", "3.6.9", "3.6.14", "3.7.0", "4.0.0", "", "3.6", "3.x.1"):
-        assert fault_of(version) == ""
-    assert fault_of("3.6.0-rc.1"), "a release before the first"
+        assert worst_known_bug(version) == ""
+    assert worst_known_bug("3.6.0-rc.1"), "a release before the first"
 
 
 def test_a_log_that_was_cut_short_is_not_read_again(tmp_path: Path) -> None:
