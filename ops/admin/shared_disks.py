@@ -36,13 +36,13 @@ def shared_disk_warning(status: Mapping[str, Any]) -> str:
     if not shared:
         return ""
     if len(shared[0]) == len(used):
-        return say("findings.one_disk")
+        return say("warnings.one_disk")
     worst = max(shared, key=len)
-    told = say("findings.shared_disk", named=_named(worst))
+    told = say("warnings.shared_disk", named=_named(worst))
     if len(shared) > 1:
-        told = say("findings.shared_disks", number=len(shared), named=_named(worst))
+        told = say("warnings.shared_disks", number=len(shared), named=_named(worst))
     if len(worst) > status["tolerance"]:
-        told = f"{told} {say('findings.shared_too_much')}"
+        told = f"{told} {say('warnings.shared_disk_data_loss')}"
     return told
 
 

@@ -139,7 +139,7 @@ class Console:
         accepted = request.headers.get("accept-language", "")
         speak(request.cookies.get(LANGUAGE_COOKIE, ""), accepted)
         if request.method not in ("GET", "HEAD") and not is_own(request):
-            response: Response = HTMLResponse(say("refused.other_site"), 403)
+            response: Response = HTMLResponse(say("error_page.cross_site"), 403)
         else:
             response = await answer(request)
         for name, value in _HEADERS.items():
@@ -151,7 +151,7 @@ class Console:
             cookie = request.cookies.get(COOKIE, "")
             session = self._sessions.find(cookie)
             if session is None:
-                return _to_login(request, say("login.ended") if cookie else "")
+                return _to_login(request, say("login.expired") if cookie else "")
             if session.operates is None and request.method == "GET":
                 renewed = await self._login.renewed(request, session)
                 if renewed is not None:
@@ -164,7 +164,7 @@ class Console:
                     return PlainTextResponse(str(refused), refused.status)
                 return self._page(request, "refused", refused.status, refused=refused)
             except CredentialsOver:
-                return _to_login(request, say("login.over"))
+                return _to_login(request, say("login.credentials_invalid"))
             except ClientDisconnect:
                 return Response(status_code=400)  # that nobody reads
             finally:
@@ -191,7 +191,7 @@ class Console:
         return page
 
     async def _no_page(self, request: Request, error: Exception) -> Response:
-        refused = Refused(getattr(error, "status_code", 404), "", say("refused.no_page"))
+        refused = Refused(getattr(error, "status_code", 404), "", say("error_page.not_found"))
         return self._page(request, "refused", refused.status, refused=refused)
 
 

@@ -76,7 +76,7 @@ class _Place(NamedTuple):
         folder, _, rest = text.partition("/")
         version, _, key = rest.partition("/")
         if not folder.isdecimal():
-            raise Refused(400, "", say("refused.no_page"))
+            raise Refused(400, "", say("error_page.not_found"))
         return cls(int(folder), key, version)
 
     def __str__(self) -> str:
@@ -116,7 +116,7 @@ async def _on_keys(store: Store, job: Job, keys: Iterable[str], done: Step) -> N
 
             await _each(keys, transfer, done)
         case _:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
 
 
 async def _on_folder(

@@ -61,7 +61,7 @@ async def move(store: Store, source: Named, target: Named) -> None:
         if refused.code != "PreconditionFailed":
             raise
         # What was stored there since is not in the copy.
-        raise Refused(409, "", say("object.newer_stays")) from refused
+        raise Refused(409, "", say("object.replaced_during_move")) from refused
 
 
 async def restore(store: Store, bucket: str, key: str, version: str = "") -> None:
@@ -73,7 +73,7 @@ async def restore(store: Store, bucket: str, key: str, version: str = "") -> Non
     found = (await store.versions(bucket, key, "")).found
     markers = leading_markers(found)
     if len(markers) == len(found):
-        raise Refused(404, "", say("object.none_older"))
+        raise Refused(404, "", say("object.no_previous_version"))
     for marker in markers:
         await store.delete(bucket, key, marker.version)
 
@@ -168,4 +168,4 @@ def _demand_success(body: bytes) -> None:
 def _taken(refused: Refused, target: Named) -> Refused:
     if refused.code != "PreconditionFailed":
         return refused
-    return Refused(409, refused.code, say("object.taken", name=target.key))
+    return Refused(409, refused.code, say("object.already_exists", name=target.key))

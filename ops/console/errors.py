@@ -10,10 +10,10 @@ from ops.admin.errors import Notice
 from ops.text.language import has_text, say
 
 _PARTICULAR: Final = (
-    ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "odd_name"),
-    ("ValidationError", re.compile("ExpirationDate"), "odd_end"),
-    ("LimitExceeded", re.compile("AccessKeysPerUser"), "many_keys"),
-    ("LimitExceeded", re.compile("policy size .* exceeded for"), "many_grants"),
+    ("ValidationError", re.compile(r"at '(user|group|role|policy)Name'"), "invalid_name"),
+    ("ValidationError", re.compile("ExpirationDate"), "invalid_expiration"),
+    ("LimitExceeded", re.compile("AccessKeysPerUser"), "too_many_keys"),
+    ("LimitExceeded", re.compile("policy size .* exceeded for"), "inline_policies_too_large"),
 )
 """What some messages of a code mean, and the key of the text."""
 

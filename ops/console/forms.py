@@ -29,7 +29,7 @@ async def form_of(request: Request) -> Form:
     async for chunk in request.stream():
         body += chunk
         if len(body) > FORM_SIZE_BYTES_MAX:
-            raise Refused(413, "", say("refused.too_large"))
+            raise Refused(413, "", say("error_page.too_large"))
     form: Form = {}
     for name, value in parse_qsl(body.decode(errors="replace"), keep_blank_values=True):
         form.setdefault(name, []).append(value)
@@ -49,7 +49,7 @@ def mark_of(text: str) -> str:
 async def demand_seen(form: Form, now: Callable[[], Awaitable[str]]) -> None:
     """Raises Refused where a form would replace what somebody has changed since its page was opened."""
     if "seen" in form and one(form, "seen") != mark_of(await now()):
-        raise Refused(409, "", say("setting.changed_meanwhile"))
+        raise Refused(409, "", say("setting.conflict"))
 
 
 def to(page: str, note: str, **asked: str) -> Response:

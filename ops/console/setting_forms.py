@@ -11,10 +11,10 @@ from ops.console.forms import Form
 ENABLED: Final = (("Enabled", ""), ("Disabled", ""))
 YES: Final = (("true", ""), ("false", ""))
 _EVENTS: Final = (
-    ("s3:ObjectCreated:*", "fields.is_stored"),
-    ("s3:ObjectRemoved:*", "fields.is_deleted"),
-    ("s3:LifecycleExpiration:*", "fields.rule_deletes"),
-    ("s3:ObjectTagging:*", "fields.tags_change"),
+    ("s3:ObjectCreated:*", "fields.object_created"),
+    ("s3:ObjectRemoved:*", "fields.object_deleted"),
+    ("s3:LifecycleExpiration:*", "fields.object_expired"),
+    ("s3:ObjectTagging:*", "fields.tags_changed"),
 )
 _PREFIX: Final = Field("Filter/Prefix", "fields.prefix", hint="fields.all", always=True)
 
@@ -43,7 +43,7 @@ SHAPES: Final = {
                 "fields.abort_uploads",
                 "positive",
             ),
-            Field("Status", "fields.in_force", "check", ENABLED),
+            Field("Status", "fields.enabled", "check", ENABLED),
         ),
     ),
     "cors": Shape(
@@ -54,7 +54,7 @@ SHAPES: Final = {
             Field("AllowedOrigin", "fields.origins", "lines", hint="https://example.com"),
             Field(
                 "AllowedMethod",
-                "fields.may",
+                "fields.methods",
                 "many",
                 tuple((name, name) for name in ("GET", "HEAD", "PUT", "POST", "DELETE")),
             ),
@@ -68,10 +68,10 @@ SHAPES: Final = {
         (
             Field(
                 "Rule/ApplyServerSideEncryptionByDefault/SSEAlgorithm",
-                "fields.new_files_are",
+                "fields.encryption_type",
                 "choice",
                 (
-                    ("", "fields.as_the_store"),
+                    ("", "fields.store_default"),
                     ("AES256", "fields.with_store_key"),
                     ("aws:kms", "fields.with_master_key"),
                 ),
@@ -100,7 +100,7 @@ SHAPES: Final = {
     "tagging": Shape(
         "Tagging",
         row="TagSet/Tag",
-        rows=(Field("Key", "name"), Field("Value", "value", always=True)),
+        rows=(Field("Key", "key"), Field("Value", "value", always=True)),
         noun="tag",
     ),
     "object-lock": Shape(
@@ -109,10 +109,10 @@ SHAPES: Final = {
             Field("ObjectLockEnabled", fixed="Enabled"),
             Field(
                 "Rule/DefaultRetention/Mode",
-                "fields.new_files",
+                "fields.default_retention",
                 "choice",
                 (
-                    ("", "fields.can_be_deleted"),
+                    ("", "fields.no_retention"),
                     ("GOVERNANCE", "fields.governance"),
                     ("COMPLIANCE", "fields.compliance"),
                 ),
@@ -127,8 +127,8 @@ SHAPES: Final = {
         row="QueueConfiguration",
         rows=(
             Field("Id", kind="hidden"),
-            Field("Queue", "fields.tell", hint="arn:aws:sqs:::NAME"),
-            Field("Event", "fields.when", "many", _EVENTS),
+            Field("Queue", "fields.destination", hint="arn:aws:sqs:::NAME"),
+            Field("Event", "fields.events", "many", _EVENTS),
             Field("Filter/S3Key/FilterRule[prefix]", "fields.prefix", hint="fields.all"),
             Field("Filter/S3Key/FilterRule[suffix]", "fields.suffix", hint="fields.all"),
         ),
@@ -139,12 +139,16 @@ SHAPES: Final = {
         row="Rule",
         rows=(
             Field("ID", "fields.rule_name"),
-            Field("Destination/Bucket", "fields.copy_to", hint="arn:aws:s3:::STORE/BUCKET"),
+            Field(
+                "Destination/Bucket", "fields.destination_bucket", hint="arn:aws:s3:::STORE/BUCKET"
+            ),
             _PREFIX,
             Field("Priority", "fields.priority", "number"),
-            Field("DeleteMarkerReplication/Status", "fields.also_deleted", "check", ENABLED),
-            Field("ExistingObjectReplication/Status", "fields.also_existing", "check", ENABLED),
-            Field("Status", "fields.in_force", "check", ENABLED),
+            Field("DeleteMarkerReplication/Status", "fields.replicate_markers", "check", ENABLED),
+            Field(
+                "ExistingObjectReplication/Status", "fields.replicate_existing", "check", ENABLED
+            ),
+            Field("Status", "fields.enabled", "check", ENABLED),
         ),
     ),
     "logging": Shape(

@@ -85,12 +85,12 @@ class SignIn:
         if begun is None or not compare_digest(
             begun.state.encode(), told.get("state", "").encode()
         ):
-            raise Refused(400, "", say("sign_in.another"))
+            raise Refused(400, "", say("sign_in.expired"))
         if not is_issuer(told.get("iss", self.settings.issuer), self.settings):
-            raise Refused(400, "", say("sign_in.another"))
+            raise Refused(400, "", say("sign_in.expired"))
         if "code" not in told:
             log.warning("%s refused a sign-in: %.200r", name, told.get("error", ""))
-            raise Refused(403, "", say("sign_in.refused", name=name))
+            raise Refused(403, "", say("sign_in.rejected", name=name))
         text = await self._exchange(told["code"], begun.verifier)
         try:
             token = read_token(text)
@@ -155,7 +155,7 @@ class SignIn:
                 try:
                     status, body = await _ask(self._place.endpoint, form, {}, self._place.trusted)
                 except REQUEST_ERRORS as error:
-                    raise Refused(502, "", say("store_away", reason=error)) from error
+                    raise Refused(502, "", say("store_unreachable", reason=error)) from error
                 if status < 300:
                     found = read(lambda text: answers.result_in(text, _ASSUME), body)
                     return _session(found["Credentials"], person)
@@ -175,7 +175,7 @@ class SignIn:
             status, body = await _ask(url, form, headers or {})
         except REQUEST_ERRORS as error:
             log.warning("%s cannot be reached: %s: %s", url, type(error).__name__, error)
-            raise Refused(502, "", say("sign_in.away", name=self.settings.name)) from error
+            raise Refused(502, "", say("sign_in.unreachable", name=self.settings.name)) from error
         try:
             found = json.loads(body)
         except (ValueError, RecursionError):
@@ -188,7 +188,7 @@ class SignIn:
     def _odd(self, why: str) -> Refused:
         """For what only who runs the console can mend: the log tells."""
         log.error("sign-in with %s does not work: %s", self.settings.name, why)
-        return Refused(502, "", say("sign_in.odd", name=self.settings.name))
+        return Refused(502, "", say("sign_in.misconfigured", name=self.settings.name))
 
 
 def is_protected(url: str) -> bool:

@@ -218,7 +218,7 @@ class Store:
         headers = {"x-amz-checksum-mode": "ENABLED"}
         answer = await self.ask("HEAD", bucket, key, of_version(version), headers=headers)
         if "last-modified" not in answer.headers:
-            raise Refused(502, "", say("no_store"))
+            raise Refused(502, "", say("invalid_response"))
         return answer.headers
 
     async def tags(self, bucket: str, key: str, version: str) -> tuple[tuple[str, str], ...]:
@@ -253,7 +253,7 @@ class Store:
         browsers show it as, or "attachment" for a download."""
         _demand_names(bucket, key)
         if {".", ".."} & set(key.split("/")):
-            raise Refused(400, "", say("object.dots"))
+            raise Refused(400, "", say("object.dot_segments"))
         query = of_version(version)
         if served_as == "attachment":
             query = (*query, ("response-content-disposition", "attachment"))
@@ -310,7 +310,7 @@ class Store:
         try:
             answer = await client.request("POST", "", headers=headers, body=form)
         except RemoteRequestError as error:
-            raise Refused(502, "", say("store_away", reason=error)) from error
+            raise Refused(502, "", say("store_unreachable", reason=error)) from error
         finally:
             client.close()
         if answer.status >= 300:
@@ -324,7 +324,7 @@ class Store:
     ) -> Any:
         """One request there, `path` without "/api/"; the decoded answer."""
         if not self._place.admin_url:
-            raise Refused(404, "", say("admin_unknown"))
+            raise Refused(404, "", say("admin_not_configured"))
         signatory = self._signatory._replace(region=ADMIN_REGION)
         client = self._client(self._place.admin_url, signatory)
         body = b"" if told is None else json.dumps(told).encode()
@@ -333,7 +333,7 @@ class Store:
                 method, "api", path, query, {"content-type": "application/json"}, body
             )
         except RemoteRequestError as error:
-            raise Refused(502, "", say("admin_away", reason=error)) from error
+            raise Refused(502, "", say("admin_unreachable", reason=error)) from error
         finally:
             client.close()
         if answer.status >= 300:
@@ -368,7 +368,7 @@ class Store:
                 method, bucket or "", key or "", query, headers, body, size_bytes
             )
         except RemoteRequestError as error:
-            raise Refused(502, "", say("store_away", reason=error)) from error
+            raise Refused(502, "", say("store_unreachable", reason=error)) from error
         if answer.status >= 300:
             code, message = answers.refusal_in(answer.body)
             raise _refusal(answer.status, code or _UNSAID.get(answer.status, ""), message)
@@ -396,4 +396,4 @@ def read(reader: Callable[[bytes], T], body: bytes) -> T:
     try:
         return reader(body)
     except (S3Error, KeyError, ValueError) as error:
-        raise Refused(502, "", say("no_store")) from error
+        raise Refused(502, "", say("invalid_response")) from error

@@ -44,14 +44,14 @@ def headline_of(health: Health) -> str:
     if health.has(Code.OLD_GATEWAY):
         return say("health.state_only", state=say(f"states.{health.state}"))
     if is_all_well(health):
-        return say("health.well", count=health.drives_in_use, scheme=health.scheme)
+        return say("health.healthy", count=health.drives_in_use, scheme=health.scheme)
     if not health.reads_work:
         return say("health.reads_fail" if health.writes_work else "health.all_fail")
     if not health.writes_work:
         return say("health.writes_fail")
     if health.has(Code.NOT_SCANNED_YET) or health.has(Code.NO_KEEPER):
         return say("health.unverified")
-    return say("health.served")
+    return say("health.available")
 
 
 def tolerance_text(health: Health) -> str:
@@ -83,7 +83,7 @@ def _drive_text(drive: AffectedDrive) -> str:
     if drive.offline_seconds is None:
         return drive.path
     time = duration_text(drive.offline_seconds)
-    return say("health.seen", name=drive.path, time=time, shards=drive.shards)
+    return say("health.last_seen", name=drive.path, time=time, shards=drive.shards)
 
 
 def amount_text(count: float, unit: str) -> str:

@@ -95,7 +95,7 @@ def sign_in(browser: Browser, address: str, credentials: tuple[str, str]) -> Non
 def of_one_machine(browser: Browser, address: str) -> None:
     """What most people see."""
     browser.open(address)
-    browser.sees("private")
+    browser.sees("Private")
     take(browser, "buckets")
     browser.open(f"{address}/store")
     browser.sees("full in about 5 weeks")
@@ -104,7 +104,7 @@ def of_one_machine(browser: Browser, address: str) -> None:
     browser.size(1000, 640)
     browser.open(f"{address}/objects?bucket=holiday-pictures")
     browser.click("tbody tr:nth-child(3) input")
-    browser.sees("1 ticked")
+    browser.sees("1 selected")
     take(browser, "objects")
     browser.open(f"{address}/settings?bucket=holiday-pictures")
     browser.click("#lifecycle summary")

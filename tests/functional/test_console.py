@@ -52,7 +52,7 @@ def browser(store: StoreProcess) -> Iterator[httpx.Client]:
     with visitor(store) as client:
         assert sign_in(client, *store.credentials).status_code == 200
         made = client.post("/buckets", data={"name": "pictures", "versioned": "on"})
-        assert "pictures is created" in made.text
+        assert "Created pictures." in made.text
         yield client
 
 
@@ -76,7 +76,7 @@ def test_nobody_sees_anything_without_signing_in(
         assert client.put("/objects?bucket=pictures&key=k", content=b"x").status_code == 401
         refused = sign_in(client, access_key, "wrong")
         assert (refused.status_code, client.cookies.jar.__len__()) == (403, 0)
-        assert "The secret key is not the one" in refused.text
+        assert "The secret key is incorrect." in refused.text
         (cookie,) = browser.cookies.jar
         assert secret_key not in (cookie.value or "")
         client.cookies.set("ostraka-console", f"{cookie.value}"[:-8] + "AAAAAAAA")
@@ -117,8 +117,8 @@ def test_forms_of_other_sites_are_refused(browser: httpx.Client) -> None:
 
 def test_what_has_become_of_a_form_is_said_once_and_by_nobody_else(browser: httpx.Client) -> None:
     form = {"bucket": "pictures", "key": quote("<b>\r\n;é")}
-    assert "&lt;b&gt;\r\n;é is deleted." in browser.post("/objects/delete", data=form).text
-    assert "is deleted" not in browser.get("/objects?bucket=pictures").text
+    assert "Deleted &lt;b&gt;\r\n;é." in browser.post("/objects/delete", data=form).text
+    assert "Deleted &lt;" not in browser.get("/objects?bucket=pictures").text
     assert 'role="status"' not in browser.get("/?note=Call+me").text
 
 
@@ -134,7 +134,7 @@ def test_files_go_up_are_shown_and_come_down(browser: httpx.Client, s3: Any) -> 
     stored = s3.get_object(Bucket="pictures", Key=ODD)
     assert (stored["Body"].read(), stored["ContentType"]) == (body, "text/plain")
     places = browser.get("/object/places", params={"bucket": "pictures", "key": ODD}).text
-    assert places.count("whole") == 3
+    assert places.count("Healthy") == 3
     root = browser.get("/objects", params={"bucket": "pictures"}).text
     assert ">holidays/</a>" in root
     folder = browser.get("/objects", params={"bucket": "pictures", "prefix": "holidays/"}).text
@@ -193,7 +193,7 @@ def test_versions_are_shown_and_deleted_one_by_one(browser: httpx.Client, s3: An
     page = browser.get("/object", params={"bucket": "pictures", "key": "v"}).text
     assert versions_on(page) == 2
     form = {"bucket": "pictures", "key": "v", "version": made[1], "prefix": ""}
-    assert "v is deleted." in browser.post("/objects/delete", data=form).text
+    assert "Deleted v." in browser.post("/objects/delete", data=form).text
     assert s3.head_object(Bucket="pictures", Key="v")["VersionId"] == made[0]
     for key in ("one", "two"):
         s3.put_object(Bucket="pictures", Key=key, Body=b"")
@@ -207,21 +207,21 @@ def test_what_is_deleted_still_shows_its_versions(browser: httpx.Client, s3: Any
     marker = s3.delete_object(Bucket="pictures", Key="gone")["VersionId"]
     page = browser.get("/object", params={"bucket": "pictures", "key": "gone"})
     assert (page.status_code, versions_on(page.text)) == (200, 200)
-    assert "This file was deleted" in page.text
-    assert "There is no such file." not in page.text
+    assert "This object was deleted" in page.text
+    assert "This object does not exist." not in page.text
     (older,) = re.findall(r'href="([^"]+)">Older', page.text)
     page = browser.get(html.unescape(older))
     assert versions_on(page.text) == 2
     assert ">Older" not in page.text
     asked = {"bucket": "pictures", "key": "gone", "version": marker}
-    assert "only says that the file was deleted" in browser.get("/object", params=asked).text
+    assert "is a delete marker" in browser.get("/object", params=asked).text
     browser.post("/objects/delete", data=asked)
     assert s3.get_object(Bucket="pictures", Key="gone")["Body"].read() == b"was here"
 
 
 def test_a_bucket_is_made_as_it_was_asked_for(browser: httpx.Client, s3: Any) -> None:
     form = {"name": "asked", "encrypted": "on", "quota": "2 GiB", "scheme": "1+1"}
-    assert "asked is created." in browser.post("/buckets", data=form).text
+    assert "Created asked." in browser.post("/buckets", data=form).text
     rule = s3.get_bucket_encryption(Bucket="asked")["ServerSideEncryptionConfiguration"]["Rules"]
     assert rule[0]["ApplyServerSideEncryptionByDefault"]["SSEAlgorithm"] == "AES256"
     s3.put_bucket_acl(Bucket="asked", ACL="public-read")
@@ -230,15 +230,15 @@ def test_a_bucket_is_made_as_it_was_asked_for(browser: httpx.Client, s3: Any) ->
         told = browser.get("/buckets/facts", params={"bucket": ["asked", "pictures", "none"]})
         return told.json()["buckets"][name]
 
-    assert facts_of("asked")["access"] == "public"
-    assert facts_of("pictures")["versions"] == "kept"
+    assert facts_of("asked")["access"] == "Public"
+    assert facts_of("pictures")["versions"] == "Enabled"
     assert facts_of("none") == {}
     s3.put_object(Bucket="asked", Key="k", Body=bytes(3000))
     eventually(lambda: facts_of("asked").get("size") == "3 kB", 20)
     assert (facts_of("asked")["day"], facts_of("asked")["month"]) == ("+3 kB", "+3 kB")
-    assert facts_of("asked")["quota"] == "0 % of 2.15 GB"
+    assert facts_of("asked")["quota"] == "0% of 2.15 GB"
     assert 'data-bucket="asked"' in browser.get("/?sort=size&prefix=ask").text
-    rule = "3 to 63 lower-case letters, digits, dots and hyphens"
+    rule = "3 to 63 lowercase letters, digits, dots and hyphens"
     assert browser.get("/buckets/new").text.count(rule) == 1
     assert browser.post("/buckets", data={"name": "<b>Bad"}).text.count(rule) == 1
     for field, wrong in (("name", "<b>Bad"), ("quota", "much"), ("quota", "9" * 400)):
@@ -256,7 +256,10 @@ def test_a_bucket_that_is_there_is_not_made_again(browser: httpx.Client, s3: Any
     """Else the form would change its settings."""
     s3.create_bucket(Bucket="there")
     page = browser.post("/buckets", data={"name": "there", "versioned": "on", "encrypted": "on"})
-    assert (page.status_code, "You have a bucket with this name" in page.text) == (409, True)
+    assert (page.status_code, "You already have a bucket with this name" in page.text) == (
+        409,
+        True,
+    )
     assert "Status" not in s3.get_bucket_versioning(Bucket="there")
 
 
@@ -279,14 +282,14 @@ def test_what_was_deleted_is_shown_and_restored(browser: httpx.Client, s3: Any) 
         s3.put_object(Bucket="hidden", Key="f/a", Body=text)
     marker = s3.delete_object(Bucket="hidden", Key="f/a")["VersionId"]
     page = browser.get("/objects?bucket=hidden").text
-    assert "older versions are kept" in page
-    assert "keeps no old versions" not in page
+    assert "previous versions still exist" in page
+    assert "Versioning is off" not in page
     assert 'value="f/"' in browser.get("/objects?bucket=hidden&deleted=on").text
     for more in ("find=a", "find=A&sort=size", "prefix=f/&sort=changed"):
         assert 'value="f/a"' in browser.get(f"/objects?bucket=hidden&deleted=on&{more}").text
         assert 'value="f/a"' not in browser.get(f"/objects?bucket=hidden&{more}").text
     form = {"bucket": "hidden", "key": "f/a", "version": marker}
-    assert "a is what it was before" in browser.post("/objects/delete", data=form).text
+    assert "Removed the delete marker of f/a." in browser.post("/objects/delete", data=form).text
     s3.delete_object(Bucket="hidden", Key="f/a")
     s3.delete_object(Bucket="hidden", Key="f/a")
     form = {"bucket": "hidden", "folder": "f/"}
@@ -294,18 +297,18 @@ def test_what_was_deleted_is_shown_and_restored(browser: httpx.Client, s3: Any) 
     assert s3.get_object(Bucket="hidden", Key="f/a")["Body"].read() == b"new"
     oldest = s3.list_object_versions(Bucket="hidden")["Versions"][-1]["VersionId"]
     form = {"bucket": "hidden", "key": "f/a", "version": oldest}
-    assert "f/a is restored." in browser.post("/object/restore", data=form).text
+    assert "Restored f/a." in browser.post("/object/restore", data=form).text
     assert s3.get_object(Bucket="hidden", Key="f/a")["Body"].read() == b"old"
     form = {"bucket": "hidden", "folder": "", "page": "settings"}
-    assert "3 deleted for good." in browser.post("/objects/empty", data=form).text
-    assert "hidden is deleted." in browser.post("/buckets/delete", data={"bucket": "hidden"}).text
+    assert "3 permanently deleted." in browser.post("/objects/empty", data=form).text
+    assert "Deleted hidden." in browser.post("/buckets/delete", data={"bucket": "hidden"}).text
 
 
 def test_folders_are_made_copied_and_downloaded(browser: httpx.Client, s3: Any) -> None:
     s3.create_bucket(Bucket="folders")
     made = browser.post("/folders", data={"bucket": "folders", "prefix": "", "name": "a"})
     assert "The bucket is empty" not in made.text
-    assert "folders? This bucket keeps no old versions" in made.text
+    assert "folders? Versioning is off" in made.text
     large = bytes(range(256)) * 5000
     s3.put_object(Bucket="folders", Key="a/../large", Body=large)
     s3.put_object(Bucket="folders", Key="a/small", Body=b"s")
@@ -318,7 +321,7 @@ def test_folders_are_made_copied_and_downloaded(browser: httpx.Client, s3: Any) 
     target = {"target_bucket": "folders", "target": "b"}
     assert "3 copied." in browser.post("/objects/copy", data={**form, **target}).text
     refused = browser.post("/objects/copy", data={**form, **target})
-    assert (refused.status_code, "3 of 3 are not copied" in refused.text) == (409, True)
+    assert (refused.status_code, "3 of 3 could not be copied" in refused.text) == (409, True)
     assert browser.post("/objects/move", data={**form, **target, "target": "a"}).status_code == 400
     assert "3 moved." in browser.post("/objects/move", data={**form, **target, "target": "c"}).text
     keys = [each["Key"] for each in s3.list_objects_v2(Bucket="folders")["Contents"]]
@@ -352,18 +355,18 @@ def test_tags_and_locks_are_set(browser: httpx.Client, s3: Any) -> None:
     assert tags == [{"Key": "a b", "Value": "x@y"}]
     for names in (["a b", "a b"], ["a b", ""]):
         refused = browser.post("/object/tags", data={**form, "name": names, "value": ["1", "2"]})
-        assert (refused.status_code, "a name of its own" in refused.text) == (400, True)
+        assert (refused.status_code, "a unique key" in refused.text) == (400, True)
         assert 'name="value" value="2"' in refused.text
     assert s3.get_object_tagging(Bucket="kept", Key="k")["TagSet"] == tags
     form = {"bucket": "kept", "key": "k", "target_bucket": "never-made", "target_key": "new"}
     refused = browser.post("/object/transfer", data=form)
-    assert (refused.status_code, "There is no such bucket." in refused.text) == (404, True)
+    assert (refused.status_code, "This bucket does not exist." in refused.text) == (404, True)
     assert 'name="target_key" value="new"' in refused.text
     form = {"bucket": "kept", "key": "k", "mode": "GOVERNANCE", "until": "2001-01-31"}
     refused = browser.post("/object/lock", data=form)
     assert (refused.status_code, 'name="until" value="2001-01-31"' in refused.text) == (400, True)
     form = {"bucket": "kept", "key": "k", "mode": "GOVERNANCE", "until": "2099-01-31", "hold": "on"}
-    assert "The lock is saved." in browser.post("/object/lock", data=form).text
+    assert "Object lock settings saved." in browser.post("/object/lock", data=form).text
     told = s3.head_object(Bucket="kept", Key="k")
     assert told["ObjectLockRetainUntilDate"].isoformat()[:19] == "2099-01-31T23:59:59"
     assert told["ObjectLockLegalHoldStatus"] == "ON"
@@ -393,7 +396,7 @@ def test_settings_are_edited_as_documents(browser: httpx.Client, s3: Any) -> Non
     )
     form = {"bucket": "pictures", "name": "cors", "text": rules}
     page = browser.post("/settings", data=form).text
-    assert "Cross-origin rules: saved." in page
+    assert "CORS rules saved." in page
     assert "    &lt;AllowedMethod&gt;GET&lt;/AllowedMethod&gt;\n" in page
     assert s3.get_bucket_cors(Bucket="pictures")["CORSRules"][0]["AllowedMethods"] == ["GET"]
     shown = html.unescape(re.findall(r"<textarea[^>]*>(&lt;CORS[^<]+)</textarea>", page)[0])
@@ -412,7 +415,7 @@ def test_settings_are_filled_in_as_forms(browser: httpx.Client, s3: Any) -> None
     s3.create_bucket(Bucket="forms")
     form = {"bucket": "forms", "name": "lifecycle"}
     rule = {"1:ID": "old <b>", "1:Expiration.Days": "30", "1:Status": "on"}
-    assert "Lifecycle rules: saved." in browser.post("/settings", data=form | rule).text
+    assert "Lifecycle rules saved." in browser.post("/settings", data=form | rule).text
     (kept,) = s3.get_bucket_lifecycle_configuration(Bucket="forms")["Rules"]
     assert (kept["ID"], kept["Status"], kept["Expiration"]) == ("old <b>", "Enabled", {"Days": 30})
     page = browser.post("/settings", data=form | rule | {"2:Expiration.Days": "0"})
@@ -421,14 +424,14 @@ def test_settings_are_filled_in_as_forms(browser: httpx.Client, s3: Any) -> None
     assert 'value="old &lt;b&gt;"' in page.text
     assert "saved" in browser.post("/settings", data=form | rule | {"1:remove": "on"}).text
     form = {"bucket": "forms", "name": "policy", "audience": "read"}
-    assert "Everybody can read files" in browser.post("/settings", data=form).text
+    assert "<span>Public (anyone can read objects)" in browser.post("/settings", data=form).text
     assert s3.get_bucket_policy_status(Bucket="forms")["PolicyStatus"]["IsPublic"]
     form = {"bucket": "forms", "size": "5 GB", "objects": ""}
     assert 'value="5 GB"' in browser.post("/settings/quota", data=form).text
     for field, wrong in (("size", "five"), ("size", "-5 GB"), ("objects", "-5"), ("objects", "²")):
         refused = browser.post("/settings/quota", data={**form, field: wrong})
         assert (refused.status_code, f'value="{wrong}"' in refused.text) == (400, True)
-        assert "Write the" in refused.text
+        assert ("Enter a size" if field == "size" else "as a whole number") in refused.text
 
 
 def test_a_request_without_a_name_is_none_for_what_holds_it(browser: httpx.Client, s3: Any) -> None:
@@ -455,7 +458,7 @@ def test_of_many_deletions_the_refused_ones_are_counted(browser: httpx.Client, s
     assert (refused.status_code, "AccessDenied" in refused.text) == (403, True)
     form = {"bucket": "nobodys", "key": ["a", "b"]}
     refused = browser.post("/objects/delete", data=form)
-    assert (refused.status_code, "2 of 2 are not deleted" in refused.text) == (404, True)
+    assert (refused.status_code, "2 of 2 could not be deleted" in refused.text) == (404, True)
 
 
 def test_root_watches_requests(browser: httpx.Client, s3: Any) -> None:
@@ -473,7 +476,7 @@ def test_root_sees_the_drives_and_makes_accounts(browser: httpx.Client) -> None:
     keys = re.findall(r"<dd>([^<]+)</dd>", made)
     assert len(keys) == 2
     assert ">visitor<" in browser.get("/accounts").text
-    assert "gets an account" in browser.get("/identity").text
+    assert "create an account" in browser.get("/identity").text
 
 
 def test_an_access_key_cannot_end_in_the_past(browser: httpx.Client) -> None:
@@ -491,14 +494,14 @@ def test_a_user_sees_what_his_policies_allow(store: StoreProcess, browser: httpx
         assert "AccessDenied" not in sign_in(client, user.key, user.secret).url.path
         assert client.get("/").status_code == 200
         page = client.get("/objects?bucket=pictures").text
-        for forbidden in ('class="drop"', ">Delete</button>", "New folder", "/settings?"):
+        for forbidden in ('class="drop"', ">Delete</button>", "Create folder", "/settings?"):
             assert forbidden in browser.get("/objects?bucket=pictures").text
             assert forbidden not in page
         assert client.put("/objects?bucket=pictures&key=k", content=b"x").status_code == 403
         assert client.get("/store").status_code == 403
         assert client.get("/settings?bucket=pictures").status_code == 403
         refused = client.get("/download?bucket=pictures&key=v")
-        assert (refused.status_code, "Your permissions do not allow" in refused.text) == (403, True)
+        assert (refused.status_code, "You do not have permission" in refused.text) == (403, True)
         assert client.post("/logout").url.path == "/login"
         assert client.get("/").url.path == "/login"
 
@@ -526,7 +529,7 @@ def test_parts_that_are_forbidden_are_left_out(
         assert client.get("/download?bucket=pictures&key=part").content == b"partial"
         page = client.get("/settings?bucket=pictures")
         assert page.status_code == 200
-        assert "Cross-origin rules</h2> <span>not set" in page.text
+        assert "CORS rules</h2> <span>Not configured" in page.text
 
 
 def test_a_store_with_a_certificate_of_its_own(tmp_path: Path) -> None:

@@ -53,30 +53,30 @@ def test_a_new_drive_takes_the_place_of_a_dead_one_by_click(tmp_path: Path) -> N
                 assert 400 <= refused.status_code < 500, odd
                 assert TAG not in refused.text
             plan = root.get("/drives/plan", params=change).text
-            assert "A new drive in the place of" in plan
+            assert "Mount the new, empty drive" in plan
             assert TAG not in page + plan
-            assert "25.0 % of all shards" in plan
-            assert "is no folder" in root.post("/drives/change", data=change).text
+            assert "25.0% of all shards" in plan
+            assert "is not a directory" in root.post("/drives/change", data=change).text
             drives[1].mkdir()
             assert "Nothing is mounted" in root.post("/drives/change", data=change).text
             taken = root.post("/drives/change", data={**change, "no_mount": "on"})
-            assert "filled with what the old one held" in taken.text
+            assert "The new drive will be online" in taken.text
             eventually(lambda: dead()["state"] == "up" and dead()["shards"] > 0, 60)
             change = {"change": "drain", "drive": dead()["id"]}
             refused = root.post("/drives/change", data=change)
             assert refused.status_code == 409
-            assert "add drives first" in refused.text
+            assert "Add drives first" in refused.text
 
             more = {"change": "add", "drive": str(tmp_path / "d5")}
             refused = root.get("/drives/plan", params=more)
             assert refused.status_code == 409
-            assert "is not a folder" in refused.text
+            assert "is not a directory" in refused.text
             assert f'value="{more["drive"]}"' in refused.text, "it stays in its field"
             (tmp_path / "d5").mkdir()
-            assert f"Take {more['drive']} into use" in root.get("/drives/plan", params=more).text
-            assert "It is in use" in root.post("/drives/change", data=more).text
+            assert f"Add {more['drive']}" in root.get("/drives/plan", params=more).text
+            assert "Drive added." in root.post("/drives/change", data=more).text
             eventually(lambda: root.post("/drives/change", data=change).status_code == 200, 60)
-            assert "is being emptied" in root.get("/drives").text
+            assert ">Draining<" in root.get("/drives").text
             change["change"] = "remove"
             eventually(lambda: root.post("/drives/change", data=change).status_code == 200, 60)
             assert html.escape(TAG) not in root.get("/drives").text

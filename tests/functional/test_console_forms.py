@@ -27,7 +27,7 @@ def test_a_double_click_makes_one_access_key(window: Browser, console: str, root
         "const button = document.querySelector('form[action=\"/keys\"] button');"
         "button.click(); setTimeout(() => button.click(), 200);"
     )
-    window.sees("A new access key for hasty")
+    window.sees("New access key for hasty")
     (key,) = root_iam.list_access_keys(UserName="hasty")["AccessKeyMetadata"]
     root_iam.delete_access_key(UserName="hasty", AccessKeyId=key["AccessKeyId"])
     root_iam.delete_user(UserName="hasty")
@@ -44,11 +44,11 @@ def test_what_was_refused_can_be_corrected(
     window.fill(".rows [name=name]", "colour")
     window.fill(".rows [name=value]", "red;")
     window.click("form[action='/object/tags'] button")
-    window.sees("Each tag needs a name of its own.")
+    window.sees("Each tag needs a unique key.")
     assert window.run("return document.querySelector('.rows [name=name]').value") == "colour"
     window.fill(".rows [name=value]", "red")
     window.click("form[action='/object/tags'] button")
-    window.sees("The tags are saved.")
+    window.sees("Tags saved.")
 
 
 def test_a_form_that_comes_too_late_leads_back_to_its_page(

@@ -36,7 +36,7 @@ def test_a_folder_goes_up_is_deleted_and_comes_back(
     window.sees(TAG)
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("tbody [name=folder]")
-    window.sees("1 ticked")
+    window.sees("1 selected")
     window.click("Download")
     (saved,) = window.until(
         lambda: [file for file in window.downloads.glob("*.zip") if zipfile.is_zipfile(file)],
@@ -49,11 +49,11 @@ def test_a_folder_goes_up_is_deleted_and_comes_back(
     window.click("Delete")
     window.confirm()
     window.sees("2 deleted.")
-    window.sees("Everything here was deleted")
+    window.sees("All objects here have been deleted")
     assert keys_in(s3, bucket) == []
     window.click("Show deleted")
     window.click("tbody [name=folder]")
-    window.click("Restore what was deleted")
+    window.click("Restore selected")
     window.sees("2 restored.")
     assert len(keys_in(s3, bucket)) == 2
     assert "run" not in window.run("return document.title")
@@ -98,7 +98,7 @@ def test_uploads_go_on_after_faults_and_can_be_retried_and_cancelled(
     window.sees("film: Not yet")
     window.click("Retry")
     window.until(lambda: len(keys_in(s3, bucket)) == 2, "the upload of two files")
-    assert "2 of 3 stored" in window.text()
+    assert "2 of 3 uploaded" in window.text()
     assert re.search(r"[kM]?B/s · .* left", window.text())
     window.click("Cancel")
     window.shows("week/")
@@ -115,9 +115,9 @@ def test_versions_names_and_previews(window: Browser, console: str, s3: Any, buc
     window.sees("second")
     window.click("Restore")
     window.sees("<b>first</b>")
-    window.click("Share a link")
-    window.click("Make the link")
-    window.sees("Until")
+    window.click("Share")
+    window.click("Create link")
+    window.sees("Anyone with this link")
     window.click("Copy")
     window.sees("Copied")
     window.click("notes.txt")
@@ -128,7 +128,7 @@ def test_versions_names_and_previews(window: Browser, console: str, s3: Any, buc
     assert keys_in(s3, bucket) == ["old/notes.txt"]
     window.click("Delete")
     window.confirm()
-    window.sees("old/notes.txt is deleted.")
+    window.sees("Deleted old/notes.txt.")
 
 
 def test_the_graphs_tell_their_values(window: Browser, console: str, s3: Any, bucket: str) -> None:
@@ -167,21 +167,21 @@ def test_requests_are_shown_as_they_finish(
     window.until(is_seen)
     assert window.faults() == {}
     window.click("Pause")
-    window.shows("Go on")
+    window.shows("Resume")
 
 
 def test_the_ring_explains_where_files_lie(window: Browser, console: str) -> None:
     window.open(f"{console}/drives")
     shown = "return [...document.querySelectorAll('.file')].findIndex((each) => !each.hasAttribute('hidden'))"
     assert window.run(shown) == 0
-    window.click("Another file")
+    window.click("Show another example")
     assert window.run(shown) == 1
-    window.click("What would another drive change?")
+    window.click("Preview adding a drive")
     window.sees("14.")  # a seventh
     window.click("Back")
     window.click("tbody tr:nth-child(2) summary")
-    window.click("What if it were lost?")
-    window.sees("All files can still be read.")
+    window.click("Preview failure")
+    window.sees("All objects would remain readable.")
     assert not window.run("return document.querySelector('button.main')"), "that cannot be done"
 
 
@@ -195,7 +195,7 @@ def test_sizes_appear_once_buckets_are_counted(window: Browser, console: str, bu
           .then(() => true);
     """
     sizes = {"size": "3.12 MB", "day": "+3.12 MB", "month": "+3.12 MB", "objects": "1,234,567"}
-    facts = {"quota": "85 % of 2.15 GB", "versions": "suspended", "access": "private"}
+    facts = {"quota": "85% of 2.15 GB", "versions": "Suspended", "access": "Private"}
     window.run(script, bucket, sizes | facts)
     window.sees("3.12 MB")
     assert window.faults() == {}
@@ -216,16 +216,16 @@ def test_files_are_sorted_and_found_however_many_there_are(
     names = "return [...document.querySelectorAll('tbody a')].map((each) => each.innerText[0])"
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("Size")
-    window.sees("All 4 names looked through.")
+    window.sees("Searched all 4 names.")
     assert window.run(names) == ["y", "a", "x", "p"]
     assert window.run("return document.querySelector('td time').getClientRects().length") == 1
     assert window.faults() == {}
-    window.click("Sort the files of the folders below, too")
-    window.sees("All 4 names looked through.")
+    window.click("Include subfolders")
+    window.sees("Searched all 4 names.")
     assert window.run(names) == ["y", "p", "a", "x"]
     window.fill("[name=find]", "report")
-    window.click("Find")
-    window.sees("All 4 names looked through.")
+    window.click("Search")
+    window.sees("Searched all 4 names.")
     assert "plans/Report" in window.text()
     assert window.run(names) == ["p"]
 

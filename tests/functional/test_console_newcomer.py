@@ -22,7 +22,7 @@ def test_a_deleted_file_comes_back_in_three_clicks(
     window.click(bucket)
     window.click("Show deleted")
     window.click("Restore")
-    window.sees("gone & back.txt is restored.")
+    window.sees("Restored gone & back.txt.")
     assert s3.get_object(Bucket=bucket, Key="gone & back.txt")["Body"].read() == b"a"
 
 
@@ -31,9 +31,9 @@ def test_a_bucket_without_versions_says_that_nothing_comes_back(
 ) -> None:
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("Show deleted")
-    window.sees("This bucket keeps no old versions: what was deleted is gone.")
-    window.click("Keep versions from now on")
-    window.sees("Keep versions")
+    window.sees("Versioning is off for this bucket, so deleted objects cannot be restored.")
+    window.click("Turn on versioning")
+    window.sees("Enable versioning")
 
 
 def test_a_colleague_reads_one_folder_for_a_week(
@@ -43,14 +43,14 @@ def test_a_colleague_reads_one_folder_for_a_week(
         s3.put_object(Bucket=bucket, Key=key, Body=b"a")
     window.open(f"{console}/objects?bucket={bucket}")
     window.click("reports/")
-    window.click("Give access")
+    window.click("Grant access")
     window.press("\ue00c")  # escape
     assert not window.run("return document.querySelector('.menu[open]')")
     window.press("\ue007")  # enter, where the menu was
     window.fill("[name=name]", "ben")
     assert window.faults() == {}
     window.click(".menu[open] button")
-    window.sees("A new access key for ben")
+    window.sees("New access key for ben")
     address, key, secret = window.run(
         "return [...document.querySelectorAll('input[readonly]')].map((each) => each.value)"
     )
@@ -66,8 +66,8 @@ def test_a_colleague_reads_one_folder_for_a_week(
     window.click("form[action='/login'] .main")
     window.sees("may.txt")
     window.click("Buckets")
-    window.sees("Open the address that you were given")
-    assert "New bucket" not in window.text()
+    window.sees("Open the URL that you were given")
+    assert "Create bucket" not in window.text()
     window.shows(f"{bucket}/reports/")  # opened before
     window.click("Open by name")
     window.fill("[name=bucket]", bucket)

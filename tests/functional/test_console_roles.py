@@ -16,19 +16,19 @@ def test_a_role_is_made_changed_and_deleted(window: Browser, console: str, root_
     window.fill("[name=client]", TAG)
     window.click("Add")
     window.sees(TAG)
-    window.click("New role")
+    window.click("Create role")
     window.fill("[name=name]", "auditors")
-    window.click("One user")
+    window.click("A single user")
     window.run("document.querySelector('[name=person]').value = ''")
     window.click("Create")
-    window.sees("Choose who may take the role.")
+    window.sees("Select who can assume the role.")
     assert window.run("return document.querySelector('[name=name]').value") == "auditors"
     assert window.faults() == {}
-    window.click("Whoever signs in with a provider")
+    window.click("Users of an identity provider")
     window.fill("[name=claim]", "groups")
     window.fill("[name=value]", TAG)
     window.click("Create")
-    window.sees("The role is created.")
+    window.sees("Role created.")
     role = root_iam.get_role(RoleName="auditors")["Role"]
     (statement,) = role["AssumeRolePolicyDocument"]["Statement"]
     assert statement["Condition"]["ForAnyValue:StringEquals"] == {
@@ -36,31 +36,31 @@ def test_a_role_is_made_changed_and_deleted(window: Browser, console: str, root_
     }
     assert window.faults() == {}
 
-    window.click("One user")
+    window.click("A single user")
     window.click("Save")
-    window.sees("The policy is saved.")
+    window.sees("Policy saved.")
     trusted = root_iam.get_role(RoleName="auditors")["Role"]["AssumeRolePolicyDocument"]
     assert trusted["Statement"][0]["Principal"]["AWS"].endswith(":user/ann")
     window.fill("[name=text]", json.dumps({"Version": TAG}))
-    window.click("Save the document")
-    window.sees("The document says more than a form can show.")
+    window.click("Save document")
+    window.sees("options that the form does not support")
     assert TAG in window.run("return document.querySelector('[name=text]').value")
     window.open(f"{console}/identity/role?name=auditors")
     window.run("document.querySelector('[name=MaxSessionDuration]').value = 7200")
     window.click("[name=MaxSessionDuration] ~ button, .bar:has([name=MaxSessionDuration]) button")
-    window.sees("The longest session is changed.")
+    window.sees("Maximum session duration updated.")
     assert root_iam.get_role(RoleName="auditors")["Role"]["MaxSessionDuration"] == 7200
     window.click("Attach")  # nothing is chosen yet, and nothing happens
     assert root_iam.list_attached_role_policies(RoleName="auditors")["AttachedPolicies"] == []
     window.run("document.querySelector('[name=PolicyArn]').selectedIndex = 1")
     window.click("Attach")
-    window.sees("The policy is attached.")
-    window.click("Delete the role")
+    window.sees("Policy attached.")
+    window.click("Delete role")
     window.confirm()
-    window.sees("auditors is deleted.")
+    window.sees("Deleted auditors.")
     window.click("Delete")
     window.confirm()
-    window.sees("The program is removed.")
+    window.sees("Provider client removed.")
     assert root_iam.list_open_id_connect_providers()["OpenIDConnectProviderList"] == []
     assert window.run("return document.title") != "run"
     root_iam.delete_user(UserName="ann")

@@ -94,7 +94,7 @@ def test_people_sign_in_and_out_with_their_provider(
     ends = chromium.run("return new Date(document.querySelector('time').dateTime) - new Date()")
     assert 6_900_000 < ends < 7_200_000, "the longest session that the role allows"
     chromium.click("Sign out")
-    chromium.sees(f"You are signed out here, but not at Example {TAG}.")
+    chromium.sees(f"signed out of the console, but not of Example {TAG}.")
     assert chromium.run("return document.title") != "run"
 
 
@@ -113,14 +113,14 @@ def test_what_is_wrong_is_said_in_a_sentence(
             provider.page(asked)
             answer = {"code": list(provider.codes)[-1], "state": asked["state"]}
             page = browser.get("/login/return", params=answer)
-            assert "another one was begun" in browser.get("/login/return", params=answer).text
+            assert "replaced by a newer one" in browser.get("/login/return", params=answer).text
             return page.text
 
     assert "You are signed in." in sign_in()
     with monkeypatch.context() as changed:
         changed.setattr(provider, "authentication", "client_secret_post")
         assert "You are signed in." in sign_in()
-    assert "the store gives you no role" in sign_in(groups=["other"])
+    assert "no role is available to you" in sign_in(groups=["other"])
     for odd in ({"nonce": "x"}, {"aud": "other"}, {"iss": "http://other"}, {"azp": "other"}):
         assert "is not set up correctly" in sign_in(**odd)
     with monkeypatch.context() as changed:
@@ -149,10 +149,10 @@ def test_a_session_that_is_over_leads_back(
         assert browser.post("/login", data=form).url == f"{console}/evil.example/objects?bucket=b"
         root_iam.delete_access_key(UserName="leaver", AccessKeyId=key["AccessKeyId"])
         page = browser.get("/objects?bucket=b")
-        assert "The store no longer takes these credentials." in page.text
+        assert "Your credentials have expired or were deleted." in page.text
         assert 'value="/objects?bucket=b"' in page.text
-        assert "no longer" not in browser.get("/").text
+        assert "were deleted" not in browser.get("/").text
         browser.cookies.set("ostraka-console", "old")
-        assert "Your session has ended." in browser.get("/").text
+        assert "Your session has expired." in browser.get("/").text
         assert browser.get("/requests/new", headers={"accept": "json"}).status_code == 401
     root_iam.delete_user(UserName="leaver")

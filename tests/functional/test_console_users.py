@@ -36,26 +36,26 @@ def test_a_colleague_gets_access_to_a_folder(
         for key in ("week/plan", "other/plan"):
             root.put_object(Bucket="shared-files", Key=key, Body=b"plan")
         assert "Store</a>" not in browser.get("/").text
-        assert "The user is created." in change(browser, "CreateUser", UserName="ann")
+        assert "User created." in change(browser, "CreateUser", UserName="ann")
         form = {"kind": "user", "name": "ann", "bucket": "shared-files", "folder": "week"}
         grant = {**form, "may": "read", "until": "2099-01-31"}
         page = browser.post("/identity/grant", data=grant).text
-        assert "ann may read files in shared-files/week/." in page
+        assert "Granted ann access to shared-files/week/ (Read only)." in page
         assert "2099-01-31T23:59:59Z" in page
-        assert re.search(r"<summary>shared-files/week/: read files .*2099-01-31.*</summary>", page)
+        assert re.search(r"<summary>shared-files/week/: Read only .*2099-01-31.*</summary>", page)
         over = {**grant, "folder": "old", "until": "2001-01-31"}
-        assert "ended on <time" in browser.post("/identity/grant", data=over).text
+        assert "expired on <time" in browser.post("/identity/grant", data=over).text
         form = {"UserName": "ann", "until": "2001-01-31"}
-        assert "must be one to come" in browser.post("/keys", data=form).text
+        assert "must be in the future" in browser.post("/keys", data=form).text
         made = browser.post("/keys", data={**form, "until": "2099-01-31"}).text
         shown = browser.get("/identity/user?name=ann").text
-        assert re.search(r"AKIA\w+<span>until the end of <time data-day>2099-01-31", shown)
+        assert re.search(r"AKIA\w+<span>valid through <time data-day>2099-01-31", shown)
         key, secret = re.findall(r'class="(?:one|two)" value="([^"]+)"', made)
         asked = {"name": "ann", "bucket": "shared-files", "key": "week/plan"}
         answer = browser.get("/identity/try", params={**asked, "action": "s3:GetObject"}).text
-        assert "Yes." in answer
+        assert "Allowed." in answer
         answer = browser.get("/identity/try", params={**asked, "action": "s3:DeleteObject"}).text
-        assert "no policy allows it" in answer
+        assert "No policy allows this action." in answer
     let_changes_arrive(client_of(store, "iam", account["access_key"], account["secret_key"]))
     with signed_in(console, key, secret) as browser:
         assert "Users</a>" not in browser.get("/").text
@@ -87,7 +87,7 @@ def test_access_to_one_folder_leaves_that_to_others(
         form = {"kind": "user", "name": "carl", "bucket": "many-folders", "may": "read"}
         for missing in ("many-foldres", "Many_Folders"):
             refused = browser.post("/identity/grant", data={**form, "bucket": missing})
-            assert f"There is no bucket {missing}." in refused.text
+            assert f"The bucket {missing} does not exist." in refused.text
         for folder, until in (("a-b", ""), ("отчёты", ""), ("отчёты", "2099-01-31")):
             browser.post("/identity/grant", data={**form, "folder": folder, "until": until})
 
@@ -161,7 +161,9 @@ def test_groups_and_policies(console: str, store: StoreProcess, account: dict[st
         asked = {"bucket": "ship", "folder": "<b>", "may": "write", "write": "", "name": ""}
         written = browser.post("/identity/policy", data=asked).text
         assert "ship/&lt;b&gt;/*&#34;" in written
-        assert "store a file, delete a file – in ship/&lt;b&gt;/*." in written
+        assert (
+            "ship/&lt;b&gt;/*: Read object, Read version, Upload object, Delete object." in written
+        )
         refused = browser.post("/identity/policy", data={"name": "rules", "text": '{"<b>": 1}'})
         assert refused.status_code == 400
         assert "{&#34;&lt;b&gt;&#34;: 1}" in refused.text
@@ -173,10 +175,10 @@ def test_groups_and_policies(console: str, store: StoreProcess, account: dict[st
             saved = browser.post("/identity/policy", data=form)
         assert "s3:Get4*" in saved.text
         attach = {"GroupName": "crew", "PolicyArn": arn, "kind": "group", "name": "crew"}
-        assert "The policy is attached." in change(browser, "AttachGroupPolicy", **attach)
+        assert "Policy attached." in change(browser, "AttachGroupPolicy", **attach)
         assert "crew" in browser.get("/identity/policy", params={"arn": arn}).text
         for kind, name in (("user", "bob"), ("group", "crew"), ("policy", arn)):
             gone = browser.post("/identity/delete", data={"kind": kind, "name": name})
-            assert "is deleted." in gone.text
+            assert f"Deleted {name.rpartition('/')[2]}." in gone.text
         assert browser.get("/identity/user?name=bob").status_code == 404
         assert browser.post("/identity/change", data={"action": "DeleteUser"}).status_code == 404

@@ -122,13 +122,13 @@ class BrowsePages:
         except Refused as refused:
             if refused.code != "PreconditionFailed":
                 raise
-        return to("/objects", say("made", name=name), bucket=bucket, prefix=folder)
+        return to("/objects", say("created_name", name=name), bucket=bucket, prefix=folder)
 
     async def _download(self, request: Request, store: Store) -> Response:
         """What is ticked, as one file."""
         job = _job("download", await form_of(request))
         if not job.keys and not job.folders:
-            raise Refused(400, "", say("objects.none_ticked"))
+            raise Refused(400, "", say("objects.none_selected"))
         await store.folder(job.bucket, job.base, "")  # who may not list is told so on a page
         name = (path_of(job.base) or [(job.bucket, "")])[-1][0]
         plain = "".join(char if char.isascii() and char.isalnum() else "_" for char in name)
@@ -150,7 +150,7 @@ class BrowsePages:
         action = request.path_params["action"]
         version, etag = one(form, "version"), one(form, "etag")
         if action not in ACTIONS:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
         job = _job(action, form)
         if (version or etag) and action == "delete":
             return await self._delete_shown(store, job, version, etag)
@@ -164,7 +164,7 @@ class BrowsePages:
             if done.failed + done.done == 1:
                 raise why
             message = say(
-                f"jobs.{action}_failed", count=done.failed, all=done.failed + done.done, why=why
+                f"bulk.{action}_failed", count=done.failed, all=done.failed + done.done, why=why
             )
             raise Refused(why.status, why.code, message)
         return _back(form, job, note(job, done.done, is_more=bool(done.following)))
@@ -187,9 +187,9 @@ class BrowsePages:
 def note(job: Job, done: int, *, is_more: bool = False) -> str:
     """What became of the work, in a sentence."""
     if done == 1 and len(job.keys) == 1:
-        return say(f"jobs.{job.action}_one", name=job.keys[0])
-    said = say(f"jobs.{job.action}", count=done)
-    return f"{said} {say('jobs.more')}" if is_more else said
+        return say(f"bulk.{job.action}_one", name=job.keys[0])
+    said = say(f"bulk.{job.action}", count=done)
+    return f"{said} {say('bulk.more')}" if is_more else said
 
 
 def _job(action: str, form: Form) -> Job:

@@ -152,8 +152,10 @@ class BucketPages:
         try:
             await _furnish(store, name, form, quota)
         except Refused as refused:
-            return to("/settings", say("buckets.not_as_asked", name=name, why=refused), bucket=name)
-        return to("/", say("made", name=name))
+            return to(
+                "/settings", say("buckets.partly_configured", name=name, why=refused), bucket=name
+            )
+        return to("/", say("created_name", name=name))
 
     async def _delete(self, request: Request, store: Store) -> Response:
         name = one(await form_of(request), "bucket")

@@ -99,7 +99,7 @@ class DrivePages:
         form = await form_of(request)
         change = one(form, "change")
         if change not in DONE:
-            raise Refused(400, "", say("refused.no_page"))
+            raise Refused(400, "", say("error_page.not_found"))
         wanted = {
             "change": change,
             "drives": form.get("drive", []),
@@ -107,7 +107,7 @@ class DrivePages:
             "no_mount": "no_mount" in form,
         }
         await store.administer("POST", "v1/drive-changes", wanted)
-        return to("/drives", say(f"drives_done.{change}"))
+        return to("/drives", say(f"drive_results.{change}"))
 
 
 async def _seen(store: Store) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -133,5 +133,5 @@ def _then(machines: list[Machine], shares: dict[str, float]) -> list[Machine]:
         drives = tuple(
             Drive(drive, "", "new", "", "", 0, 0, 0, share, 0.0, ()) for drive, share in new
         )
-        after.append(Machine(say("drives.another"), NEW, drives, ()))
+        after.append(Machine(say("drives.new_machine"), NEW, drives, ()))
     return after

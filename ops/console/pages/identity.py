@@ -60,7 +60,7 @@ class IdentityPages:
         asked = request.query_params
         kind = asked.get("kind", "user")
         if kind not in PLURALS:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
         plural = PLURALS[kind]
         marker = {"Marker": asked["after"]} if asked.get("after") else {}
         scope = {"Scope": "Local"} if kind == "policy" else {}
@@ -149,7 +149,7 @@ class IdentityPages:
         form = await form_of(request)
         action = one(form, "action")
         if action not in _CHANGES:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
         told = {name: values[0] for name, values in form.items() if name[:1].isupper()}
         await store.iam(action, **told)
         note = say(f"changes.{action}")

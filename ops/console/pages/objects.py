@@ -185,7 +185,7 @@ class ObjectPages:
         named = _named(form)
         term = one(form, "term")
         if term not in LINK_SECONDS:
-            raise Refused(400, "", say("link.no_term"))
+            raise Refused(400, "", say("link.invalid_duration"))
         link = store.link(*named, LINK_SECONDS[term])
         ends = datetime.fromtimestamp(self._clock.now_ns() / 1e9, UTC)
         ends += timedelta(seconds=LINK_SECONDS[term])
@@ -221,7 +221,7 @@ class ObjectPages:
     async def _restore(self, request: Request, store: Store) -> Response:
         named = _named(await form_of(request))
         await restore(store, *named)
-        note = say("jobs.restore_one", name=named.key)
+        note = say("bulk.restore_one", name=named.key)
         return to("/object", note, bucket=named.bucket, key=named.key)
 
     async def _set_tags(self, request: Request, store: Store) -> Response:
@@ -303,11 +303,14 @@ def question_of(named: Named, headers: dict[str, str]) -> str:
     """What to ask before it is deleted, and whether it can come back. Of the null version that is not
     known: the bucket may have stopped to keep versions."""
     if named.version:
-        return say("object.delete_version_ask", name=named.key)
+        return say("object.delete_version_confirm", name=named.key)
     version = headers.get("x-amz-version-id", "")
     if version == "null":
-        return say("object.delete_ask", name=named.key)
-    return say("object.delete_ask_kept" if version else "object.delete_ask_lost", name=named.key)
+        return say("object.delete_confirm", name=named.key)
+    return say(
+        "object.delete_confirm_versioned" if version else "object.delete_confirm_unversioned",
+        name=named.key,
+    )
 
 
 def details_of(headers: dict[str, str]) -> list[tuple[str, str]]:

@@ -152,7 +152,7 @@ class HolderPages:
             await store.iam("PutUserPolicy", **told)
             return await new_key(self._show, request, store, name)
         note = say(
-            "grants.given", name=name, may=say(f"grants.{may}"), place=f"{bucket}/{grant.folder}"
+            "grants.granted", name=name, may=say(f"grants.{may}"), place=f"{bucket}/{grant.folder}"
         )
         return to(f"/identity/{kind}", note, name=name)
 
@@ -163,7 +163,7 @@ class HolderPages:
             return self._day(min(int(days), 3650))
         until = one(form, "until") if days != "ever" else ""
         if days == "until" and until < self._day():
-            raise Refused(400, "", say("grants.no_day"))
+            raise Refused(400, "", say("grants.invalid_date"))
         return until
 
     def _day(self, later: int = 0) -> str:
@@ -177,7 +177,7 @@ class HolderPages:
         form = await form_of(request)
         kind, name, policy = one(form, "kind"), one(form, "name"), one(form, "policy")
         if kind not in HOLDERS:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
         trust = typed_trust(form)
         text = one(form, "text") if "text" in form else trust_policy(trust)
         try:

@@ -100,7 +100,7 @@ class RolePages:
                 raise
             named = {"OpenIDConnectProviderArn": known[0], "ClientID": client}
             await store.iam("AddClientIDToOpenIDConnectProvider", **named)
-        return to("/identity", say("programs.added"), kind="role")
+        return to("/identity", say("providers.added"), kind="role")
 
     async def _remove_program(self, request: Request, store: Store) -> Response:
         """With its provider, if that has no other."""
@@ -112,7 +112,7 @@ class RolePages:
             await store.iam("RemoveClientIDFromOpenIDConnectProvider", ClientID=client, **named)
         else:
             await store.iam("DeleteOpenIDConnectProvider", **named)
-        return to("/identity", say("programs.removed"), kind="role")
+        return to("/identity", say("providers.removed"), kind="role")
 
 
 async def programs(store: Store) -> list[Program]:
@@ -157,6 +157,6 @@ def typed_trust(form: Form) -> Trust:
 def demand_somebody(trust: Trust) -> None:
     """Raises Refused when nobody was chosen; or everybody, by half of what would choose some."""
     if not trust.who:
-        raise Refused(400, "", say("roles.nobody"))
+        raise Refused(400, "", say("roles.principal_required"))
     if bool(trust.claim) != bool(trust.value):
-        raise Refused(400, "", say("roles.half_claim"))
+        raise Refused(400, "", say("roles.incomplete_claim"))

@@ -116,7 +116,7 @@ class SettingPages:
         form = await form_of(request)
         bucket, name = one(form, "bucket"), one(form, "name")
         if name not in SETTINGS:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
         setting = Setting(name, one(form, "text"), SHAPES.get(name))
         if "text" in form:
             setting.audience = OWN_POLICY

@@ -67,7 +67,7 @@ class StorePages:
         name = request.query_params.get("name", "")
         text = runbook(name)
         if not text:
-            raise Refused(404, "", say("refused.no_page"))
+            raise Refused(404, "", say("error_page.not_found"))
         return self._show(request, "runbook", name=name, text=text)
 
     async def _accounts(self, request: Request, store: Store) -> Response:

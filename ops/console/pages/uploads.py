@@ -42,7 +42,7 @@ class UploadPages:
         bucket, key, _ = _named(request)
         headers = _passed_on(request)
         if headers.pop("if-none-match", None) and await _is_there(store, bucket, key):
-            raise Refused(412, "PreconditionFailed", say("taken"))
+            raise Refused(412, "PreconditionFailed", say("already_exists"))
         answer = await store.ask("POST", bucket, key, (("uploads", ""),), headers=headers)
         upload = read(
             lambda body: answers.text_in(body, "UploadId", "InitiateMultipartUploadResult"),
@@ -82,7 +82,7 @@ class UploadPages:
         else:
             size_bytes = sum(size for _, size in stored.values())
             if str(size_bytes) != request.query_params.get("size"):
-                raise Refused(409, "", say("objects.not_whole", count=size_bytes))
+                raise Refused(409, "", say("objects.incomplete_upload", count=size_bytes))
             tags = {number: tag for number, (tag, _) in stored.items()}
         headers = _passed_on(request)
         headers.pop("content-type", None)

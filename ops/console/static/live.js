@@ -43,7 +43,7 @@ async function look() {
 if (table) {
   pause.addEventListener("click", () => {
     paused = !paused;
-    pause.textContent = say(paused ? "scripts.go_on" : "scripts.pause");
+    pause.textContent = say(paused ? "scripts.resume" : "scripts.pause");
   });
   look();
   setInterval(look, EVERY_MS);

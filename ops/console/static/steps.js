@@ -10,7 +10,7 @@ for (const all of document.querySelectorAll("input.all")) {
     const ticked = boxes().filter((box) => box.checked).length;
     all.checked = ticked > 0 && ticked === boxes().length;
     all.indeterminate = ticked > 0 && !all.checked;
-    if (count) count.textContent = say("scripts.ticked", { count: ticked });
+    if (count) count.textContent = say("scripts.selected", { count: ticked });
   });
 }
 
@@ -54,7 +54,7 @@ async function run(address, fields, title) {
       const step = await answer.json();
       done += step.done;
       failed += step.failed;
-      said.textContent = say(failed ? "scripts.done_and_refused" : "scripts.done", { count: done, failed });
+      said.textContent = say(failed ? "scripts.done_and_failed" : "scripts.done", { count: done, failed });
       for (const reason of step.reasons.slice(0, Math.max(0, 20 - failures.childElementCount))) {
         failures.appendChild(document.createElement("li")).textContent = reason;
       }

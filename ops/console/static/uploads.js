@@ -13,7 +13,7 @@ let began = 0;
 
 class Failed extends Error {
   constructor(status, message) {
-    super(message || say("scripts.refused", { status }));
+    super(message || say("scripts.failed", { status }));
     this.status = status;
   }
 }
@@ -28,8 +28,8 @@ function send(item, method, where, body, headers = {}) {
     const before = item.sent;
     item.request = request;
     request.upload.onprogress = (at) => { item.sent = before + Math.min(at.loaded, body?.size ?? 0); };
-    request.onerror = () => { item.sent = before; fail(new Failed(0, say("scripts.broke_off"))); };
-    request.onabort = () => fail(new Failed(-1, say("scripts.cancelled")));
+    request.onerror = () => { item.sent = before; fail(new Failed(0, say("scripts.connection_lost"))); };
+    request.onabort = () => fail(new Failed(-1, say("scripts.canceled")));
     request.onload = () => {
       if (request.status < 300) return done(request.responseText);
       item.sent = before;
@@ -50,9 +50,9 @@ async function insist(item, ...request) {
       const passing = error.status === 0 || error.status >= 500 || error.status === 429;
       if (!passing || tries === TRIES_MAX || item.state === "cancelled") throw error;
       const seconds = Math.min(2 ** tries, 30);
-      item.says = say("scripts.tries_again", { why: error.message, seconds });
+      item.says = say("scripts.retrying", { why: error.message, seconds });
       await new Promise((wake) => { item.wake = wake; setTimeout(wake, seconds * 1000); });
-      if (item.state === "cancelled") throw new Failed(-1, say("scripts.cancelled"));
+      if (item.state === "cancelled") throw new Failed(-1, say("scripts.canceled"));
       item.says = "";
     }
   }
@@ -115,7 +115,7 @@ async function work() {
       item.sent = item.file.size;
     } catch (error) {
       if (item.state !== "cancelled") item.state = error.status === 412 ? "taken" : "failed";
-      item.says = item.state === "taken" ? say("scripts.is_taken") : error.message;
+      item.says = item.state === "taken" ? say("scripts.already_exists") : error.message;
     }
   }
 }
@@ -157,7 +157,7 @@ function again(items, replace = false) {
 function cancel(item) {
   const running = item.state === "goes";
   item.state = "cancelled";
-  item.says = say("scripts.cancelled");
+  item.says = say("scripts.canceled");
   item.abort?.();
   item.wake?.();
   if (running) item.request?.abort();
@@ -213,7 +213,7 @@ function show() {
   const [line, list] = panel.children;
   const [told, speedTold, buttons] = line.children;
   const those = (state) => files.filter((each) => each.state === state);
-  const stored = say("scripts.stored", { count: those("stored").length, all: files.length });
+  const stored = say("scripts.uploaded", { count: those("stored").length, all: files.length });
   if (told.textContent !== stored) told.textContent = stored;
   const sent = files.reduce((sum, each) => sum + each.sent - each.skipped, 0);
   const left = files.filter(isOpen).reduce((sum, each) => sum + each.file.size - each.sent, 0);

@@ -64,7 +64,7 @@ def summary_of(status: Mapping[str, Any]) -> Summary:
     findings = [_finding(one) for one in health.problems if one.severity is not Severity.INFO]
     free, capacity = space_of(status)
     if capacity and free / capacity < LOW_SPACE:
-        sentence = say("findings.low_space", size=size_text(free))
+        sentence = say("warnings.low_space", size=size_text(free))
         findings.append(Finding(sentence, "OstrakaCapacityLow"))
     notes = [_finding(one) for one in health.problems if one.severity is Severity.INFO]
     return Summary(_state_of(health), headline_of(health), tolerance_text(health), findings, notes)
@@ -95,9 +95,9 @@ def jobs_of(status: Mapping[str, Any]) -> list[Job]:
             continue
         unit = duty.get("unit", "")
         until = duration_text(duty["eta_seconds"]) if duty.get("eta_seconds") else ""
-        told = say("home.pace", amount=_amount(pace, unit)) if pace >= 2 else ""
+        told = say("home.rate", amount=_amount(pace, unit)) if pace >= 2 else ""
         still = say("home.left", amount=_amount(left, unit)) if left else ""
-        jobs.append(Job(say(f"duties.{name}"), told, still, until, duty.get("part")))
+        jobs.append(Job(say(f"background_jobs.{name}"), told, still, until, duty.get("part")))
     return jobs
 
 

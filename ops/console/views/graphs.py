@@ -42,8 +42,8 @@ def graphs_of(history: Mapping[str, Any]) -> list[Graph]:
         graph_of(say("graphs.failures"), rates["failures"], _per_second),
         graph_of(say("graphs.received"), rates["received_bytes"], _bytes_per_second),
         graph_of(say("graphs.sent"), rates["sent_bytes"], _bytes_per_second),
-        graph_of(say("graphs.half"), rates["half_seconds"], _time),
-        graph_of(say("graphs.most"), rates["most_seconds"], _time),
+        graph_of(say("graphs.p50"), rates["half_seconds"], _time),
+        graph_of(say("graphs.p99"), rates["most_seconds"], _time),
     ]
 
 

@@ -22,11 +22,11 @@ def _sentence(statement: Mapping[str, Any]) -> str:
     allows = statement["Effect"] == "Allow"
     is_turned = "NotAction" in statement or "NotResource" in statement
     if is_turned:  # all but some
-        return say("policies.turned")
+        return say("policies.negated")
     actions = [_action(str(each)) for each in _listed(statement["Action"])]
     places = [_place(str(each)) for each in _listed(statement["Resource"])]
     said = say(
-        "policies.allows" if allows else "policies.forbids",
+        "policies.allows" if allows else "policies.denies",
         what=", ".join(actions),
         where=", ".join(places),
     )
@@ -36,7 +36,7 @@ def _sentence(statement: Mapping[str, Any]) -> str:
 def _action(name: str) -> str:
     if name in _EVERYTHING:
         return say("policies.everything")
-    key = f"try.{name.removeprefix('s3:')}"
+    key = f"simulator.{name.removeprefix('s3:')}"
     return say(key) if has_text(key) and name.startswith("s3:") else name
 
 

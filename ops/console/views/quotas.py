@@ -56,7 +56,7 @@ def quota_of(text: str) -> int | None:
         size_bytes = int(float(number.replace(",", ".")) * (1024 if binary else 1000) ** power)
         if size_bytes <= QUOTA_MAX:
             return size_bytes
-    raise Refused(400, "Quota", say("buckets.odd_quota"))
+    raise Refused(400, "Quota", say("buckets.invalid_quota"))
 
 
 def count_of(text: str) -> int | None:
@@ -65,7 +65,7 @@ def count_of(text: str) -> int | None:
     if not text:
         return None
     if not re.fullmatch("[0-9]{1,18}", text):
-        raise Refused(400, "Quota", say("buckets.odd_count"))
+        raise Refused(400, "Quota", say("buckets.invalid_count"))
     return int(text)
 
 

@@ -43,7 +43,7 @@ def ring_of(machines: Sequence[Machine], files: Sequence[Sequence[str]]) -> Ring
             last = drive is machine.drives[-1]
             gap = _GAP_OF_MACHINES if last else _GAP_OF_DRIVES
             end = at + drive.share
-            share = f"{number_text(drive.share * 100, '.1f')} %"
+            share = say("percent", number=number_text(drive.share * 100, ".1f"))
             title = f"{machine.name} {drive.path}: {share}".strip()
             if drive.is_gone:
                 title += f", {say(f'drive_states.{drive.state}')}"

@@ -91,7 +91,7 @@ def test_a_policy_that_somebody_has_keeps_its_versions() -> None:
         arn, versions = await with_versions(store)
         await store.iam("CreateUser", UserName="u")
         await store.iam("AttachUserPolicy", UserName="u", PolicyArn=arn)
-        with pytest.raises(Refused, match="hangs on it"):
+        with pytest.raises(Refused, match="still in use"):
             await delete(store, "policy", arn)
         assert len(await versions()) == 5
         await store.iam("DetachUserPolicy", UserName="u", PolicyArn=arn)

@@ -19,6 +19,7 @@ WARNING = (
     "without one more drive 5 drives are left, too few for scheme 4+2:"
     " new objects would be less safe until it returns"
 )
+NOTICE = {"code": "no_spare_drive", "message": WARNING, "values": {"left": 5, "scheme": "4+2"}}
 
 
 def drive(number: int, **told: Any) -> dict[str, Any]:
@@ -48,7 +49,8 @@ def page(address: str, language: str = "en", *drives: dict[str, Any], **told: An
         "v1/drives": {"drives": by_map, "examples": [], "warnings": [], "scheme": {"k": 4, "m": 2},
                       "epoch": 2, "is_cluster": False, "is_moving": status["moving"]},
         "v1/drive-plans": {"moved_share": 0.145, "moved_bytes": 2_130_000, "moved_shards": 12,
-                           "seconds": 1, "is_upper_bound": False, "warnings": [WARNING], "shares": {}},
+                           "seconds": 1, "is_upper_bound": False, "warnings": [WARNING], "shares": {},
+                           "notices": [NOTICE]},
     }  # fmt: skip
 
     async def administer(self: Store, method: str, path: str, *_: object, **__: object) -> Any:
@@ -77,16 +79,16 @@ def test_folders_of_one_disk_are_told_of_where_safety_is() -> None:
     drives = [drive(number, disk=":8") for number in range(7)]
     for address in ("/store", "/drives"):
         shown = page(address, "en", *drives)
-        assert "All drives are on one disk: if that breaks, everything is lost." in shown
+        assert "All drives are on the same disk. If that disk fails, all data is lost." in shown
     assert "70 GB free of 1 TB" in page("/store", "en", *drives)
 
 
 def test_an_emptied_drive_can_be_taken_out_by_click() -> None:
     drives = [*map(drive, range(6)), drive(6, map_state="draining", shards=0)]
-    leads = f'href="/drives/plan?change=remove&amp;drive={6:032x}">Take it out'
+    leads = f'href="/drives/plan?change=remove&amp;drive={6:032x}">Remove drive'
     shown = page("/drives", "en", *drives)
-    assert "6 of 7 drives serve" in shown
-    assert f"is empty <a {leads}" in shown
+    assert "6 of 7 drives online" in shown
+    assert f"Drained <a {leads}" in shown
     assert leads in page("/store", "en", *drives)
 
 
@@ -94,7 +96,7 @@ def test_a_dead_drive_is_replaced_by_click() -> None:
     drives = [*map(drive, range(6)), drive(6, state="missing", last_seen_seconds=1.0)]
     for address in ("/store", "/drives"):
         shown = page(address, "en", *drives, state="degraded", tolerance=1)
-        assert f'change=adopt&amp;drive={6:032x}">A new drive is in its place' in shown
+        assert f'change=adopt&amp;drive={6:032x}">Replace drive' in shown
         assert "ostraka admin" not in shown.partition("What to do")[0]
 
 

@@ -57,7 +57,7 @@ def test_access_until_a_day_needs_that_day() -> None:
     pages = HolderPages(None, clock)  # type: ignore[arg-type]
     today = pages._day()
     for day in ("", pages._day(-1)):
-        with pytest.raises(Refused, match="until which day"):
+        with pytest.raises(Refused, match="today or later"):
             pages._until({"days": ["until"], "until": [day]})
     assert pages._until({"days": ["until"], "until": [today]}) == today
     assert pages._until({"days": ["ever"], "until": [today]}) == ""

@@ -40,14 +40,14 @@ def test_folders_of_one_disk_are_no_safety() -> None:
     now = status("up", "up", "up", "up", "missing")
     assert (shared_disk_warning(now), space_of(now)) == ("", (2006, 4000))
     now["drives"][0]["disk"] = now["drives"][1]["disk"] = ":8"
-    assert shared_disk_warning(now).endswith("would be lost together: /mnt/d0, /mnt/d1.")
+    assert shared_disk_warning(now).endswith("would fail together: /mnt/d0, /mnt/d1.")
     assert space_of(now) == (1506, 3000), "the missing drive has none"
-    assert "more than may be lost" in shared_disk_warning({**now, "tolerance": 1})
+    assert "more drives than the store can lose" in shared_disk_warning({**now, "tolerance": 1})
     now["drives"][2]["disk"] = now["drives"][3]["disk"] = ":9"
-    assert shared_disk_warning(now).startswith("2 disks hold several drives each")
+    assert shared_disk_warning(now).startswith("2 disks each hold several drives")
     for drive in now["drives"][:4]:
         drive["disk"] = ":8"
-    assert "everything is lost" in shared_disk_warning(now)
+    assert "all data is lost" in shared_disk_warning(now)
     assert space_of(now) == (503, 1000)
 
 
@@ -73,7 +73,7 @@ def test_work_that_rests_is_left_out() -> None:
     resting = {"unit": "bytes", "per_second": 0.0, "left": 0, "eta_seconds": 0.0}
     (job,) = jobs_of(status("up", duties={"repair": repair, "moves": resting}))
     assert (job.pace, job.left, job.until) == (
-        "2 objects a second",
+        "2 objects per second",
         "600 objects left",
         "5 minutes",
     )

@@ -16,4 +16,4 @@ def test_the_last_day_of_a_key_is_the_same_in_every_time_zone() -> None:
     shown = parts.module.keys_of(  # type: ignore[attr-defined]
         [{**key, "ExpirationDate": "2099-01-31T23:59:59Z"}], "u", "user", "u"
     )
-    assert "until the end of <time data-day>2099-01-31T12:00:00Z</time>" in shown
+    assert "valid through <time data-day>2099-01-31T12:00:00Z</time>" in shown

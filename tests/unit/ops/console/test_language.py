@@ -14,7 +14,7 @@ from placement.cluster_map import DriveState
 from storage_node.interface import DriveCondition
 
 CONSOLE = Path(language.__file__).parents[1] / "console"
-SOURCES = [path for kind in ("*.py", "*/*.html", "*/*.js") for path in CONSOLE.glob(kind)]
+SOURCES = [path for kind in ("**/*.py", "*/*.html", "*/*.js") for path in CONSOLE.glob(kind)]
 SOURCES += [
     CONSOLE.parent / name for name in ("health/text.py", "text/units.py", "admin/shared_disks.py")
 ]
@@ -125,7 +125,7 @@ def test_sentences_in_code_are_found() -> None:
 
 
 def test_code_has_no_texts_of_its_own() -> None:
-    found = {path.name: own_messages(path.read_text()) for path in CONSOLE.glob("*.py")}
+    found = {str(path): own_messages(path.read_text()) for path in CONSOLE.glob("**/*.py")}
     assert {name: texts for name, texts in found.items() if texts} == {}
 
 

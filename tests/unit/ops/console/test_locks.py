@@ -88,7 +88,7 @@ def test_what_was_stored_since_the_page_was_opened_is_left_alone(path: str, more
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     store = Replaced()
     store.version = "2"
-    with pytest.raises(Refused, match="Somebody has changed this"):
+    with pytest.raises(Refused, match="Someone else changed this"):
         asyncio.run(page(request, store))
     assert not store.changes
     store.version = "1"

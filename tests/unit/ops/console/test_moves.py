@@ -61,7 +61,7 @@ def test_a_moved_object_is_in_one_place() -> None:
 
 def test_what_is_stored_during_a_move_stays() -> None:
     store = Objects(later='"2"')
-    with pytest.raises(Refused, match="the newer one stays"):
+    with pytest.raises(Refused, match="the new one remains"):
         asyncio.run(move(store, SOURCE, TARGET))
     assert store.stored == {SOURCE[:2]: '"2"', TARGET[:2]: '"1"'}
 

@@ -37,4 +37,6 @@ def test_a_bucket_that_is_made_is_told_as_made() -> None:
     request = Request({"type": "http", "method": "POST", "headers": []}, receive)
     answer = asyncio.run(pages._create(request, store))
     assert (answer.status_code, store.made) == (303, ["new"])
-    assert "new is created, but not as asked: No." in unquote(answer.headers["set-cookie"])
+    assert "Created new, but some settings could not be applied: No." in unquote(
+        answer.headers["set-cookie"]
+    )

@@ -73,8 +73,8 @@ def test_objects_are_shown_as_what_they_are(key: str, content_type: str, preview
     [
         ("", {"x-amz-version-id": "f00"}, "can be restored"),
         ("", {"x-amz-version-id": "null"}, "Delete a/b?"),
-        ("", {}, "for good"),
-        ("f00", {"x-amz-version-id": "f00"}, "this version of a/b for good"),
+        ("", {}, "Permanently delete"),
+        ("f00", {"x-amz-version-id": "f00"}, "Permanently delete this version of a/b"),
     ],
 )
 def test_who_deletes_a_file_is_told_which_and_whether_it_can_come_back(
@@ -114,7 +114,7 @@ def test_only_the_file_that_was_shown_is_deleted(stored: str, is_deleted: bool) 
     store = Replaced()
     if is_deleted:
         answer = asyncio.run(pages._act(Request(about, receive), store))
-        assert "k is deleted." in unquote(answer.headers["set-cookie"])
+        assert "Deleted k." in unquote(answer.headers["set-cookie"])
     else:
         with pytest.raises(Refused, match="k was replaced"):
             asyncio.run(pages._act(Request(about, receive), store))

@@ -15,17 +15,17 @@ def words(**statement: Any) -> list[str]:
 
 def test_a_policy_is_told_in_words() -> None:
     assert policy_words(folder_policy("b", "f/", "read", "2027-01-31")) == [
-        "Allowed: read a file, read an older version – in b/f/*. Only under its conditions.",
-        "Allowed: list a folder – in b. Only under its conditions.",
+        "Allowed on b/f/*: Read object, Read version. Conditions apply.",
+        "Allowed on b: List objects. Conditions apply.",
     ]
     assert words(Effect="Deny", Action="s3:*", Resource="*") == [
-        "Forbidden: everything – in all buckets."
+        "Denied on all buckets: all actions."
     ]
     assert words(Effect="Allow", Action=["s3:PutBucketTagging"], Resource="b") == [
-        "Allowed: s3:PutBucketTagging – in b."
+        "Allowed on b: s3:PutBucketTagging."
     ]
     assert words(Effect="Allow", NotAction="s3:*", Resource="*") == [
-        "All but some: read the document."
+        "This statement uses NotAction or NotResource. See the document for details."
     ]
 
 

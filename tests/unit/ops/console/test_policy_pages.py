@@ -97,7 +97,7 @@ def test_who_saves_a_policy_replaces_nothing_unseen(
         assert await browser.ask("POST", action, **about, text=written("theirs"), seen=seen) == 303
         mine = {**about, "text": written("mine")}
         assert await browser.ask("POST", action, **mine, seen=seen) == 409
-        assert ("Somebody has changed this" in browser.page, "mine" in browser.page) == (True, True)
+        assert ("Someone else changed this" in browser.page, "mine" in browser.page) == (True, True)
         assert await browser.ask("POST", action, **mine, seen=browser.seen(about)) == 303
 
     run(scenario)

@@ -57,7 +57,7 @@ def test_an_object_lock_is_not_switched_on_unasked(lock: str) -> None:
     pages: Any = SettingPages(show)  # type: ignore[arg-type]
     about = {"type": "http", "method": "GET", "headers": [], "query_string": b"bucket=b"}
     asyncio.run(pages._settings(Request(about), store))
-    assert ("Switch on the object lock of b?" in page) == (not lock)
+    assert ("Enable object lock for b?" in page) == (not lock)
 
 
 def test_who_saves_a_setting_replaces_nothing_unseen() -> None:
@@ -86,7 +86,7 @@ def test_who_saves_a_setting_replaces_nothing_unseen() -> None:
         mine = {"bucket": "b", "name": "tagging", "text": TAG.format("mine")}
         assert await ask("POST", **mine, seen=seen) == 409
         assert "of-somebody-else" in store.texts["tagging"]
-        assert ("mine" in shown["tagging"].text, shown["tagging"].error[:8]) == (True, "Somebody")
+        assert ("mine" in shown["tagging"].text, shown["tagging"].error[:7]) == (True, "Someone")
         assert await ask("POST", **mine, seen=shown["tagging"].seen) == 303
         assert "mine" in store.texts["tagging"]
 

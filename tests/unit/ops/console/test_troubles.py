@@ -94,7 +94,7 @@ def test_pages_that_are_none_are_pages_too() -> None:
     async def look(client: httpx.AsyncClient) -> None:
         for page in ("/nothing", "/objects/", "/static/../app.py", "/docs", "/openapi.json"):
             shown = await client.get(page)
-            assert (shown.status_code, "There is no such page." in shown.text) == (404, True)
+            assert (shown.status_code, "Page not found." in shown.text) == (404, True)
         assert (await client.get("/link")).status_code == 405
         (style,) = re.findall(r'href="(/static/\S+/console.css)"', shown.text)
         for address, is_kept in ((style, True), ("/static/older/console.css", False)):
