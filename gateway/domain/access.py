@@ -23,7 +23,7 @@ OWNERSHIPS: Final = frozenset({ENFORCED, PREFERRED, OBJECT_WRITER})
 _KEPT_FOR_ROOT: Final = frozenset(
     {"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"}
 )
-"""A bucket's policy cannot lock out the root of the account that owns it from the policy itself."""
+"""The actions that a bucket policy cannot deny to the owning account's root, to prevent lockout."""
 
 _OF_THEIR_OWNERS: Final = frozenset(
     {
@@ -32,9 +32,11 @@ _OF_THEIR_OWNERS: Final = frozenset(
         *("s3:PutObjectVersionAcl", "s3:GetObjectTorrent", "s3:GetObjectVersionTorrent"),
     }
 )
-"""What is an object's owner's to permit. All else is the bucket owner's: to write, replace or delete
-objects, their tags (S3 API Reference, "GetObjectTagging": the bucket owner has the permission by
-default), their locks."""
+"""The actions that an object's owner controls.
+
+The bucket's owner controls all others: writing and deleting objects, their locks, and their tags
+(S3 API Reference, "GetObjectTagging").
+"""
 
 OF_OBJECTS: Final = _OF_THEIR_OWNERS | {
     *("s3:GetObjectTagging", "s3:GetObjectVersionTagging", "s3:PutObjectTagging"),
@@ -42,11 +44,11 @@ OF_OBJECTS: Final = _OF_THEIR_OWNERS | {
     *("s3:GetObjectRetention", "s3:PutObjectRetention", "s3:GetObjectLegalHold"),
     *("s3:PutObjectLegalHold", "s3:RestoreObject", "s3:UpdateObjectEncryption"),
 }
-"""What is done to an object that exists."""
+"""The actions that operate on an existing object."""
 
 
 class PublicAccessBlock(NamedTuple):
-    """The four settings, all off unless set. Source: S3 User Guide, "Blocking public access"."""
+    """A bucket's four Block Public Access settings, which are all off by default."""
 
     block_public_acls: bool = False
     ignore_public_acls: bool = False
@@ -59,7 +61,7 @@ OPEN: Final = PublicAccessBlock()
 
 @dataclass(frozen=True, slots=True)
 class BucketRules:
-    """What a bucket says of who may do what in it. `owner` is an account id, as in lists."""
+    """A bucket's access control settings. `owner` is an account id."""
 
     owner: str
     policy: Policy | None = None
@@ -70,7 +72,7 @@ class BucketRules:
 
 @dataclass(frozen=True, slots=True)
 class ObjectRules:
-    """The same of an object."""
+    """An object's owner and ACL."""
 
     owner: str
     grants: acl.Grants | None = None
@@ -83,10 +85,13 @@ def is_permitted(
     identity: Sequence[Policy] = (),
     session: Policy | None = None,
 ) -> bool:
-    """The decision. `existing`: the object in question, None when there is none or it does not
-    matter. `identity`: the policies of the caller, when it is a user or plays a role. `session`:
-    what a session was narrowed to; beyond it only what a policy of a bucket in the same account
-    grants to the session itself, by its ARN, is permitted (IAM User Guide, "Session policies")."""
+    """Return whether the identity policies, bucket policy and ACLs together allow a request.
+
+    `existing` is the object concerned, or None if it is missing or irrelevant. `identity` holds the
+    policies of a user or role. `session` is a session policy. A request outside it is allowed only
+    if a bucket policy in the same account names the session's own ARN (IAM User Guide, "Session
+    policies").
+    """
     caller = question.caller
     narrowed = SILENT if session is None else evaluate((session,), question)
     if narrowed.denied:
@@ -106,7 +111,7 @@ def is_permitted(
         and existing.owner != owner
         and question.action in _OF_THEIR_OWNERS
     ):
-        # The bucket's owner cannot give away what is another's.
+        # The bucket's owner cannot grant access to another account's object.
         owner, granted = existing.owner, Match.NONE
     if not within:
         return granted is Match.SESSION and caller.account_id == owner
@@ -125,20 +130,20 @@ def is_denied(
     identity: Sequence[Policy] = (),
     session: Policy | None = None,
 ) -> bool:
-    """Whether a policy forbids it, whatever else may permit it."""
+    """Return whether a policy explicitly denies the request, or the session policy excludes it."""
     if session is not None and not allows(session, question):
         return True
     return _of_identity(question, identity).denied or _of_bucket(question, bucket).denied
 
 
 def allows(policy: Policy, question: AccessRequest) -> bool:
-    """Whether one policy by itself lets the caller."""
+    """Return whether this policy alone allows the request."""
     said = evaluate((policy,), question)
     return not said.denied and said.allowed is not Match.NONE
 
 
 def trusts_in_person(trust: Policy, question: AccessRequest) -> bool:
-    """Whether a role trusts the caller itself, not only an account or everybody."""
+    """Return whether a trust policy allows the caller directly, not just through its account."""
     said = evaluate((trust,), question)
     return not said.denied and said.allowed >= Match.DIRECT
 
@@ -146,7 +151,9 @@ def trusts_in_person(trust: Policy, question: AccessRequest) -> bool:
 def may_by_identity(
     question: AccessRequest, identity: Sequence[Policy], session: Policy | None = None
 ) -> bool:
-    """Whether a caller may do what its own account alone decides about: IAM's actions."""
+    """Return whether the caller's identity and session policies allow a request, as for IAM
+    actions.
+    """
     if session is not None and not allows(session, question):
         return False
     own = _of_identity(question, identity)
@@ -156,10 +163,11 @@ def may_by_identity(
 def may_assume(
     question: AccessRequest, trust: Policy, owner: str, identity: Sequence[Policy]
 ) -> bool:
-    """Whether the caller may play a role of the account `owner`: the role must trust it, and unless
-    it does so in person its own account must let it.
+    """Return whether the caller may assume a role of the account `owner`.
 
-    Source: IAM User Guide, "Policy evaluation logic" and "Cross-account policy evaluation".
+    The role must trust the caller. The caller's own policies must allow it too, unless the role is
+    in the same account and names the caller directly. Source: IAM User Guide, "Policy evaluation
+    logic" and "Cross-account policy evaluation".
     """
     own, trusted = _of_identity(question, identity), evaluate((trust,), question)
     if own.denied or trusted.denied or trusted.allowed is Match.NONE:
@@ -170,7 +178,7 @@ def may_assume(
 
 
 def _of_identity(question: AccessRequest, identity: Sequence[Policy]) -> Evaluation:
-    """The root of an account needs no policy, and whoever did not sign has none."""
+    """Evaluate the caller's identity policies. Root needs none, and anonymous callers have none."""
     if question.caller.is_anonymous:
         return SILENT
     if question.caller.is_root:
@@ -197,7 +205,7 @@ def _of_bucket(question: AccessRequest, bucket: BucketRules) -> Evaluation:
 
 
 def _of_lists(question: AccessRequest, bucket: BucketRules, existing: ObjectRules | None) -> Match:
-    """What the bucket's list grants, or the object's."""
+    """Return how the bucket's or object's ACL grants the request to the caller."""
     caller, action = question.caller, question.action
     permission = acl.object_permission(action)
     if permission is not None:
@@ -212,14 +220,17 @@ def _of_lists(question: AccessRequest, bucket: BucketRules, existing: ObjectRule
         and existing is not None
         and caller.account_id not in (existing.owner, bucket.owner)
     ):
-        return Match.NONE  # WRITE lets delete one's own objects only
+        return Match.NONE  # WRITE allows deleting only one's own objects
     return _granted(caller, bucket.grants, bucket.owner, permission, bucket.block)
 
 
 def _granted(
     caller: Caller, grants: acl.Grants | None, owner: str, permission: str, block: PublicAccessBlock
 ) -> Match:
-    """A list that names an account leaves it to that to let its users; a group is everybody in it."""
+    """Return how an ACL grants a permission to the caller.
+
+    A grant to a public group is direct. A grant to an account leaves it to that account's policies.
+    """
     account, ignore = caller.account_id, block.ignore_public_acls
     public = tuple(each for each in grants or () if each[0] in acl.PUBLIC_GROUPS)
     if public and acl.permits(

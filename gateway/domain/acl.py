@@ -65,8 +65,7 @@ DELETING: Final = "s3:DeleteObject"
 
 
 def canned_grants(name: str, owner: str, bucket_owner: str, *, of_bucket: bool) -> Grants | None:
-    """The grants of a canned list for these canonical ids; None for the private one, which is how a
-    plain list is stored."""
+    """Return the grants of a canned ACL for these canonical ids, or None for a private ACL."""
     extra = _GROUP_GRANTS[name]
     permission = None if of_bucket else _OF_OBJECTS_ONLY.get(name)
     if permission is not None and owner != bucket_owner:
@@ -75,7 +74,7 @@ def canned_grants(name: str, owner: str, bucket_owner: str, *, of_bucket: bool) 
 
 
 def effective(grants: Grants | None, owner: str) -> Grants:
-    """The grants as they count; a list that was never set is the owner's full control."""
+    """Return an ACL's grants. An unset ACL gives the owner full control."""
     return ((owner, FULL_CONTROL),) if grants is None else grants
 
 
@@ -87,8 +86,10 @@ def permits(
     permission: str,
     ignore_public: bool = False,
 ) -> bool:
-    """Whether a list lets the caller (a canonical id, "" for anybody). Owners may always read and
-    replace their lists."""
+    """Return whether an ACL gives `permission` to `caller`, a canonical id or "" if anonymous.
+
+    Owners may always read and replace their ACLs.
+    """
     if caller and caller == owner and permission in (READ_ACP, WRITE_ACP):
         return True
     for grantee, granted in effective(grants, owner):
@@ -103,20 +104,20 @@ def permits(
 
 
 def bucket_permission(action: str) -> str | None:
-    """What a bucket's list must grant for an action; None: no list can."""
+    """Return the bucket ACL permission that allows an action, or None if no ACL can allow it."""
     return _BUCKET_ACTIONS.get(action)
 
 
 def object_permission(action: str) -> str | None:
-    """What an object's list must grant for an action; None: no list can."""
+    """Return the object ACL permission that allows an action, or None if no ACL can allow it."""
     return _OBJECT_ACTIONS.get(action)
 
 
 def is_public(grants: Iterable[tuple[str, str]] | None) -> bool:
-    """Whether a list lets in people it does not name."""
+    """Return whether an ACL grants anything to all users or all authenticated users."""
     return any(grantee in PUBLIC_GROUPS for grantee, _ in grants or ())
 
 
 def is_private(grants: Grants | None, owner: str) -> bool:
-    """Whether a list is no more than the owner's full control."""
+    """Return whether an ACL grants nothing beyond the owner's full control."""
     return grants is None or set(grants) <= {(owner, FULL_CONTROL)}

@@ -1,6 +1,6 @@
-"""Addresses of message brokers: where event notifications can go beside webhooks.
+"""Parses the URLs of message brokers that receive event notifications.
 
-A URL names the servers, and what to publish to. Credentials are not part of it.
+A URL names the servers and the topic to publish to. It never contains credentials.
 """
 
 import re
@@ -23,7 +23,7 @@ _SCHEMES: Final[dict[str, tuple[str, bool, int]]] = {
     "mqtt": ("mqtt", False, 1883),
     "mqtts": ("mqtt", True, 8883),
 }
-"""The system, whether TLS is spoken, and the usual port."""
+"""For each URL scheme: the broker system, whether it uses TLS, and the default port."""
 SASL_MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
 _OPTIONS: Final[Mapping[str, frozenset[str]]] = {
     "kafka": frozenset({"sasl"}),
@@ -40,8 +40,11 @@ _MQTT_TOPIC: Final = re.compile(r"[^+#\x00]+")
 
 
 class BrokerAddress(NamedTuple):
-    """`target` is the topic of Kafka and MQTT, the subject of NATS, the virtual host of AMQP, the
-    database of Redis."""
+    """A parsed message broker URL.
+
+    `target` is the Kafka or MQTT topic, the NATS subject, the AMQP virtual host or the Redis
+    database.
+    """
 
     system: str
     hosts: tuple[tuple[str, int], ...]
@@ -51,12 +54,12 @@ class BrokerAddress(NamedTuple):
 
     @property
     def host(self) -> str:
-        """Of systems that are reached at one address."""
+        """The first server's host name, for systems that have only one server."""
         return self.hosts[0][0]
 
     @property
     def port(self) -> int:
-        """The same host's."""
+        """The first server's port."""
         return self.hosts[0][1]
 
     @property
@@ -68,17 +71,17 @@ class BrokerAddress(NamedTuple):
 
 
 class BrokerAddressInvalid(ValueError):
-    """The text says in one sentence what the address should be."""
+    """A broker's URL or credentials are malformed. The message describes the correct form."""
 
 
 def system_of(url: str) -> str:
-    """The system whose broker a URL is for, by its scheme; "" for others."""
+    """Return the broker system for a URL's scheme, or "" if the URL is not a broker's."""
     known = _SCHEMES.get(url.partition("://")[0].lower())
     return "" if known is None else known[0]
 
 
 def parse_broker_address(url: str) -> BrokerAddress:
-    """Raises BrokerAddressInvalid."""
+    """Parse and validate a message broker URL. Raises BrokerAddressInvalid."""
     if (
         len(url) > _LENGTH_MAX
         or not url.isascii()
@@ -86,7 +89,7 @@ def parse_broker_address(url: str) -> BrokerAddress:
         or not _NOT_IN_ADDRESSES.isdisjoint(url)
     ):
         raise BrokerAddressInvalid(
-            f"an address is at most {_LENGTH_MAX} ASCII characters without spaces and #"
+            f"an address must have at most {_LENGTH_MAX} ASCII characters, without spaces or #"
         )
     try:
         # Not `urlsplit`: recent versions reject a list of hosts that includes an IPv6 address.
@@ -99,11 +102,13 @@ def parse_broker_address(url: str) -> BrokerAddress:
     except (KeyError, ValueError) as error:
         raise BrokerAddressInvalid(f"{url!r} is not an address of a message broker") from error
     if len(hosts) > (_HOSTS_MAX if system in _OF_SEVERAL_HOSTS else 1):
-        raise BrokerAddressInvalid(f"an address of {system} names fewer hosts")
+        raise BrokerAddressInvalid(f"the {system} address has too many hosts")
     unknown = sorted(options.keys() - _OPTIONS[system])
     if unknown:
         known = ", ".join(sorted(_OPTIONS[system])) or "none"
-        raise BrokerAddressInvalid(f"options of a {system} address are: {known}")
+        raise BrokerAddressInvalid(
+            f"unknown option in the {system} address; valid options: {known}"
+        )
     address = BrokerAddress(system, hosts, uses_tls, unquote(path), options)
     refusal = _refusal(address)
     if refusal:
@@ -112,13 +117,16 @@ def parse_broker_address(url: str) -> BrokerAddress:
 
 
 def parse_broker_credentials(system: str, text: str) -> tuple[str, str]:
-    """User and password, from "USER:PASSWORD"; of NATS and Redis a token or password alone, then the
-    user is "". Raises BrokerAddressInvalid, which does not show them."""
+    """Split "USER:PASSWORD" into user and password.
+
+    NATS and Redis also accept a lone token or password, which gives the user "". Raises
+    BrokerAddressInvalid, whose message never includes the credentials.
+    """
     user, colon, password = text.partition(":")
     if not colon:
         user, password = "", text
     if not user and system in _WITH_USERS_ONLY:
-        raise BrokerAddressInvalid(f"credentials for {system} are USER:PASSWORD")
+        raise BrokerAddressInvalid(f"credentials for {system} must have the form USER:PASSWORD")
     return user, password
 
 
@@ -130,30 +138,30 @@ def _host(text: str, default_port: int) -> tuple[str, int]:
 
 
 def _refusal(address: BrokerAddress) -> str:
-    """Why nothing can be published there; "" if it can."""
+    """Return what is wrong with an address's target or options, or "" if they are valid."""
     target, options = address.target, address.options
     match address.system:
         case "kafka":
             if _KAFKA_TOPIC.fullmatch(target) is None or target in (".", ".."):
-                return "an address of Kafka ends in a topic: kafka://HOST:9092/TOPIC"
+                return "a Kafka address must end in a topic: kafka://HOST:9092/TOPIC"
             if options.get("sasl", "PLAIN") not in SASL_MECHANISMS:
-                return f"sasl is one of {', '.join(SASL_MECHANISMS)}"
+                return f"sasl must be one of {', '.join(SASL_MECHANISMS)}"
         case "nats":
             if _NATS_SUBJECT.fullmatch(target) is None:
-                return "an address of NATS ends in a subject: nats://HOST:4222/SUBJECT"
+                return "a NATS address must end in a subject: nats://HOST:4222/SUBJECT"
             if options.get("jetstream", "") not in ("", "true"):
-                return "jetstream is true or left out"
+                return "jetstream must be true or omitted"
         case "amqp":
             if not options.get("exchange") and not options.get("routing_key"):
-                return "an address of AMQP names an exchange, or a queue as routing_key"
+                return "an AMQP address must name an exchange, or a queue as routing_key"
         case "redis":
             if re.fullmatch(r"[0-9]{0,5}", target) is None:
-                return "an address of Redis ends in the number of a database: redis://HOST:6379/0?list=KEY"
+                return "a Redis address must end in a database number: redis://HOST:6379/0?list=KEY"
             if len(options) != 1 or not all(options.values()):
-                return "an address of Redis names either a list or a channel"
+                return "a Redis address must name either a list or a channel"
         case _:
             if _MQTT_TOPIC.fullmatch(target) is None:
                 return (
-                    "an address of MQTT ends in a topic without wildcards: mqtt://HOST:1883/TOPIC"
+                    "an MQTT address must end in a topic without wildcards: mqtt://HOST:1883/TOPIC"
                 )
     return ""

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 ALL_VERSIONS: Final = ("VersionId", "IsLatest", "IsDeleteMarker")
-"""Columns of a report of all versions, behind Bucket and Key."""
+"""The columns that follow Bucket and Key in a report that includes all versions."""
 OPTIONAL_FIELDS: Final = (
     *("Size", "LastModifiedDate", "ETag", "StorageClass", "IsMultipartUploaded"),
     *("ReplicationStatus", "EncryptionStatus"),
@@ -18,16 +18,19 @@ OPTIONAL_FIELDS: Final = (
     *("IntelligentTieringAccessTier", "BucketKeyStatus", "ChecksumAlgorithm"),
     *("ObjectAccessControlList", "ObjectOwner", "LifecycleExpirationDate"),
 )
-"""In the order of their columns."""
+"""The optional report fields, in column order."""
 _WEEK_DAYS: Final = 7
 _FIRST_SUNDAY: Final = 3
-"""The day of the Unix epoch was a Thursday."""
+"""The day number of the first Sunday after the Unix epoch, which was a Thursday."""
 
 
 class InventoryRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """One configuration. `bucket` and `prefix` say where its reports go, `encryption` (AES256, aws:kms,
-    or "" for the bucket's own rule) and `key_id` how they are encrypted there. `filter` is the prefix of
-    the keys that it lists, None for all. Stored: fields are only appended."""
+    """One S3 Inventory configuration.
+
+    Reports go to `bucket` under `prefix`, encrypted with `encryption` (AES256, aws:kms, or "" for
+    that bucket's default) and `key_id`. `filter` is the prefix of the keys to list, or None for
+    all. This is a stored format: only append fields.
+    """
 
     id: str
     bucket: str
@@ -46,13 +49,13 @@ InventoryRules = tuple[InventoryRule, ...]
 
 
 def columns_of(rule: InventoryRule) -> tuple[str, ...]:
-    """The columns of a report, which the manifest names."""
+    """Return the column names of an inventory report, as listed in its manifest."""
     versions = ALL_VERSIONS if rule.all_versions else ()
     return ("Bucket", "Key", *versions, *(f for f in OPTIONAL_FIELDS if f in rule.fields))
 
 
 def due_ms(rule: InventoryRule, last_ms: int, day_ms: int) -> int:
-    """When the report after the one that began at `last_ms` is due: the next day, or Sunday, in UTC."""
+    """Return when the next report is due: the next UTC day, or the next Sunday if it is weekly."""
     day = last_ms // day_ms + 1
     if rule.weekly:
         day += (_FIRST_SUNDAY - day) % _WEEK_DAYS
@@ -60,16 +63,15 @@ def due_ms(rule: InventoryRule, last_ms: int, day_ms: int) -> int:
 
 
 def reports_prefix(rule: InventoryRule, source: str) -> str:
-    """What the keys of all its reports begin with."""
+    """Return the key prefix of all reports of an inventory configuration for bucket `source`."""
     return "/".join((*((rule.prefix,) if rule.prefix else ()), source, rule.id))
 
 
 def moment(at_ms: int) -> str:
-    """How the folder of a report's manifest names when it began; `hive/dt=` is followed by the same,
-    see `hive_moment`."""
+    """Format a report's start time as it appears in the key of the report's manifest."""
     return time.strftime("%Y-%m-%dT%H-%MZ", time.gmtime(at_ms // 1000))
 
 
 def hive_moment(at_ms: int) -> str:
-    """The value of the partition `dt` for Hive."""
+    """Format a report's start time as the value of the Hive partition `dt`."""
     return time.strftime("%Y-%m-%d-%H-%M", time.gmtime(at_ms // 1000))

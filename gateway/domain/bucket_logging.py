@@ -12,8 +12,11 @@ DELIVERY_TIME = "DeliveryTime"
 
 
 class LoggingTarget(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """`partition` is "" for keys that follow the prefix at once, else by which time they are sorted into
-    days. Stored: fields are only appended."""
+    """The bucket and key prefix to which server access logs are delivered.
+
+    `partition` is "" for simple keys, or else the time (EventTime or DeliveryTime) that partitions
+    keys by day. This is a stored format: only append fields.
+    """
 
     bucket: str
     prefix: str = ""
@@ -23,11 +26,11 @@ class LoggingTarget(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 def log_key(
     target: LoggingTarget, *, account: str, region: str, source: str, at_seconds: int, unique: str
 ) -> str:
-    """The key of a log object. `unique` tells objects of one second apart."""
+    """Return the key for a log object. `unique` separates objects of the same second."""
     moment = time.strftime("%Y-%m-%d-%H-%M-%S", time.gmtime(at_seconds))
     if not target.partition:
         return f"{target.prefix}{moment}-{unique}"
-    if target.partition == EVENT_TIME:  # the objects of a day: AWS leaves its hours at zero
+    if target.partition == EVENT_TIME:  # AWS sets the time of day to zero in this format
         moment = f"{moment[:10]}-00-00-00"
     day = moment[:10].replace("-", "/")
     return f"{target.prefix}{account}/{region}/{source}/{day}/{moment}-{unique}"

@@ -14,12 +14,12 @@ class ETagSet(Protocol):
     """The value of If-Match or If-None-Match."""
 
     def match(self, etag: str) -> bool:
-        """Whether an existing object with this tag (without quotes) is meant; "*" means any."""
+        """Return whether an existing object's unquoted ETag matches. "*" matches any ETag."""
         ...
 
 
 class Verdict(Enum):
-    """What a condition says of the object at hand."""
+    """The possible outcomes of evaluating a request's preconditions."""
 
     PROCEED = "proceed"
     NOT_MODIFIED = "not modified"
@@ -29,7 +29,7 @@ class Verdict(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Judgement:
-    """A verdict, and the header that brought it about ("" when all hold)."""
+    """The outcome of a request's preconditions, and the header that failed ("" if none did)."""
 
     verdict: Verdict
     header: str = ""
@@ -40,7 +40,7 @@ PROCEED = Judgement(Verdict.PROCEED)
 
 @dataclass(frozen=True, slots=True)
 class ReadConditions:
-    """Conditions of GET, HEAD, and of a copy's source. Dates in whole seconds since the epoch."""
+    """The preconditions of a GET, a HEAD or a copy's source. Times are in Unix seconds."""
 
     if_match: ETagSet | None = None
     if_none_match: ETagSet | None = None
@@ -49,7 +49,7 @@ class ReadConditions:
 
     @property
     def any(self) -> bool:
-        """Whether there is any condition at all."""
+        """Whether at least one condition is set."""
         return (
             self.if_match is not None
             or self.if_none_match is not None
@@ -58,8 +58,10 @@ class ReadConditions:
         )
 
     def at(self, now_ms: int) -> Self:
-        """The conditions as they count at that moment: an If-Modified-Since in the future is no
-        valid date (RFC 7232 section 3.3), and S3 passes it over."""
+        """Return the conditions without an If-Modified-Since that is later than `now_ms`.
+
+        Such a date is invalid (RFC 7232 section 3.3), and S3 ignores it.
+        """
         since = self.if_modified_since
         if since is None or since <= now_ms // 1000:
             return self
@@ -68,7 +70,7 @@ class ReadConditions:
 
 @dataclass(frozen=True, slots=True)
 class WriteConditions:
-    """Conditions of PUT, CompleteMultipartUpload and a copy's destination."""
+    """The preconditions of a PUT, a CompleteMultipartUpload or a copy's destination."""
 
     if_match: ETagSet | None = None
     if_none_match: ETagSet | None = None
@@ -76,7 +78,7 @@ class WriteConditions:
 
 @dataclass(frozen=True, slots=True)
 class DeleteConditions:
-    """Conditions of DELETE. The time in whole seconds since the epoch, the size in bytes."""
+    """The preconditions of a DELETE. The time is in Unix seconds."""
 
     if_match: ETagSet | None = None
     if_match_size_bytes: int | None = None
@@ -84,10 +86,10 @@ class DeleteConditions:
 
 
 def judge_read(conditions: ReadConditions, *, etag: str, modified_ms: int) -> Judgement:
-    """GET and HEAD of an existing object.
+    """Evaluate the preconditions of a GET or HEAD of an existing object.
 
-    If-Match that holds overrules If-Unmodified-Since, If-None-Match overrules If-Modified-Since.
-    Times are compared in whole seconds, as the client was told them.
+    If-Match takes precedence over If-Unmodified-Since, and If-None-Match over If-Modified-Since.
+    Times are compared in whole seconds, because clients see no finer resolution.
     """
     modified = modified_ms // 1000
     if conditions.if_match is not None:
@@ -104,7 +106,7 @@ def judge_read(conditions: ReadConditions, *, etag: str, modified_ms: int) -> Ju
 
 
 def judge_copy_source(conditions: ReadConditions, *, etag: str, modified_ms: int) -> Judgement:
-    """A copy's source: as a read, but "not modified" is a failure (412)."""
+    """Evaluate the preconditions on a copy's source, where "not modified" is a failure (412)."""
     judgement = judge_read(conditions, etag=etag, modified_ms=modified_ms)
     if judgement.verdict is Verdict.PROCEED:
         return PROCEED
@@ -112,9 +114,9 @@ def judge_copy_source(conditions: ReadConditions, *, etag: str, modified_ms: int
 
 
 def judge_write(conditions: WriteConditions, etag: str | None) -> Judgement:
-    """A write over what is there now; `etag` is None when nothing is.
+    """Evaluate a write's preconditions. `etag` is the current object's, or None if there is none.
 
-    If-Match on an absent key answers NoSuchKey (S3 User Guide, "Conditional writes").
+    If-Match on a missing key gives NoSuchKey (S3 User Guide, "Conditional writes").
     """
     if conditions.if_match is not None:
         if etag is None:
@@ -133,7 +135,7 @@ def judge_write(conditions: WriteConditions, etag: str | None) -> Judgement:
 def judge_delete(
     conditions: DeleteConditions, *, etag: str, size_bytes: int, modified_ms: int
 ) -> Judgement:
-    """A delete of an existing object."""
+    """Evaluate the preconditions of a delete of an existing object."""
     if conditions.if_match is not None and not conditions.if_match.match(etag):
         return Judgement(Verdict.FAILED, "If-Match")
     if conditions.if_match_size_bytes is not None and conditions.if_match_size_bytes != size_bytes:
@@ -147,10 +149,10 @@ def judge_delete(
 
 
 def judge_delete_of_none(conditions: DeleteConditions) -> Judgement:
-    """A delete where no object is, or a delete marker in its place.
+    """Evaluate the preconditions of a delete whose key is missing or has a delete marker.
 
-    If-Match asks for an object: who compares and deletes must learn that another was faster. Size and
-    time hold of what is not there (S3 API Reference, DeleteObject).
+    If-Match fails, so that a compare-and-delete learns that it lost a race. Conditions on size and
+    time succeed (S3 API Reference, DeleteObject).
     """
     if conditions.if_match is not None:
         return Judgement(Verdict.NO_SUCH_KEY, "If-Match")

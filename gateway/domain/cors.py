@@ -13,7 +13,10 @@ VARY: Final = "Origin, Access-Control-Request-Headers, Access-Control-Request-Me
 
 
 class CorsRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """One rule. Origins and headers may hold one "*" each. Stored: fields are only appended."""
+    """One CORS rule. Each origin and header may contain one "*".
+
+    This is a stored format: only append fields.
+    """
 
     origins: tuple[str, ...]
     methods: tuple[str, ...]
@@ -38,14 +41,14 @@ def _fits_any(patterns: Iterable[str], text: str) -> bool:
 
 
 def requested_headers(value: str) -> tuple[str, ...]:
-    """The names in an Access-Control-Request-Headers header, in lower case."""
+    """Return the names in an Access-Control-Request-Headers value, in lower case."""
     return tuple(name for part in value.split(",") if (name := part.strip().lower()))
 
 
 def answering_rule(
     rules: CorsRules, origin: str, method: str, headers: tuple[str, ...] = ()
 ) -> CorsRule | None:
-    """The first rule that allows the origin, the method and all headers (in lower case)."""
+    """Return the first CORS rule that allows the origin, the method and all lower-case headers."""
     for rule in rules:
         if method not in rule.methods or not _fits_any(rule.origins, origin):
             continue
@@ -58,8 +61,11 @@ def answering_rule(
 def answer_headers(
     rule: CorsRule, origin: str, headers: tuple[str, ...] = ()
 ) -> list[tuple[str, str]]:
-    """What the rule puts into the answer to an allowed request; `headers` those that a preflight
-    asked for. A rule for any origin says "*", without credentials; others name the origin."""
+    """Return the CORS response headers for a request that `rule` allows.
+
+    `headers` are those requested by a preflight. A rule for any origin returns "*" and does not
+    allow credentials. Other rules echo the origin.
+    """
     anybody = "*" in rule.origins
     found = [
         ("Access-Control-Allow-Origin", "*" if anybody else origin),

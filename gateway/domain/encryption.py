@@ -1,8 +1,8 @@
-"""Server-side encryption in requests: valid combinations of headers and settings. Pure.
+"""Validates the server-side encryption headers and settings of requests.
 
 Sources: S3 User Guide, "Using server-side encryption with customer-provided keys (SSE-C)" and
 "Specifying server-side encryption with AWS KMS (SSE-KMS)"; S3 API Reference, PutObject, UploadPart,
-GetObject and UpdateObjectEncryption. Messages are those that S3 answers with.
+GetObject and UpdateObjectEncryption. The error messages are S3's.
 """
 
 import base64
@@ -25,7 +25,7 @@ CUSTOMER_ALGORITHM: Final = "x-amz-server-side-encryption-customer-algorithm"
 CUSTOMER_KEY: Final = "x-amz-server-side-encryption-customer-key"
 CUSTOMER_KEY_MD5: Final = "x-amz-server-side-encryption-customer-key-md5"
 SOURCE: Final = "x-amz-copy-source-"
-"""In place of `x-amz-`: the customer's key of a copy's source."""
+"""Replaces `x-amz-` in the headers that carry the customer key of a copy's source."""
 
 _CUSTOMER: Final = (CUSTOMER_ALGORITHM, CUSTOMER_KEY, CUSTOMER_KEY_MD5)
 _MANAGED: Final = (ENCRYPTION, KEY_ID, CONTEXT, BUCKET_KEY)
@@ -37,7 +37,7 @@ AES256: Final = "AES256"
 KMS: Final = "aws:kms"
 _KMS_DUAL: Final = "aws:kms:dsse"
 DEFAULT_KMS_KEY: Final = "aws/s3"
-"""The master key of requests that ask for aws:kms and name none, as at AWS. Operators make it."""
+"""The master key for aws:kms requests that name no key, as at AWS. The operator must create it."""
 KEY_SIZE_BYTES: Final = 32
 CONTEXT_SIZE_BYTES_MAX: Final = 8192
 _KEY_ARN: Final = re.compile(r"arn:aws[a-z-]*:kms:[a-z0-9-]*:[0-9]*:(?:key/)?(.+)")
@@ -46,17 +46,17 @@ MASTER_KEY_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9/_.:@+=,-]{0,127}")
 
 
 class Kind(Enum):
-    """Forms of encryption, as `EncryptionEnvelope.kind` names them."""
+    """The types of server-side encryption, with the values stored in `EncryptionEnvelope.kind`."""
 
     SSE_S3 = "AES256"
     SSE_KMS = "aws:kms"
     SSE_C = "SSE-C"
     AT_REST = "at-rest"
-    """Nobody asked: the store encrypts everything. Answers do not tell."""
+    """Store-wide encryption that the client did not request. Responses do not report it."""
 
 
 class Refusal(Enum):
-    """What S3 calls it when encryption is refused."""
+    """The S3 error codes for invalid encryption parameters."""
 
     INVALID_ARGUMENT = "InvalidArgument"
     INVALID_REQUEST = "InvalidRequest"
@@ -67,7 +67,7 @@ class Refusal(Enum):
 
 
 class EncryptionRefused(Exception):
-    """A request's encryption parameters are malformed, contradict each other or do not fit."""
+    """A request's encryption parameters are malformed, contradictory or wrong for the object."""
 
     def __init__(self, refusal: Refusal, message: str, argument: str = "", value: str = "") -> None:
         super().__init__(message)
@@ -77,7 +77,7 @@ class EncryptionRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class CustomerKey:
-    """A key that the client brings with each request; never stored, never shown."""
+    """An SSE-C key, which the client sends with each request. It is never stored or logged."""
 
     key: bytes
     md5: str
@@ -88,7 +88,7 @@ class CustomerKey:
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """How an object is to be encrypted. `context` is canonical JSON, "" for none."""
+    """The encryption to apply to an object. `context` is canonical JSON, or "" for none."""
 
     kind: Kind
     key_id: str = ""
@@ -99,8 +99,7 @@ class Wanted:
 
 @dataclass(frozen=True, slots=True)
 class Default:
-    """What a bucket's rule says of requests that say nothing (`algorithm` "" for nothing), and the
-    forms that it blocks."""
+    """A bucket's default encryption (`algorithm` is "" for none), and the types that it blocks."""
 
     algorithm: str
     key_id: str = ""
@@ -109,7 +108,10 @@ class Default:
 
 
 def wanted_encryption(headers: Mapping[str, str], default: Default | None) -> Wanted | None:
-    """What a write asks for, by its headers or else by its bucket's rule. Raises EncryptionRefused."""
+    """Return the encryption for a write, from its headers or else from the bucket's default.
+
+    Raises EncryptionError.
+    """
     customer = customer_key(headers)
     managed = headers.get(ENCRYPTION)
     if customer is not None:
@@ -160,7 +162,9 @@ def _by_default(default: Default, headers: Mapping[str, str]) -> Wanted | None:
 def default_rule(
     algorithm: str, key_id: str, bucket_key: bool, blocked: tuple[str, ...]
 ) -> Default:
-    """A bucket's rule from what a client wrote, "" for what it left out. Raises EncryptionRefused."""
+    """Validate a bucket's default encryption, with "" for omitted values. Raises
+    EncryptionError.
+    """
     if algorithm == _KMS_DUAL:
         raise EncryptionRefused(
             Refusal.NOT_OFFERED, "Dual-layer encryption (aws:kms:dsse) is not offered."
@@ -180,8 +184,9 @@ def default_rule(
 
 
 def key_named(text: str) -> str:
-    """The id of a master key given as such or as an ARN; the default key's for "". Raises
-    EncryptionRefused."""
+    """Return the master key id in an id or ARN, or the default key for "". Raises
+    EncryptionError.
+    """
     if not text:
         return DEFAULT_KMS_KEY
     found = _KEY_ARN.fullmatch(text)
@@ -192,8 +197,10 @@ def key_named(text: str) -> str:
 
 
 def updated_encryption(form: str, key_arn: str, bucket_key: str) -> Wanted:
-    """What an object's encryption is to become: SSE-KMS under the key of a whole ARN, nothing else.
-    `form`, `key_arn` and `bucket_key` as the client wrote them. Raises EncryptionRefused."""
+    """Validate an UpdateObjectEncryption request, which must specify SSE-KMS and a full key ARN.
+
+    Raises EncryptionError.
+    """
     if form != "SSE-KMS":
         raise _update("a valid new encryption type. Valid values are SSEKMS.")
     if not key_arn:
@@ -216,12 +223,14 @@ def _update(needed: str) -> EncryptionRefused:
 
 
 def demand_updatable(kind: str | None) -> None:
-    """Only what the store's or a key service's master keys protect can be put under another one.
-    `kind` None: the object is not encrypted. Raises EncryptionRefused."""
+    """Raise EncryptionError unless an object uses SSE-S3 or SSE-KMS, whose key can be changed.
+
+    `kind` is None for an unencrypted object.
+    """
     if kind in (Kind.SSE_S3.value, Kind.SSE_KMS.value):
         return
     source = "source objects with the encryption type SSE-C"
-    if kind != Kind.SSE_C.value:  # that it is encrypted at rest is not told
+    if kind != Kind.SSE_C.value:  # store-wide encryption is invisible to clients
         source = "unencrypted source objects"
     raise EncryptionRefused(
         Refusal.INVALID_REQUEST,
@@ -231,9 +240,9 @@ def demand_updatable(kind: str | None) -> None:
 
 
 def customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> CustomerKey | None:
-    """The customer's key of a request, or (`prefix` SOURCE) of a copy's source; None without one.
+    """Parse a request's SSE-C key, or a copy source's if `prefix` is SOURCE. Return None if absent.
 
-    Raises EncryptionRefused: InvalidArgument for what is missing or malformed.
+    Raises EncryptionError if a header is missing or malformed.
     """
     names = [name.replace("x-amz-", prefix, 1) for name in _CUSTOMER]
     algorithm, key_text, md5 = (headers.get(name) for name in names)
@@ -253,7 +262,7 @@ def customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> Customer
         raise _argument(names[1], "null", f"{subject} an appropriate secret key.")
     if md5 is None:
         raise _argument(names[2], "null", f"{subject} the client calculated MD5 of the secret key.")
-    # Answers never show a key, not even a malformed one.
+    # Error responses never include a key, not even a malformed one.
     key = _decoded(key_text)
     if key is None or len(key) != KEY_SIZE_BYTES:
         raise _argument(names[1], "", "The secret key was invalid for the specified algorithm.")
@@ -271,10 +280,10 @@ def customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> Customer
 def demand_confidential(
     headers: Mapping[str, str], *, secure: bool, remote: str, over_http: bool
 ) -> None:
-    """InvalidRequest when a customer's key came over a wire that others may read.
+    """Raise EncryptionError if an SSE-C key was sent over an insecure connection.
 
-    Allowed are TLS, clients on this host (their bytes pass no wire), and everything where an
-    operator says so (`over_http`: a proxy in front ends TLS).
+    TLS and local connections are secure. `over_http` allows all connections, for use behind a proxy
+    that terminates TLS.
     """
     if (
         secure
@@ -302,7 +311,7 @@ def _is_local(remote: str) -> bool:
 
 
 def refuse_on_read(headers: Mapping[str, str]) -> None:
-    """Reads name no encryption method: the object has its own. Raises EncryptionRefused."""
+    """Raise EncryptionError if a read has SSE-S3 or SSE-KMS headers, which only writes may have."""
     for name in _MANAGED:
         if name in headers:
             raise _argument(
@@ -311,8 +320,10 @@ def refuse_on_read(headers: Mapping[str, str]) -> None:
 
 
 def demand_fitting_key(kind: str | None, key_md5: str, customer: CustomerKey | None) -> None:
-    """A read must bring the key of an SSE-C object, and none to any other. `kind` None: the object
-    is not encrypted. Raises EncryptionRefused."""
+    """Check that a read has the right key for an SSE-C object, and no key for any other object.
+
+    `kind` is None for an unencrypted object. Raises EncryptionError.
+    """
     if kind != Kind.SSE_C.value:
         if customer is None:
             return
@@ -331,7 +342,7 @@ def demand_fitting_key(kind: str | None, key_md5: str, customer: CustomerKey | N
 
 
 def wrong_key() -> EncryptionRefused:
-    """The customer's key is not the one that the object was stored with."""
+    """Return the error for an SSE-C key that differs from the key the object was stored with."""
     return EncryptionRefused(
         Refusal.ACCESS_DENIED,
         "Requests specifying Server Side Encryption with Customer provided keys must provide the "
@@ -340,8 +351,10 @@ def wrong_key() -> EncryptionRefused:
 
 
 def demand_part_key(kind: str, key_md5: str, customer: CustomerKey | None) -> None:
-    """A part must bring the key that its upload was begun with, and none to any other upload.
-    `kind` "" of one that is not encrypted."""
+    """Check that a part has its upload's SSE-C key, or no key if the upload does not use SSE-C.
+
+    `kind` is "" for an unencrypted upload. Raises EncryptionError.
+    """
     if kind != Kind.SSE_C.value:
         if customer is None:
             return
@@ -364,8 +377,10 @@ def demand_part_key(kind: str, key_md5: str, customer: CustomerKey | None) -> No
 
 
 def _demand_no_kms(headers: Mapping[str, str]) -> None:
-    """What only SSE-KMS knows must not come without it. A bucket key flag alone may: it then
-    qualifies the bucket's rule."""
+    """Reject SSE-KMS headers on a request that does not specify aws:kms.
+
+    The bucket key flag is allowed, because it can modify the bucket's default encryption.
+    """
     for name in (KEY_ID, CONTEXT):
         if name in headers:
             raise _argument(

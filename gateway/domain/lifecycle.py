@@ -1,9 +1,8 @@
-"""Lifecycle rules: when versions expire and uploads are aborted. Moves between storage classes are
-in `transitions`.
+"""Lifecycle rules: when versions expire and uploads are aborted. See also `transitions`.
 
-Source: Amazon S3 User Guide, "Lifecycle configuration elements" and "Expiring objects": an object of
-N days ends at the first midnight UTC that is N days or more after it was made; a version that is not
-current counts its days from when its successor was made.
+An object expires at the first midnight UTC that is at least the rule's number of days after its
+creation. A noncurrent version counts its days from the creation of its successor. Source: Amazon S3
+User Guide, "Lifecycle configuration elements" and "Expiring objects".
 """
 
 from typing import Final, NamedTuple
@@ -14,12 +13,15 @@ from gateway.domain.tags import Tags
 
 DAY_MS: Final = 24 * 60 * 60 * 1000
 _LAST_DAY_MS: Final = 253_402_214_400_000
-"""31 December 9999. Rules may name more days than that, but answers can tell no later date."""
+"""31 December 9999. Rules may specify later expiries, but responses cannot format them."""
 
 
 class Transition(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """A move to a storage class: by age in days, or, of current objects, from a date on. `kept`
-    newest noncurrent versions stay. Stored: fields are only appended."""
+    """A move to a storage class after `days`, or for current objects at the date `at_ms`.
+
+    The newest `kept` noncurrent versions are not moved. This is a stored format: only append
+    fields.
+    """
 
     storage_class: str
     days: int = 0
@@ -28,7 +30,10 @@ class Transition(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
 
 class LifecycleRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """One rule; None is what it does not say. Stored: fields are only appended."""
+    """One lifecycle rule, with None for unspecified elements.
+
+    This is a stored format: only append fields.
+    """
 
     id: str
     enabled: bool
@@ -42,32 +47,32 @@ class LifecycleRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
     noncurrent_days: int | None = None
     noncurrent_kept: int = 0
     abort_days: int | None = None
-    bare_prefix: bool = False  # said in the old form, without a Filter
+    bare_prefix: bool = False  # written in the legacy form, without a Filter
     joined: bool = False  # the filter was an And
     transitions: tuple[Transition, ...] = ()
     noncurrent_transitions: tuple[Transition, ...] = ()
-    transition_minimum: str = ""  # the configuration's default minimum size, as it was said
-    idle_expiration: bool | None = None  # an Expiration that ends nothing: whether it says so
+    transition_minimum: str = ""  # the configuration's default minimum size, as given
+    idle_expiration: bool | None = None  # for a no-op Expiration: whether its flag was explicit
 
 
 LifecycleRules = tuple[LifecycleRule, ...]
 
 
 class Due(NamedTuple):
-    """When something comes to its end, and by which rule."""
+    """The time at which an object or upload expires, and the lifecycle rule responsible."""
 
     at_ms: int
     rule_id: str
 
 
 def due_ms(since_ms: int, days: int, day_ms: int = DAY_MS) -> int:
-    """When something of that age in days ends. Days of another length are not rounded."""
+    """Return the time `days` after `since_ms`, rounded up to midnight UTC for real-length days."""
     due = min(since_ms + days * day_ms, _LAST_DAY_MS)
     return due if day_ms != DAY_MS else -(-due // day_ms) * day_ms
 
 
 def concerns(rule: LifecycleRule, key: str, tags: Tags, size_bytes: int) -> bool:
-    """Whether a rule is enabled, and its filter lets the object through."""
+    """Return whether a lifecycle rule is enabled and its filter matches the object."""
     return (
         rule.enabled
         and key.startswith(rule.prefix)
@@ -86,7 +91,7 @@ def current_due(
     modified_ms: int,
     day_ms: int = DAY_MS,
 ) -> Due | None:
-    """When a current object comes to its end: by the rule that ends it first."""
+    """Return the earliest expiry of a current object under the rules, or None if it has none."""
     first: Due | None = None
     for rule in rules:
         if not concerns(rule, key, tags, size_bytes):
@@ -105,8 +110,11 @@ def current_due(
 def lone_marker_ends(
     rules: LifecycleRules, key: str, *, modified_ms: int, now_ms: int, day_ms: int = DAY_MS
 ) -> bool:
-    """Whether a delete marker goes that has no version behind it: at once where a rule says so, with
-    the age of objects where a rule ends them by days. Markers have no tags and no size."""
+    """Return whether a delete marker with no other versions has expired.
+
+    It expires immediately if a rule says so, or by age if a rule expires objects after a number of
+    days. Markers have no tags or size.
+    """
     for rule in rules:
         bounded = rule.size_above_bytes is not None or rule.size_below_bytes is not None
         if bounded or not concerns(rule, key, (), 0):
@@ -129,8 +137,11 @@ def noncurrent_ends(
     now_ms: int,
     day_ms: int = DAY_MS,
 ) -> bool:
-    """Whether a version that is not current ends. `succeeded_ms`: when its successor was made;
-    `newer`: how many newer versions of the key are not current either."""
+    """Return whether a noncurrent version has expired.
+
+    `succeeded_ms` is when its successor was created. `newer` is the number of newer noncurrent
+    versions of the key.
+    """
     for rule in rules:
         if rule.noncurrent_days is None or newer < rule.noncurrent_kept:
             continue
@@ -143,8 +154,7 @@ def noncurrent_ends(
 def upload_due(
     rules: LifecycleRules, key: str, *, begun_ms: int, day_ms: int = DAY_MS
 ) -> Due | None:
-    """When a multipart upload is given up, if it is not completed before: by the rule that does it
-    first."""
+    """Return the earliest time at which a rule aborts an incomplete multipart upload, or None."""
     dues = [
         Due(due_ms(begun_ms, rule.abort_days, day_ms), rule.id)
         for rule in rules

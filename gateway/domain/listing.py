@@ -11,25 +11,25 @@ from enum import Enum
 from typing import Protocol
 
 KEYS_MAX = 1000
-"""Keys and common prefixes an answer holds at most."""
+"""Maximum number of keys and common prefixes in one response."""
 FIRST_PAGE_WITH_DELIMITER = 128
 SMALLEST_PAGE = 16
 
 
 class From(Enum):
-    """How a position relates to its key."""
+    """Where a listing starts relative to a position's key."""
 
     AT = "at"
-    """The key and what comes after it."""
+    """Start at the key itself."""
     AFTER = "after"
-    """What comes after the key."""
+    """Start after the key."""
     PAST = "past"
-    """What comes after all keys that begin with it."""
+    """Start after all keys that begin with the key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """Where a listing begins or goes on."""
+    """The point at which a listing starts or continues."""
 
     origin: From
     key: bytes
@@ -37,8 +37,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Keys in order with their values, at most as many as asked for; `more` when there are others
-    with the prefix after them."""
+    """A page of sorted keys and their values. `more` is true if further keys have the prefix."""
 
     keys: list[bytes]
     values: list[bytes]
@@ -46,16 +45,19 @@ class Page:
 
 
 class PageSource(Protocol):
-    """The reading that a listing needs."""
+    """Supplies the pages of keys from which an object listing is built."""
 
     async def page(self, prefix: bytes, start: Position, limit: int) -> Page:
-        """Up to `limit` (≥ 1) keys that begin with the prefix, from the position on."""
+        """Return up to `limit` (at least 1) keys that begin with `prefix`, from `start` on."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What a client asks. `after` is its marker, start-after or token; `keys_max` 0 to 1,000."""
+    """The parameters of an object listing.
+
+    `after` comes from the marker, start-after or continuation token. `keys_max` is 0 to 1,000.
+    """
 
     prefix: bytes = b""
     delimiter: bytes = b""
@@ -65,7 +67,7 @@ class Question:
 
 @dataclass(slots=True)
 class Listing:
-    """The answer: keys with values, common prefixes, and where to go on when it is truncated."""
+    """The result of an object listing. `next` is where to continue if it is truncated."""
 
     keys: list[bytes]
     values: list[bytes]
@@ -74,10 +76,10 @@ class Listing:
 
 
 def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> Position | None:
-    """The position that a marker means; None for an empty one.
+    """Return the start position for a ListObjects marker, or None if the marker is empty.
 
-    A marker that is a common prefix (what NextMarker may be), or that rolls up into one, stands
-    behind all its keys: S3 then shows what comes after the prefix.
+    If the marker is or falls under a common prefix, the listing starts after all keys with that
+    prefix, as in S3.
     """
     rolled = common_prefix(marker, prefix, delimiter) if delimiter else None
     if rolled is not None:
@@ -86,10 +88,10 @@ def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> Position | N
 
 
 def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> Position | None:
-    """The position that start-after of ListObjectsV2 means; None for an empty one.
+    """Return the start position for ListObjectsV2's start-after, or None if it is empty.
 
-    Behind the key alone, so that a common prefix which it lies in is shown for the rest of it; but
-    a common prefix itself stands behind all its keys.
+    If it falls under a common prefix, that prefix is still listed for its remaining keys. If it is
+    a common prefix itself, the listing starts after all keys with that prefix.
     """
     if not start:
         return None
@@ -99,7 +101,9 @@ def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> Position | Non
 
 
 def common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
-    """What a key rolls up into: up to the first delimiter behind the prefix; None when it has none."""
+    """Return the key up to and including the first delimiter after `prefix`, or None if it has
+    none.
+    """
     if not key.startswith(prefix):
         return None
     found = key.find(delimiter, len(prefix))
@@ -107,8 +111,10 @@ def common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
 
 
 async def list_keys(source: PageSource, question: Question) -> Listing:
-    """Answer the question. Reads about as many keys as the answer holds, however many keys its
-    common prefixes cover: it seeks past each."""
+    """List keys and common prefixes.
+
+    The listing seeks past each common prefix, so it reads about as many keys as it returns.
+    """
     assert 0 <= question.keys_max <= KEYS_MAX
     if question.keys_max == 0:
         return Listing([], [], [], None)
@@ -152,18 +158,18 @@ async def _list_rolled_up(source: PageSource, question: Question, start: Positio
         if not page.more:
             return listing
         start = _last(keys, prefixes)
-        # A page that ended inside a common prefix was read for little: ask for less next time.
+        # A page that ended inside a common prefix was mostly wasted, so read less next time.
         limit = max(limit // 4, SMALLEST_PAGE) if sought else limit * 4
         limit = min(limit, room + 1)
 
 
 def _first_beyond(keys: list[bytes], prefix: bytes, start: int) -> int:
-    """Index of the first key from `start` on that does not begin with the prefix."""
+    """Return the index of the first key from `start` on that does not begin with the prefix."""
     return bisect_left(keys, 1, start, key=lambda key: not key.startswith(prefix))
 
 
 def _last(keys: list[bytes], prefixes: list[bytes]) -> Position:
-    """Behind the last thing listed."""
+    """Return the position after the last key or common prefix listed."""
     if prefixes and (not keys or prefixes[-1] > keys[-1]):
         return Position(From.PAST, prefixes[-1])
     return Position(From.AFTER, keys[-1])

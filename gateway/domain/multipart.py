@@ -11,12 +11,14 @@ from dataclasses import dataclass
 PART_NUMBER_MAX = 10_000
 PART_SIZE_BYTES_MAX = 5 << 30
 PART_SIZE_BYTES_MIN = 5 << 20
-"""Of every part but the last. The largest object, 48.8 TiB, follows: 10,000 parts of 5 GiB."""
+"""Minimum size of every part but the last. The largest object has 10,000 parts of 5 GiB (48.8
+TiB).
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class ListedPart:
-    """An entry of the client's part list; `etag` hex, without quotes."""
+    """An entry in a CompleteMultipartUpload part list. `etag` is hex, without quotes."""
 
     number: int
     etag: str
@@ -24,7 +26,7 @@ class ListedPart:
 
 @dataclass(frozen=True, slots=True)
 class KnownPart:
-    """What of an uploaded part the rules look at."""
+    """The ETag and size of an uploaded part."""
 
     etag: bytes
     size_bytes: int
@@ -32,19 +34,19 @@ class KnownPart:
 
 @dataclass(frozen=True, slots=True)
 class NotAscending:
-    """The list is not in ascending order of part numbers, each once."""
+    """The part numbers in a part list are not strictly ascending."""
 
 
 @dataclass(frozen=True, slots=True)
 class PartNotFound:
-    """No such part was uploaded, or it has another entity tag."""
+    """A listed part was not uploaded, or has a different ETag."""
 
     part: ListedPart
 
 
 @dataclass(frozen=True, slots=True)
 class PartTooSmall:
-    """A part other than the last is below the minimum."""
+    """A part other than the last is smaller than the minimum size."""
 
     part: ListedPart
     size_bytes: int
@@ -54,9 +56,9 @@ Refusal = NotAscending | PartNotFound | PartTooSmall
 
 
 def judge_parts(listed: Sequence[ListedPart], known: Mapping[int, KnownPart]) -> Refusal | None:
-    """Why a part list does not complete an upload that has these parts; None when it does.
+    """Check a completion's part list against the uploaded parts. Return the problem, or None.
 
-    The order is checked first, then each part's presence, then sizes, as S3 does.
+    Like S3, this checks the order first, then that each part exists, then the sizes.
     """
     assert listed, "a list without parts is malformed"
     previous = 0
@@ -76,12 +78,12 @@ def judge_parts(listed: Sequence[ListedPart], known: Mapping[int, KnownPart]) ->
 
 
 def etag_of_parts(etags: Sequence[bytes]) -> bytes:
-    """The MD5 of the parts' MD5s; its text form ends with "-N"."""
+    """Return a multipart object's ETag: the MD5 of its parts' MD5s, without the "-N" suffix."""
     return hashlib.md5(b"".join(etags), usedforsecurity=False).digest()
 
 
 def completion_token(listed: Sequence[ListedPart]) -> bytes:
-    """16 bytes that are the same for the same part list: who repeats a completion sends them again."""
+    """Return a 16-byte digest of a part list, which identifies a repeated completion request."""
     digest = hashlib.sha256()
     for part in listed:
         digest.update(f"{part.number}:{part.etag.lower()}\n".encode())

@@ -10,14 +10,14 @@ from typing import Generic, Protocol, TypeVar
 from gateway.domain.listing import common_prefix
 
 UPLOADS_MAX = 1000
-"""Uploads and common prefixes an answer holds at most."""
+"""Maximum number of uploads and common prefixes in one response."""
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class AfterUpload:
-    """Behind that upload of that key."""
+    """The listing position after one upload of a key."""
 
     key: bytes
     upload_id: bytes
@@ -25,14 +25,14 @@ class AfterUpload:
 
 @dataclass(frozen=True, slots=True)
 class AfterKey:
-    """Behind all uploads of that key."""
+    """The listing position after all uploads of a key."""
 
     key: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class PastPrefix:
-    """Behind all keys that begin with it."""
+    """The listing position after all keys that begin with a prefix."""
 
     prefix: bytes
 
@@ -42,7 +42,7 @@ Position = AfterUpload | AfterKey | PastPrefix
 
 @dataclass(frozen=True, slots=True)
 class Item(Generic[T]):
-    """An upload as stored. `value` is None for one that is not to be listed (it is completed)."""
+    """A stored upload. `value` is None if it is completed and must not be listed."""
 
     key: bytes
     upload_id: bytes
@@ -51,23 +51,23 @@ class Item(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """Uploads in order; `more` when others with the prefix follow."""
+    """A page of sorted uploads. `more` is true if further uploads have the prefix."""
 
     items: list[Item[T]]
     more: bool
 
 
 class PageSource(Protocol[T]):
-    """The reading that a listing needs."""
+    """Supplies the pages of uploads from which an upload listing is built."""
 
     async def page(self, prefix: bytes, after: Position | None, limit: int) -> Page[T]:
-        """Up to `limit` uploads whose keys begin with the prefix, from the position on."""
+        """Return up to `limit` uploads after `after` whose keys begin with `prefix`."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """What a client asks; `uploads_max` 0 to 1,000."""
+    """The parameters of ListMultipartUploads. `uploads_max` is 0 to 1,000."""
 
     prefix: bytes = b""
     delimiter: bytes = b""
@@ -77,7 +77,7 @@ class Question:
 
 @dataclass(slots=True)
 class Listing(Generic[T]):
-    """The answer; `next` is where to go on when it is truncated."""
+    """The result of an upload listing. `next` is where to continue if it is truncated."""
 
     items: list[Item[T]] = field(default_factory=list)
     prefixes: list[bytes] = field(default_factory=list)
@@ -87,9 +87,10 @@ class Listing(Generic[T]):
 def after_markers(
     key_marker: bytes, upload_id_marker: bytes, prefix: bytes, delimiter: bytes
 ) -> Position | None:
-    """The position that the two markers mean; an upload id counts only beside a key.
+    """Return the start position for a key marker and an upload id marker.
 
-    A key that rolls up into a common prefix stands behind all of it, as in `listing.after_marker`.
+    The upload id is ignored without a key. If the key falls under a common prefix, the listing
+    starts after all keys with that prefix.
     """
     if not key_marker:
         return None
@@ -102,7 +103,7 @@ def after_markers(
 
 
 async def list_uploads(source: PageSource[T], question: Question) -> Listing[T]:
-    """Answer the question; pages that end inside a common prefix are followed by a seek past it."""
+    """List uploads and common prefixes, seeking past a common prefix when a page ends inside it."""
     assert 0 <= question.uploads_max <= UPLOADS_MAX
     listing: Listing[T] = Listing()
     if question.uploads_max == 0:

@@ -1,7 +1,7 @@
 """Event notification rules of a bucket: which changes are reported, and where.
 
-Source: S3 User Guide, "Amazon S3 Event Notifications": event types, filters by prefix and suffix, and
-that no two rules may be for the same event of the same key.
+Rules select event types and filter keys by prefix and suffix. No two rules may match the same event
+for the same key. Source: S3 User Guide, "Amazon S3 Event Notifications".
 """
 
 import re
@@ -23,7 +23,7 @@ _KINDS: Final[dict[str, tuple[str, ...]]] = {
     "LifecycleExpiration": ("Delete", "DeleteMarkerCreated"),
     "ObjectTagging": ("Put", "Delete"),
 }
-"""By family. What cannot happen here (there are no archives to restore from) is never told."""
+"""The event types of each family. Some, such as archive restores, are accepted but never occur."""
 EVENTS: Final = frozenset(
     {
         *(f"s3:{family}:{kind}" for family, kinds in _KINDS.items() for kind in (*kinds, "*")),
@@ -42,8 +42,9 @@ EVENTS_OF_MINIO: Final = EVENTS | {
     *("s3:Scanner:ManyVersions", "s3:Scanner:LargeVersions", "s3:Scanner:BigPrefix"),
     *("s3:Replication:OperationCompletedReplication", "s3:LifecycleDelMarkerExpiration:Delete"),
 }
-"""What its clients ask for besides, some of it whenever they are not told otherwise. None of these is
-ever told. Source: MinIO, internal/event/name.go."""
+"""The event names accepted in rules with MinIO ARNs. MinIO's clients request some of the extra ones
+by default, but they are never sent. Source: MinIO, internal/event/name.go.
+"""
 DESTINATION_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
 _SERVICES: Final = {"Queue": "sqs", "Topic": "sns", "CloudFunction": "lambda"}
 _ARN: Final = re.compile(
@@ -53,8 +54,10 @@ _ARN: Final = re.compile(
 
 
 class NotificationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """One rule. `kind` is what the configuration called its destination: Queue, Topic or
-    CloudFunction. Stored: fields are only appended."""
+    """One notification rule. `kind` is the destination's type: Queue, Topic or CloudFunction.
+
+    This is a stored format: only append fields.
+    """
 
     id: str
     kind: str
@@ -68,13 +71,16 @@ NotificationRules = tuple[NotificationRule, ...]
 
 
 SERVICE: Final = "s3.amazonaws.com"
-"""Who did what nobody asked for just then, as AWS names it in its events."""
+"""The principal in events that the store causes on its own, as at AWS."""
 
 
 class Cause(NamedTuple):
-    """What changes an object: the event without "s3:", of a removal only its family; who asked for it
-    (an id), from which address, by which request, and at which host; and which version of another store it
-    brings."""
+    """The request behind a change to an object, for notifications and replication.
+
+    `event` has no "s3:" prefix, and for a removal is only the family. `principal` is the caller's
+    id and `remote` its address. `replica` is set if the write replicates a version from another
+    store.
+    """
 
     event: str
     principal: str = ""
@@ -85,13 +91,15 @@ class Cause(NamedTuple):
 
 
 def destination_arn(name: str) -> str:
-    """How a bucket's configuration names a destination, as a queue."""
+    """Return the queue ARN by which a bucket's configuration refers to a destination."""
     return f"arn:aws:sqs:::{name}"
 
 
 def destination_of(rule: NotificationRule) -> str | None:
-    """The name of the destination that a rule's ARN stands for; None when it can be none. Region and
-    account do not matter, nor in ARNs as MinIO has them the kind of destination."""
+    """Return the destination name in a rule's ARN, or None if the ARN is invalid.
+
+    The region and account are ignored, as is the target type in a MinIO ARN.
+    """
     found = _ARN.fullmatch(rule.arn)
     if found is None or (found[1] or found[3]) != _SERVICES[rule.kind]:
         return None
@@ -100,12 +108,12 @@ def destination_of(rule: NotificationRule) -> str | None:
 
 
 def events_for(arn: str) -> frozenset[str]:
-    """Those that a rule may name that has this ARN."""
+    """Return the event names that a rule with this destination ARN may use."""
     return EVENTS_OF_MINIO if arn.startswith("arn:minio:") else EVENTS
 
 
 def rule_for(rules: NotificationRules, event: str, key: str) -> NotificationRule | None:
-    """The rule by which this event ("ObjectCreated:Put") of this key is told."""
+    """Return the rule that matches an event, such as "ObjectCreated:Put", for this key, or None."""
     told = {f"s3:{event}", f"s3:{event.partition(':')[0]}:*"}
     for rule in rules:
         if (
@@ -118,7 +126,7 @@ def rule_for(rules: NotificationRules, event: str, key: str) -> NotificationRule
 
 
 def overlapping(rules: NotificationRules) -> bool:
-    """Whether some event of some key would be told by two rules."""
+    """Return whether two rules could match the same event for the same key."""
     return any(
         _prefixes_meet(one.prefix or "", other.prefix or "")
         and _prefixes_meet((one.suffix or "")[::-1], (other.suffix or "")[::-1])
@@ -132,7 +140,7 @@ def _prefixes_meet(one: str, other: str) -> bool:
 
 
 def _single(events: tuple[str, ...]) -> set[str]:
-    """The events themselves, where families are named."""
+    """Expand wildcard event names into individual events."""
     return {
         single
         for event in events

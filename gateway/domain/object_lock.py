@@ -1,8 +1,8 @@
 """Object lock: when a version may be deleted, and how its retention may change.
 
-Source: S3 User Guide, "Locking objects with Object Lock": governance mode yields to whoever may
-bypass it and says so, compliance mode to nobody until its date, a legal hold to nobody until it is
-lifted; retention may always be extended. A year of a default retention is 365 days.
+Authorized callers can explicitly bypass governance mode. Nobody can bypass compliance mode or a
+legal hold. Retention may always be extended. A year of default retention is 365 days. Source: S3
+User Guide, "Locking objects with Object Lock".
 """
 
 from typing import NamedTuple
@@ -18,25 +18,25 @@ _DAY_MS = 24 * 60 * 60 * 1000
 _DAYS_A_UNIT = {DAYS: 1, YEARS: 365}
 
 Retention = tuple[str, int]
-"""(mode, until when in ms since the epoch)."""
+"""(mode, retain-until time in Unix milliseconds)."""
 DefaultRetention = tuple[str, int, str]
-"""(mode, how many, Days or Years): what a bucket gives to new versions."""
+"""A bucket's default retention for new versions: (mode, count, Days or Years)."""
 
 
 class Lock(NamedTuple):
-    """What protects a version. A legal hold is on, off, or (None) was never set."""
+    """A version's retention and legal hold. `legal_hold` is None if it was never set."""
 
     retention: Retention | None = None
     legal_hold: bool | None = None
 
     @property
     def is_held(self) -> bool:
-        """By a legal hold."""
+        """Whether a legal hold is on."""
         return self.legal_hold is True
 
     @property
     def is_lifted(self) -> bool:
-        """A legal hold was set, and is off."""
+        """Whether a legal hold was explicitly set to off."""
         return self.legal_hold is False
 
 
@@ -44,7 +44,7 @@ UNLOCKED = Lock()
 
 
 def is_locked(lock: Lock, *, now_ms: int, bypass: bool) -> bool:
-    """Whether the version must stay. `bypass`: governance mode is to be passed over."""
+    """Return whether a lock prevents deleting a version. `bypass` overrides governance mode."""
     if lock.is_held:
         return True
     if lock.retention is None:
@@ -56,7 +56,7 @@ def is_locked(lock: Lock, *, now_ms: int, bypass: bool) -> bool:
 def may_change_retention(
     current: Retention | None, wanted: Retention | None, *, now_ms: int, bypass: bool
 ) -> bool:
-    """Whether a version's retention may become `wanted` (None: end)."""
+    """Return whether a version's retention may be changed to `wanted`, where None removes it."""
     if current is None or current[1] <= now_ms:
         return True
     if bypass and current[0] == GOVERNANCE:
@@ -65,7 +65,7 @@ def may_change_retention(
 
 
 def default_retention(rule: DefaultRetention | None, now_ms: int) -> Retention | None:
-    """The retention that a bucket's rule gives to a version made now."""
+    """Return the retention that a bucket's default gives to a version created at `now_ms`."""
     if rule is None:
         return None
     mode, count, unit = rule

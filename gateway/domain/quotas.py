@@ -1,8 +1,8 @@
-"""Quotas of buckets and accounts: whether a write still fits. Pure.
+"""Decides whether a write fits the quota of a bucket or account.
 
-Bytes are those that clients see: of current objects, of versions that are not current, and of the
-parts of unfinished uploads; a copy counts in full though it shares its bytes with its source.
-Objects are current objects and versions; delete markers and parts are none.
+Bytes are counted as clients see them, for current objects, noncurrent versions and the parts of
+unfinished uploads. A copy counts in full although it shares its source's data. The object count
+covers current objects and versions, but not delete markers or parts.
 """
 
 from typing import NamedTuple
@@ -11,29 +11,27 @@ QUOTA_MAX = (1 << 63) - 1
 
 
 class Quota(NamedTuple):
-    """The most that there may be; None: as much as one likes."""
+    """Limits on bytes and on objects. None means unlimited."""
 
     size_bytes_max: int | None = None
     objects_max: int | None = None
 
 
 class Amount(NamedTuple):
-    """So much is held, or is added (negative: taken away)."""
+    """A number of bytes and objects: either a usage, or a change in usage that may be negative."""
 
     size_bytes: int = 0
     objects: int = 0
 
     def plus(self, other: "Amount") -> "Amount":
-        """Both together."""
         return Amount(self.size_bytes + other.size_bytes, self.objects + other.objects)
 
     def minus(self, other: "Amount") -> "Amount":
-        """What is left of this without the other."""
         return Amount(self.size_bytes - other.size_bytes, self.objects - other.objects)
 
     @property
     def demand(self) -> "Amount":
-        """What of it needs room: nothing of what shrinks."""
+        """This amount with negative values replaced by zero."""
         return Amount(max(self.size_bytes, 0), max(self.objects, 0))
 
 
@@ -41,8 +39,10 @@ NOTHING = Amount()
 
 
 def exceeded(quota: Quota, held: Amount, growth: Amount) -> str | None:
-    """Which quota a write would break, in words; None when it fits. What does not grow always fits,
-    also where more is held than may be."""
+    """Describe the limit that a write would exceed, such as "100 objects", or return None.
+
+    A write that adds nothing always fits, even if the usage is already over the quota.
+    """
     if (
         quota.size_bytes_max is not None
         and growth.size_bytes > 0

@@ -23,22 +23,26 @@ from gateway.domain.versions import (
 )
 
 REPLICA_HEADER: Final = "x-ostraka-replica"
-"""Only Ostraka knows it: replicas in other stores get ids and dates of their own. It is a condition too:
-that the version is not there yet."""
+"""The header that makes a replica keep its version id and date. It also requires that the version
+does not exist yet. Other stores ignore it and assign their own.
+"""
 REMOTE_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,80}")
 DESTINATIONS_MAX: Final = 10
-"""Of one bucket. Each version is queued for all of them by the transaction that makes it."""
+"""Maximum number of destinations per bucket. One transaction queues a version for all of them."""
 _DESTINATION_ID_SIZE_BYTES: Final = 8
 _DIGITS_MAX: Final = 15
 _ORDER_MAX: Final = 1 << 63
 _MODIFIED_MS_MAX: Final = _ORDER_MAX // 10**6
-"""Orders are nanoseconds. Much later there are no dates that could be told."""
+"""Orders are in nanoseconds, so this is the latest time that an order can represent."""
 _ARN: Final = re.compile(r"arn:aws[a-z-]*:s3:::(?:([^/]*)/)?([^/]+)")
 
 
 class ReplicationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """One rule. `arn` names the destination. A rule of the older form has no `priority` and no filter
-    (its `prefix` stands alone), and replicates delete markers. Stored: fields are only appended."""
+    """One replication rule, whose destination is `arn`.
+
+    A legacy rule has no `priority`, has a bare `prefix` instead of a filter, and replicates delete
+    markers. This is a stored format: only append fields.
+    """
 
     id: str
     is_enabled: bool
@@ -46,51 +50,54 @@ class ReplicationRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True
     priority: int | None = None
     prefix: str | None = None
     tags: Tags = ()
-    replicates_markers: bool | None = None  # None: not said
+    replicates_markers: bool | None = None  # None if unspecified
     storage_class: str = ""
     account: str = ""
     disabled: tuple[str, ...] = ()
-    """What is not offered, and was said to be disabled: names of elements, to be shown again."""
+    """The unsupported elements that the client set to Disabled, kept so that they can be
+    returned.
+    """
     existing: bool | None = None
-    """Whether it is for versions, too, that are there already; None: not said."""
+    """Whether existing versions are replicated too, or None if unspecified."""
 
     @property
     def destination(self) -> str:
-        """What the ARN names, however it begins: STORE/BUCKET."""
+        """The resource part of the destination's ARN: STORE/BUCKET."""
         return self.arn.rpartition(":")[2]
 
 
 class Replication(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """The configuration of a bucket. `role` is kept and means nothing here. Stored: fields are only
-    appended."""
+    """A bucket's replication configuration. `role` is stored but unused.
+
+    This is a stored format: only append fields.
+    """
 
     role: str
     rules: tuple[ReplicationRule, ...]
     earlier: str = ""
-    """The destination of versions whose records do not name it: once a bucket had only one."""
+    """The destination of legacy version records, which date from when a bucket had only one."""
 
     @property
     def destinations(self) -> dict[bytes, str]:
-        """All that the rules name, by their ids."""
+        """The destinations that the rules name, by destination id."""
         return {destination_id(name): name for name in {rule.destination for rule in self.rules}}
 
     @property
     def unnamed(self) -> str:
-        """The destination that is meant where a record names none; "" when nobody knows it."""
+        """The destination of legacy records that name none, or "" if it cannot be determined."""
         names = {rule.destination for rule in self.rules}
         return self.earlier or (names.pop() if len(names) == 1 else "")
 
 
 class Target(NamedTuple):
-    """Where replicas go: a store that the operator has named, "" for this one, and a bucket there."""
+    """A replication target: the name of a remote ("" for this store) and a bucket in it."""
 
     remote: str
     bucket: str
 
 
 class ReplicationStatus(StrEnum):
-    """What `x-amz-replication-status` tells of a version; and records, which keep it, of each
-    destination too."""
+    """The values of `x-amz-replication-status`. Records also store one for each destination."""
 
     PENDING = "PENDING"
     COMPLETED = "COMPLETED"
@@ -99,20 +106,19 @@ class ReplicationStatus(StrEnum):
 
 
 class Replica(NamedTuple):
-    """What a write says that brings a replica: it keeps the version's id, unless that is b"" for the null
-    version's, and its date."""
+    """The version id (b"" for the null version) and modification time that a replica keeps."""
 
     version_id: bytes
     modified_ms: int
 
 
 def replica_text(replica: Replica) -> str:
-    """How the header REPLICA_HEADER tells it: the version's id, and milliseconds since 1970."""
+    """Format a REPLICA_HEADER value: the version id and the time in Unix milliseconds."""
     return f"{version_text(replica.version_id)} {replica.modified_ms}"
 
 
 def parse_replica(text: str) -> Replica | None:
-    """The other way; None when it is no such text."""
+    """Parse a REPLICA_HEADER value. Return None if it is malformed or out of range."""
     version, _, modified = text.partition(" ")
     if version_asked(version) is not VersionAsked.NAMED:
         return None
@@ -121,7 +127,7 @@ def parse_replica(text: str) -> Replica | None:
     if is_foreign(version):
         return None
     version_id = version_bytes(version)
-    if version_id and order_of(version_id) > _ORDER_MAX:  # newer versions must find room above it
+    if version_id and order_of(version_id) > _ORDER_MAX:  # leave room for newer versions
         return None
     if int(modified) > _MODIFIED_MS_MAX:
         return None
@@ -129,21 +135,25 @@ def parse_replica(text: str) -> Replica | None:
 
 
 def target_of(arn: str) -> Target | None:
-    """What the ARN of a destination stands for: `arn:aws:s3:::REMOTE/BUCKET`. None: for nothing."""
+    """Parse a destination ARN of the form `arn:aws:s3:::REMOTE/BUCKET`. Return None if
+    malformed.
+    """
     found = _ARN.fullmatch(arn)
     return None if found is None else Target(found[1] or "", found[2])
 
 
 def destination_id(name: str) -> bytes:
-    """By which records and queues name a destination."""
+    """Return the short hash that identifies a replication destination in records and queue keys."""
     return sha256(name.encode()).digest()[:_DESTINATION_ID_SIZE_BYTES]
 
 
 def rules_for(
     replication: Replication, key: str, tags: Tags, *, marker: bool = False
 ) -> dict[bytes, ReplicationRule]:
-    """The rules that replicate a version of this key, or a delete `marker`, by the ids of their
-    destinations: of those that apply and name the same one, that of the highest priority."""
+    """Return the rules that replicate a version or delete `marker` of a key, by destination id.
+
+    If several matching rules have the same destination, the highest priority wins.
+    """
     chosen: dict[str, ReplicationRule] = {}
     for rule in replication.rules:
         if rule.is_enabled and key.startswith(rule.prefix or "") and set(rule.tags) <= set(tags):
@@ -158,8 +168,10 @@ def rules_for(
 
 
 def status_of_all(statuses: Iterable[str]) -> str:
-    """What is told of a version by how it stands at each of its destinations; "" when it has none.
-    Source: S3 User Guide, "Replication status if replicating to multiple destination buckets"."""
+    """Combine a version's per-destination statuses into one, or "" if there are none.
+
+    Source: S3 User Guide, "Replication status if replicating to multiple destination buckets".
+    """
     found = set(statuses)
     for status in (ReplicationStatus.FAILED, ReplicationStatus.PENDING):
         if status in found:

@@ -1,7 +1,7 @@
 """Storage classes: valid names, and the scheme that each maps to.
 
-A class is an erasure-coding scheme: it says how many drives keep an object and how many of them may
-be lost. STANDARD is the bucket's scheme, or the default one. Source: Amazon S3 User Guide,
+A class selects an erasure-coding scheme, which determines how many drives hold an object and how
+many may be lost. STANDARD uses the bucket's scheme or the default. Source: Amazon S3 User Guide,
 "Understanding and managing Amazon S3 storage classes".
 """
 
@@ -17,61 +17,66 @@ WATERFALL: Final = (
     *("STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR"),
     *("GLACIER", "DEEP_ARCHIVE"),
 )
-"""The classes of S3 that lifecycle rules move objects to; none is ever moved against this order.
-Source: the User Guide's "Transitioning objects using Amazon S3 Lifecycle"."""
+"""The S3 classes that lifecycle rules can move objects to. Objects only move forward in this order.
+Source: S3 User Guide, "Transitioning objects using Amazon S3 Lifecycle".
+"""
 LIKE_STANDARD: Final = frozenset(
     {"STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR", "REDUCED_REDUNDANCY"}
 )
-"""Classes that promise no more than STANDARD does: they are read at once, and lose as little at most.
-Until the operator gives one a scheme, its objects are stored as those of STANDARD are."""
+"""The classes whose guarantees STANDARD also meets. They are stored like STANDARD until the
+operator gives them a scheme.
+"""
 ARCHIVES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})
-"""What is in them can be read only after RestoreObject."""
+"""The classes whose objects can be read only after RestoreObject."""
 _ELSEWHERE: Final = frozenset({"OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP"})
 _NAME: Final = re.compile(r"[A-Z][A-Z0-9_]{0,31}")
 
 SchemeOf = tuple[int, int]
-"""A scheme as records name it: k and m."""
+"""A scheme as stored in records: (k, m)."""
 
 
 class Kept(NamedTuple):
-    """How an object is kept: `storage_class` "" is STANDARD; `scheme` None the default one."""
+    """An object's storage class ("" for STANDARD) and scheme (None for the default)."""
 
     storage_class: str = ""
     scheme: Scheme | None = None
 
     @property
     def named(self) -> SchemeOf | None:
-        """The scheme as a record names it."""
+        """The scheme as (k, m) for a record, or None for the default."""
         return None if self.scheme is None else (self.scheme.k, self.scheme.m)
 
 
 class ClassNotMapped(ValueError):
-    """The storage class was given no scheme, and is none that STANDARD's would do for."""
+    """The storage class has no scheme and cannot be stored like STANDARD."""
 
 
 def why_not_offered(name: str) -> str | None:
-    """Why no store of this kind has such a storage class, in a sentence; None if it may have."""
+    """Return the reason why a storage class is never supported, or None if it can be."""
     if name in ARCHIVES:
-        return f"{name} needs objects to be restored before they are read, which is not offered"
+        return f"{name} is not supported, because its objects must be restored before they are read"
     if name in _ELSEWHERE:
-        return f"{name} names storage of another kind, which is not offered"
+        return f"{name} is not supported, because it is a different kind of storage"
     return None
 
 
 def why_not_mapped(name: str) -> str | None:
-    """Why an operator cannot give that class a scheme; None if it can be done."""
+    """Return the reason why an operator cannot give this class a scheme, or None if they can."""
     if name == STANDARD:
-        return "STANDARD is stored under the bucket's scheme, or the default one"
+        return "STANDARD always uses the bucket's scheme or the default scheme"
     if _NAME.fullmatch(name) is None:
         return (
-            "the name of a storage class begins with a capital letter and goes on with at most 31"
-            " capital letters, digits and underscores"
+            "a storage class name must be a capital letter followed by at most 31 capital "
+            "letters, digits and underscores"
         )
     return why_not_offered(name)
 
 
 def kept_as(storage_class: str, bucket_scheme: SchemeOf | None, schemes: Schemes) -> Kept:
-    """How a new object is kept in a bucket. `storage_class` "" is STANDARD. Raises ClassNotMapped."""
+    """Return the class and scheme for a new object, where the class "" is STANDARD.
+
+    Raises ClassNotMapped.
+    """
     scheme = schemes.for_class(storage_class) if storage_class else None
     if scheme is not None:
         return Kept(storage_class, scheme)
@@ -81,12 +86,12 @@ def kept_as(storage_class: str, bucket_scheme: SchemeOf | None, schemes: Schemes
 
 
 def scheme_named(named: SchemeOf | None) -> Scheme | None:
-    """The scheme that a record names; None for the default one."""
+    """Convert a record's (k, m) to a scheme, or None for the default."""
     return None if named is None else Scheme(*named)
 
 
 class StoredAs(NamedTuple):
-    """How a blob lies on the drives."""
+    """The scheme and size with which a blob is actually stored."""
 
     scheme: Scheme
     size_bytes: int
@@ -95,25 +100,28 @@ class StoredAs(NamedTuple):
 def stays_put(
     kept: Kept, named: SchemeOf | None, blobs: Iterable[StoredAs], schemes: Schemes
 ) -> bool:
-    """Whether an object whose record names that scheme need not be stored again to be kept so. `blobs`
-    hold its bytes: where no scheme is named, they alone tell what the default was then."""
+    """Return whether an object already has the scheme of `choice`, so it needs no re-encoding.
+
+    `named` is the scheme in its record. If that is None, only its `blobs` show what the default was
+    when it was written.
+    """
     wanted = kept.scheme or schemes.default
     if scheme_named(named) == wanted:
         return True
     if kept.scheme is None and named is None:
-        # Fewer data shards may be for want of drives then, and are as safe.
+        # A lower k may be due to offline drives at the time, and is just as safe.
         return all(blob.scheme.m == wanted.m for blob in blobs)
     return all(_lies_as(wanted, blob) for blob in blobs)
 
 
 def _lies_as(wanted: Scheme, blob: StoredAs) -> bool:
-    """Small blobs are whole copies: of them only m tells."""
+    """Return whether a blob is stored under `wanted`. For full copies, only m is compared."""
     target = scheme_for(wanted, blob.size_bytes)
-    copies = target.k == blob.scheme.k == 1  # how long their stripes are is of no account
+    copies = target.k == blob.scheme.k == 1  # the stripe size of copies is irrelevant
     return target == blob.scheme or (copies and target.m == blob.scheme.m)
 
 
 def is_narrow(named: SchemeOf | None, blob: StoredAs, schemes: Schemes) -> bool:
-    """Whether a blob has fewer data shards than the scheme asks for that its record names."""
+    """Return whether a blob has fewer data shards than the scheme in its record requires."""
     wanted = scheme_named(named) or schemes.default
     return blob.scheme.k < scheme_for(wanted, blob.size_bytes).k

@@ -5,20 +5,23 @@ from collections.abc import Sequence
 from typing import Final
 
 Tags = tuple[tuple[str, str], ...]
-"""Key and value of each tag."""
+"""(key, value) pairs."""
 
 OBJECT_TAGS_MAX: Final = 10
 BUCKET_TAGS_MAX: Final = 50
 KEY_LENGTH_MAX: Final = 128
 VALUE_LENGTH_MAX: Final = 256
-"""Lengths in UTF-16 units. Source of all four: S3 User Guide, "Categorizing your objects using tags"
-and "Using cost allocation S3 bucket tags"."""
+"""Lengths are in UTF-16 code units. Source of all four limits: S3 User Guide, "Categorizing your
+objects using tags" and "Using cost allocation S3 bucket tags".
+"""
 _PUNCTUATION: Final = frozenset("+-=._:/@")
 _RESERVED_PREFIX: Final = "aws:"
 
 
 class TagRefused(Exception):
-    """A tag set breaks a rule. `reason` is for the client, `key` the tag's that broke it."""
+    """A tag set is invalid. `reason` is sent to the client, and `key` is the offending tag's
+    key.
+    """
 
     def __init__(self, reason: str, key: str = "") -> None:
         super().__init__(reason)
@@ -27,11 +30,11 @@ class TagRefused(Exception):
 
 
 class TooManyTags(TagRefused):
-    """Each tag may be valid; AWS has another error for their number."""
+    """A tag set has too many tags, which AWS reports with a separate error code."""
 
 
 def check_tags(tags: Sequence[tuple[str, str]], *, count_max: int) -> Tags:
-    """The tags in order of key, if S3 takes them as a set. Raises TagRefused."""
+    """Validate a tag set as S3 does, and return it sorted by key. Raises TagError."""
     if len(tags) > count_max:
         kind = "Object tags" if count_max == OBJECT_TAGS_MAX else "Bucket tag count"
         raise TooManyTags(f"{kind} cannot be greater than {count_max}")
@@ -54,7 +57,9 @@ def _length(text: str) -> int:
 
 
 def _is_plain(text: str) -> bool:
-    """Letters, marks that belong to them, numbers, blanks and a little punctuation."""
+    """Return whether text has only letters, combining marks, digits, spaces and allowed
+    punctuation.
+    """
     return all(
         character.isalnum()
         or character in _PUNCTUATION

@@ -1,7 +1,7 @@
 """Lifecycle transitions: which storage class an object moves to, and which rules are invalid.
 
-Source: Amazon S3 User Guide, "Transitioning objects using Amazon S3 Lifecycle" and "Lifecycle
-configuration elements". Classes with names of the operator's own are moved to and from in any order.
+Objects can move to and from operator-defined classes in any order. Source: Amazon S3 User Guide,
+"Transitioning objects using Amazon S3 Lifecycle" and "Lifecycle configuration elements".
 """
 
 from collections.abc import Iterator
@@ -24,14 +24,14 @@ BY_CLASS: Final = "varies_by_storage_class"
 MINIMUMS: Final = frozenset({ALL_CLASSES, BY_CLASS})
 """Values of x-amz-transition-default-minimum-object-size."""
 SIZE_BYTES_MIN: Final = 128 << 10
-"""Smaller objects stay where they are, unless a rule's filter says something of sizes."""
+"""Smaller objects are not transitioned, unless the rule has a size filter."""
 INFREQUENT_DAYS_MIN: Final = 30
 _INFREQUENT: Final = frozenset({"STANDARD_IA", "ONEZONE_IA"})
 _RANK: Final = {name: rank for rank, name in enumerate(WATERFALL)}
 
 
 def has_transitions(rules: LifecycleRules) -> bool:
-    """Whether any rule moves anything."""
+    """Return whether any lifecycle rule has a transition."""
     return any(rule.transitions or rule.noncurrent_transitions for rule in rules)
 
 
@@ -46,8 +46,10 @@ def current_class(
     now_ms: int,
     day_ms: int = DAY_MS,
 ) -> str | None:
-    """The class that a current object is to be moved to; None when it stays. `storage_class` as
-    records say it, "" for STANDARD."""
+    """Return the storage class that a current object is due to move to, or None if it stays.
+
+    `storage_class` is its present class, with "" for STANDARD.
+    """
     due: list[tuple[int, str]] = []
     for rule, moves in _moves(rules, key, tags, size_bytes):
         for move in moves:
@@ -71,8 +73,11 @@ def noncurrent_class(
     now_ms: int,
     day_ms: int = DAY_MS,
 ) -> str | None:
-    """The same of a version that is not current; `succeeded_ms` and `newer` as in
-    `lifecycle.noncurrent_ends`."""
+    """Return the storage class that a noncurrent version is due to move to, or None if it stays.
+
+    `succeeded_ms` is when its successor was created. `newer` is the number of newer noncurrent
+    versions of the key.
+    """
     due: list[tuple[int, str]] = []
     for rule, moves in _moves(rules, key, tags, size_bytes, noncurrent=True):
         for move in moves:
@@ -96,8 +101,11 @@ def _moves(
 
 
 def _is_large_enough(rule: LifecycleRule, target: str, size_bytes: int) -> bool:
-    """By the default minimum. A class of the operator's own has none unless the configuration
-    itself says that all have: it exists for what S3 bills."""
+    """Return whether an object meets the default minimum size for a transition.
+
+    The minimum exists for S3's billing, so operator-defined classes are exempt unless the
+    configuration applies it to all classes.
+    """
     if rule.size_above_bytes is not None or rule.size_below_bytes is not None:
         return True
     exempt = target not in _RANK or (rule.transition_minimum == BY_CLASS and target in ARCHIVES)
@@ -107,7 +115,7 @@ def _is_large_enough(rule: LifecycleRule, target: str, size_bytes: int) -> bool:
 
 
 def _chosen(due: list[tuple[int, str]], present: str) -> str | None:
-    """Of the classes of S3 the last in the waterfall, of others what fell due last."""
+    """Choose among due transitions: the coldest S3 class, or a custom class that fell due later."""
     highest = max((_RANK.get(name, -1) for _, name in due), default=-1)
     left = [(at, name) for at, name in due if _RANK.get(name, highest) == highest]
     if not left:
@@ -121,7 +129,7 @@ def _chosen(due: list[tuple[int, str]], present: str) -> str | None:
 
 
 def why_refused(rule: LifecycleRule) -> str | None:
-    """What is wrong with a rule's transitions, in S3's words; None if nothing is."""
+    """Return S3's error message if a rule's transitions are invalid, otherwise None."""
     for move in (*rule.transitions, *rule.noncurrent_transitions):
         if move.at_ms is None and move.storage_class in _INFREQUENT:
             noncurrent = move in rule.noncurrent_transitions

@@ -20,8 +20,10 @@ T = TypeVar("T")
 
 
 class VersionPosition(NamedTuple):
-    """Where a listing begins or goes on. With `below` (and AT): at the versions of that key whose
-    order is smaller, then at the keys after it."""
+    """The point at which a version listing starts or continues.
+
+    If `below` is set (with AT), it starts at the versions of `key` whose order is lower than that.
+    """
 
     origin: From
     key: bytes
@@ -30,7 +32,7 @@ class VersionPosition(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Item(Generic[T]):
-    """One version or delete marker; `order` orders those of a key."""
+    """One listed version or delete marker. `order` sorts the versions of a key."""
 
     key: bytes
     order: int
@@ -40,24 +42,29 @@ class Item(Generic[T]):
 
 @dataclass(frozen=True, slots=True)
 class VersionPage(Generic[T]):
-    """Versions in order; `after` is where there may be more, None at the end. It may come with no
-    versions at all, and then still has moved on."""
+    """A page of sorted versions. `after` is where to continue, or None at the end.
+
+    A page can be empty and still advance the position.
+    """
 
     items: Sequence[Item[T]]
     after: VersionPosition | None
 
 
 class VersionSource(Protocol[T]):
-    """The reading that a listing needs."""
+    """Supplies the pages of versions from which a version listing is built."""
 
     async def page(self, prefix: bytes, start: VersionPosition, limit: int) -> VersionPage[T]:
-        """About `limit` (≥ 1) versions of keys that begin with the prefix, from the position on."""
+        """Return about `limit` (at least 1) versions of keys with `prefix`, from `start` on."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class VersionQuestion:
-    """What a client asks. `keys_max` 0 to 1,000 counts versions, markers and common prefixes."""
+    """The parameters of ListObjectVersions.
+
+    `keys_max`, from 0 to 1,000, counts versions, delete markers and common prefixes.
+    """
 
     prefix: bytes = b""
     delimiter: bytes = b""
@@ -67,8 +74,9 @@ class VersionQuestion:
 
 @dataclass(slots=True)
 class VersionListing(Generic[T]):
-    """The answer. When it is truncated, `last` is the last thing listed: a version, or a common
-    prefix."""
+    """The result of a version listing. If truncated, `last` is its last version or common
+    prefix.
+    """
 
     items: list[Item[T]]
     prefixes: list[bytes]
@@ -76,13 +84,15 @@ class VersionListing(Generic[T]):
 
 
 def after_key_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> VersionPosition | None:
-    """The position that a key-marker without a version means: behind all versions of the key."""
+    """Return the start position for a key marker without a version: after all the key's
+    versions.
+    """
     position = after_marker(marker, prefix, delimiter)
     return None if position is None else VersionPosition(position.origin, position.key)
 
 
 async def list_versions(source: VersionSource[T], question: VersionQuestion) -> VersionListing[T]:
-    """Answer the question. Seeks past each common prefix, however many versions it covers."""
+    """List versions and common prefixes, seeking past the versions under each common prefix."""
     prefix, keys_max = question.prefix, question.keys_max
     listing: VersionListing[T] = VersionListing([], [])
     if keys_max == 0:
@@ -112,7 +122,7 @@ async def list_versions(source: VersionSource[T], question: VersionQuestion) -> 
                 last = rolled
         if start is not None and isinstance(last, bytes) and start.key.startswith(last):
             start = VersionPosition(From.PAST, last)
-            # What was read inside a common prefix was read for little: ask for less next time.
+            # Versions read inside a common prefix were wasted, so read less next time.
             limit = max(limit // 4, SMALLEST_PAGE)
         else:
             limit *= 4

@@ -1,12 +1,12 @@
-"""Version ids: parsing of `versionId`, and how versions of a key are named and ordered.
+"""Version ids: parsing of `versionId`, and how the versions of a key are named and ordered.
 
-An id is 24 bytes, which is 32 characters to clients: the version's order within its key, masked by
-the first of the 16 random bytes that follow. So the id alone finds the record, without a scan, and
-nobody can guess one. Source of the forms: S3 User Guide, "How S3 Versioning works" (opaque strings
-of at most 1,024 bytes; the null version's id is "null").
+An id has 24 bytes, which clients see as 32 characters: the version's order, masked with the first
+of the 16 random bytes that follow it. An id therefore locates its record without a scan, and cannot
+be guessed. Source: S3 User Guide, "How S3 Versioning works" (opaque strings of at most 1,024 bytes;
+the null version's id is "null").
 
-A version that a MinIO server brought keeps the UUID that names it there as its random bytes, and is
-found by that, too: an id of 16 bytes is one of those.
+A version replicated from a MinIO server uses its MinIO UUID as the random bytes, and can also be
+looked up by that 16-byte id.
 """
 
 import re
@@ -26,18 +26,18 @@ _ALPHABET = b"._"
 
 
 class VersionAsked(Enum):
-    """What a versionId argument means."""
+    """The kinds of `versionId` argument."""
 
     CURRENT = "current"
-    """No version is named."""
+    """No version id was given."""
     NAMED = "named"
-    """A version id, or the null version's: a version that may or may not be there."""
+    """A well-formed version id or "null". The version may or may not exist."""
     MALFORMED = "malformed"
-    """Not a version id at all: InvalidArgument."""
+    """The argument is not a version id, which gives InvalidArgument."""
 
 
 def version_asked(version_id: str | None) -> VersionAsked:
-    """Read a versionId argument; None when it was not given."""
+    """Classify a `versionId` argument, which is None if it was not given."""
     if version_id is None:
         return VersionAsked.CURRENT
     if version_id == NULL_VERSION or _WELL_FORMED.fullmatch(version_id) or is_foreign(version_id):
@@ -46,25 +46,25 @@ def version_asked(version_id: str | None) -> VersionAsked:
 
 
 def is_foreign(version_id: str) -> bool:
-    """Whether another store's way to name versions is used: MinIO's."""
+    """Return whether a version id is a UUID, as MinIO's ids are."""
     return _UUID.fullmatch(version_id) is not None
 
 
 class Stamp(NamedTuple):
-    """What makes a record a version. A null one has the id b""."""
+    """A version's id (b"" for the null version) and its order among the versions of its key."""
 
     version_id: bytes
     order: int
 
 
 UNVERSIONED = Stamp(b"", 0)
-"""The stamp of everything in a bucket that never had versioning."""
+"""The stamp of every object in a bucket that never had versioning."""
 
 
 def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Stamp:
-    """The stamp of a version newer than the one of order `above`, whatever the clock says.
+    """Return the id and order for a new version. The order exceeds `above` whatever the clock says.
 
-    `versioning` is the bucket's state; suspended buckets get null versions.
+    `versioning` is the bucket's state. A suspended bucket gets a null version.
     """
     if not versioning:
         return UNVERSIONED
@@ -75,32 +75,32 @@ def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Sta
 
 
 def id_at(order: int, random: bytes) -> bytes:
-    """The id of a version of that order."""
+    """Build a version id from an order and 16 random bytes."""
     assert len(random) == RANDOM_SIZE_BYTES
     return _masked(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
 
 
 def fits(stamp: Stamp, versioning: str, *, above: int) -> bool:
-    """Whether a version stamped earlier may still become current over one of order `above`."""
+    """Return whether a stamp suits the bucket's versioning state and has an order above `above`."""
     return bool(stamp.version_id) == (versioning == ENABLED) and stamp.order > above
 
 
 def version_text(version_id: bytes) -> str:
-    """A version id as clients see it."""
+    """Format a binary version id as clients see it."""
     if len(version_id) == RANDOM_SIZE_BYTES:
         return str(UUID(bytes=version_id))
     return b64encode(version_id, _ALPHABET).decode() if version_id else NULL_VERSION
 
 
 def version_bytes(text: str) -> bytes:
-    """The id of a well-formed text (see `version_asked`); b"" for the null version's."""
+    """Convert a well-formed version id to binary form. "null" gives b""."""
     if text == NULL_VERSION:
         return b""
     return UUID(text).bytes if is_foreign(text) else b64decode(text, _ALPHABET)
 
 
 def order_of(version_id: bytes) -> int:
-    """The order that an id (not the null version's) tells."""
+    """Return the order encoded in a version id other than the null version's."""
     return _masked(int.from_bytes(version_id[:_ORDER_SIZE_BYTES], "big"), version_id[8:])
 
 

@@ -12,23 +12,27 @@ import msgspec
 MOVED: Final = 301
 _SAFE: Final = "/-_.~!$&'()*+,;=:@"
 _SAFE_IN_RULES: Final = _SAFE + "?#"
-"""What a rule puts into a path may begin a query or a fragment: `resize?key=`, `#!/`."""
+"""A rule's replacement text may start a query or a fragment, as in `resize?key=` or `#!/`."""
 
 
 class Redirect(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """Where a request is sent; "" and None stand for what the request itself says. Stored: fields
-    are only appended."""
+    """The target of a website redirect. Parts that are "" or None are taken from the request.
+
+    This is a stored format: only append fields.
+    """
 
     host: str = ""
     protocol: str = ""
     code: int = MOVED
-    prefix: str | None = None  # in place of the prefix that the rule asks for
-    key: str | None = None  # in place of the whole key
-    code_implied: bool = False  # it was not said, and is not shown
+    prefix: str | None = None  # replaces the prefix that the rule matched
+    key: str | None = None  # replaces the whole key
+    code_implied: bool = False  # `code` is the default, and is omitted from responses
 
 
 class RoutingRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """A redirect and its conditions. With a `status`, only answers with that error are redirected."""
+    """A website redirect and its conditions. With `status`, it applies only to that error
+    status.
+    """
 
     redirect: Redirect
     prefix: str | None = None
@@ -36,7 +40,7 @@ class RoutingRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
 
 class Website(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
-    """A bucket's website: `redirect_all`, or an index with the rest."""
+    """A bucket's website configuration: either `redirect_all`, or an index document and options."""
 
     redirect_all: Redirect | None = None
     index_suffix: str = ""
@@ -45,12 +49,14 @@ class Website(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 
 
 def document_key(website: Website, key: str) -> str:
-    """The object that a path means: a folder's is its index document."""
+    """Return the object key for a website path, adding the index document to a directory path."""
     return key + website.index_suffix if not key or key.endswith("/") else key
 
 
 def routed(website: Website, key: str, status: int | None = None) -> RoutingRule | None:
-    """The first rule for a key: before it is looked up (no status), or after that failed."""
+    """Return the first routing rule for a key, before its lookup or after it failed with
+    `status`.
+    """
     for rule in website.rules:
         if rule.status == status and key.startswith(rule.prefix or ""):
             return rule
@@ -58,7 +64,9 @@ def routed(website: Website, key: str, status: int | None = None) -> RoutingRule
 
 
 def location_of(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str:
-    """The URL that a rule sends a request to, which came by that protocol to that host."""
+    """Return the URL to which a rule redirects a request that arrived with this protocol and
+    host.
+    """
     redirect, said = rule.redirect, ""
     if redirect.key is not None:
         said, key = redirect.key, ""
@@ -69,7 +77,9 @@ def location_of(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str
 
 
 def folder_location(key: str) -> str:
-    """Where a folder that was asked for without its slash is. After two slashes browsers take what
-    follows for another host."""
+    """Return the redirect location for a directory that was requested without its trailing slash.
+
+    A leading slash in the key is escaped, because browsers treat "//" as the start of a host name.
+    """
     path = quote(key, safe=_SAFE)
     return f"/%2F{path[1:]}/" if path.startswith("/") else f"/{path}/"

@@ -6,8 +6,11 @@ from gateway.s3.message import Principal
 
 
 def admit_to_bucket(entry: BucketEntry, principal: Principal) -> None:
-    """Raises what the principal's admission raises; NotBucketOwner when it has none and one is
-    needed: the bucket is another account's, or has a policy."""
+    """Check that the principal may access the bucket.
+
+    Raises whatever the principal's authorizer raises. Without an authorizer, raises NotBucketOwner
+    if the bucket belongs to another account or has a policy.
+    """
     if entry.plain_owner == principal.fast_path_account:
         return
     if principal.authorizer is None:
@@ -16,7 +19,10 @@ def admit_to_bucket(entry: BucketEntry, principal: Principal) -> None:
 
 
 def admit_to_object(entry: BucketEntry, current: ObjectEntry | None, principal: Principal) -> None:
-    """The same for an object of the bucket, or for the place where there is none."""
+    """Check that the principal may access an object, or its key if `current` is None.
+
+    Raises the same errors as `check_bucket_access`.
+    """
     if entry.plain_owner == principal.fast_path_account and (
         current is None or current.record.owner == principal.account_id
     ):

@@ -16,8 +16,11 @@ from placement.metastore.interface import Compare, KeyValue, unchanged
 
 
 class BucketEntry(NamedTuple):
-    """A bucket as read at `mod_revision` of its key. `plain_owner` is the account whose root needs
-    no more than to be it; "" when there is a policy to ask, which `policy` then is."""
+    """A bucket's record and decoded settings, as read at `mod_revision`.
+
+    `fast_path_owner` is the account whose root user needs no further access check. It is "" if the
+    bucket has a `policy`, which must then be evaluated.
+    """
 
     name: str
     record: BucketRecord
@@ -37,16 +40,18 @@ class BucketEntry(NamedTuple):
 
     @property
     def unchanged(self) -> Compare:
-        """The compare that every commit which relies on the bucket carries."""
+        """A compare that holds while the bucket is unchanged. Every commit in the bucket includes
+        it.
+        """
         return unchanged(keys.bucket(self.name), self.mod_revision)
 
     def object_key(self, key: str) -> bytes:
-        """The record key of one of its objects."""
+        """Return the metadata key for the object with this S3 key."""
         return keys.object_(self.bucket_id, key.encode())
 
 
 class ObjectEntry(msgspec.Struct, frozen=True, gc=False):
-    """An object's record as read at `mod_revision` of its key: the current one's, or a version's."""
+    """The record of an object or one of its versions, as read at `mod_revision`."""
 
     record_key: bytes
     record: ObjectRecord
@@ -54,27 +59,30 @@ class ObjectEntry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def key(self) -> str:
-        """The S3 key."""
+        """The object's S3 key."""
         return keys.key_of_object(keys.object_of(self.record_key)).decode()
 
 
 class Deleted(msgspec.Struct, frozen=True, gc=False):
-    """What a delete did: the object that is not current any more, if there was one, and the delete
-    marker in its place; none in buckets without versioning, where the object has ended."""
+    """The result of deleting an object.
+
+    `object` is the previously current object, if any. `marker` is the new delete marker, or None in
+    an unversioned bucket.
+    """
 
     object: ObjectEntry | None
     marker: ObjectRecord | None = None
 
 
 def object_entry(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
-    """An object's record as read."""
+    """Decode an object's record. Return None if the key was not found."""
     if found is None:
         return None
     return ObjectEntry(record_key, decode(ObjectRecord, found.value), found.mod_revision)
 
 
 def etag_text(record: ObjectRecord) -> str:
-    """The entity tag without quotes: hex, and "-N" for N parts."""
+    """Return the ETag without quotes: hex digits, followed by "-N" for an object of N parts."""
     if record.etag_parts:
         return f"{record.etag.hex()}-{record.etag_parts}"
     return record.etag.hex()

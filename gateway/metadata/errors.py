@@ -1,15 +1,15 @@
-"""Errors of the metadata repository. Each says what the caller can do."""
+"""Errors of the metadata repository."""
 
 
 class MetadataError(Exception):
-    """Base of this package's errors. Nothing was changed when one is raised."""
+    """Base class of metadata errors. An operation that raises one has changed nothing."""
 
 
 class NoSuchBucket(MetadataError):
-    """No such bucket, or it was deleted (perhaps made again) while the request ran."""
+    """The bucket does not exist, or was deleted (and possibly recreated) during the request."""
 
     def __init__(self, bucket: str) -> None:
-        super().__init__(f"no bucket {bucket!r}")
+        super().__init__(f"bucket {bucket!r} does not exist")
         self.bucket = bucket
 
 
@@ -22,24 +22,24 @@ class NotBucketOwner(MetadataError):
 
 
 class BucketTaken(MetadataError):
-    """Another account owns a bucket of that name. Choose another name."""
+    """Another account already owns a bucket with this name."""
 
     def __init__(self, bucket: str) -> None:
-        super().__init__(f"bucket {bucket!r} is another account's")
+        super().__init__(f"bucket {bucket!r} already exists in another account")
         self.bucket = bucket
 
 
 class BucketOwned(MetadataError):
-    """The caller has that bucket already, in `region`."""
+    """The caller already owns a bucket with this name, in `region`."""
 
     def __init__(self, bucket: str, region: str) -> None:
-        super().__init__(f"bucket {bucket!r} is the caller's own already")
+        super().__init__(f"you already own bucket {bucket!r}")
         self.bucket = bucket
         self.region = region
 
 
 class BucketNotEmpty(MetadataError):
-    """The bucket holds objects, or versions where it has them (`versioned`). Delete them first."""
+    """The bucket cannot be deleted because it holds objects, or versions if `versioned` is set."""
 
     def __init__(self, bucket: str, *, versioned: bool = False) -> None:
         super().__init__(f"bucket {bucket!r} is not empty")
@@ -48,35 +48,35 @@ class BucketNotEmpty(MetadataError):
 
 
 class BucketBusy(MetadataError):
-    """The bucket is being made, deleted or filled by others all the time. Try again."""
+    """Concurrent requests kept changing the bucket until the retries ran out. Try again."""
 
     def __init__(self, bucket: str) -> None:
-        super().__init__(f"bucket {bucket!r} keeps changing")
+        super().__init__(f"bucket {bucket!r} is being changed by other requests; try again")
         self.bucket = bucket
 
 
 class TooManyBuckets(MetadataError):
-    """The account owns as many buckets as one may."""
+    """The account already owns the maximum number of buckets."""
 
 
 class NoSuchKey(MetadataError):
-    """A condition named an object that is not there."""
+    """A conditional request requires an object that does not exist."""
 
     def __init__(self, key: bytes) -> None:
-        super().__init__(f"no object {key!r}")
+        super().__init__(f"object {key!r} does not exist")
         self.key = key
 
 
 class PreconditionFailed(MetadataError):
-    """The client's condition does not hold. `condition` is the header's name."""
+    """The client's precondition is not met. `condition` is the name of its header."""
 
     def __init__(self, condition: str) -> None:
-        super().__init__(f"condition {condition} does not hold")
+        super().__init__(f"precondition {condition} is not met")
         self.condition = condition
 
 
 class ObjectLocked(MetadataError):
-    """Retention or a legal hold keeps the version."""
+    """A retention period or legal hold prevents deleting the version."""
 
     def __init__(self, key: bytes) -> None:
         super().__init__(f"a version of {key!r} is locked")
@@ -84,51 +84,57 @@ class ObjectLocked(MetadataError):
 
 
 class QuotaExceeded(MetadataError):
-    """The write does not fit into the quota of its bucket, or of the bucket's account."""
+    """The write would exceed the quota of its bucket or of the bucket's account."""
 
 
 class QuotaInvalid(MetadataError):
-    """What was asked for is no quota."""
+    """The requested quota has no limit, or a limit out of range."""
 
 
 class GarbageBacklogged(MetadataError):
-    """Too much garbage waits for its collection: nothing may add to it now. Slow down, try again."""
+    """The garbage backlog is full, so writes that add garbage are rejected. Try again later."""
 
 
 class ConditionalConflict(MetadataError):
-    """A conditional request lost every race it was allowed. Try again."""
+    """A conditional request ran out of retries because of concurrent writes. Try again."""
 
 
 class Contended(MetadataError):
-    """An unconditional request lost every race it was allowed. Slow down and try again."""
+    """An unconditional request ran out of retries because of concurrent writes. Try again later."""
 
 
 def races_lost(what: str, *, conditional: bool) -> ConditionalConflict | Contended:
-    """For a write or a delete that was tried as often as is allowed."""
+    """Return the error for a write or delete that has run out of retries."""
     if conditional:
-        return ConditionalConflict(f"a conditional {what} lost too many races")
-    return Contended(f"a {what} lost too many races")
+        return ConditionalConflict(
+            f"a conditional {what} conflicted with too many concurrent writes"
+        )
+    return Contended(f"a {what} conflicted with too many concurrent writes")
 
 
 class RelianceBroken(MetadataError):
-    """Something else that the commit relied on changed: the map epoch, a damage mark, a copy's
-    source, an upload. `key` is its metadata key: read it again and decide anew."""
+    """Metadata that a commit depends on has changed. Read `key` again and decide again.
+
+    The key is that of the map epoch, a damage mark, a copy's source or an upload.
+    """
 
     def __init__(self, key: bytes) -> None:
-        super().__init__(f"what the commit relied on changed: {key!r}")
+        super().__init__(f"metadata key {key!r} changed before the commit")
         self.key = key
 
 
 class PresumptionBroken(MetadataError):
-    """A write that presumed its key to be new, in a bucket as last known, was not committed: one of
-    both is not so. Look, and begin anew."""
+    """A write was not committed because its key already exists or its cached bucket is stale.
+
+    Look up the object and start the write again.
+    """
 
     def __init__(self, bucket: str) -> None:
-        super().__init__(f"a write to {bucket} presumed what is not so")
+        super().__init__(f"a write to {bucket} wrongly assumed a new key in an unchanged bucket")
 
 
 class GroupReclaimed(MetadataError):
-    """The sweep took the new blob for abandoned before it was committed. Store it again."""
+    """The sweep claimed a new blob as an orphan before it was committed. Store the blob again."""
 
     def __init__(self, group: bytes) -> None:
         super().__init__(f"group {group.hex()} was reclaimed before its commit")
@@ -136,39 +142,43 @@ class GroupReclaimed(MetadataError):
 
 
 class AccountExists(MetadataError):
-    """An account of that name, or that access key, exists."""
+    """An account with this name or access key already exists."""
 
 
 class NoSuchAccount(MetadataError):
-    """No account of that name or id."""
+    """No account has this name or id."""
 
 
 class AccountInUse(MetadataError):
-    """The account owns buckets, or is root. Delete its buckets first."""
+    """The account cannot be deleted because it owns buckets or IAM entities, or is the root
+    account.
+    """
 
 
 class AccountInvalid(MetadataError):
-    """A name, e-mail address or key has not the form it must have."""
+    """An account's name, email address or key is malformed."""
 
 
 class DestinationInvalid(MetadataError):
-    """A destination of notifications has not the form it must have, or there are too many."""
+    """A notification destination is malformed, or there are too many destinations."""
 
 
 class DestinationExists(MetadataError):
-    """There is a destination of that name."""
+    """A notification destination with this name already exists."""
 
 
 class NoSuchDestination(MetadataError):
-    """There is no destination of that name."""
+    """No notification destination has this name."""
 
 
 class SealBroken(MetadataError):
-    """A stored secret cannot be opened: another cluster key, or damage. An operator must look."""
+    """A stored secret cannot be decrypted, because the cluster key is wrong or the record is
+    damaged.
+    """
 
 
 class SessionExpired(MetadataError):
-    """Temporary credentials whose time is over. Ask for new ones."""
+    """The temporary credentials have expired. Request new ones."""
 
     def __init__(self, access_key: str) -> None:
-        super().__init__(f"the session of {access_key} is over")
+        super().__init__(f"the session of {access_key} has expired")

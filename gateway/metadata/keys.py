@@ -1,60 +1,59 @@
-"""Keys of the metadata key space. One letter names the family; an escape preserves the order of S3
-keys.
+"""Builds the keys of the metadata store. The first letter of a key names its family.
 
-    m/current, m/epoch/<8>          cluster map: newest epoch, and one value an epoch
+    m/current, m/epoch/<8>          cluster map: the newest epoch, and the map of each epoch
     a/<account id>                  accounts          k/<access key>   access keys (sealed secret)
     c/<canonical id>                account by canonical id
     s/<account name>                account by name
     i/<account id>/e/<id>           users, groups, roles, managed policies
     i/<account id>/n/<kind>/<name>  their ids by name, in lower case
     i/<account id>/m/<group>/<id>   members of a group
-    i/<account id>/t/<policy>/<id>  what a managed policy is attached to
+    i/<account id>/t/<policy>/<id>  attachments of a managed policy
     b/<bucket name>                 buckets
     w/<account id>/<bucket name>    buckets by owner: the record as created (its settings are in b/)
     o/<bucket 8><key><end>          current objects, in S3's listing order
-    x/<bucket 8><key><end>          current delete markers (then there is no o/ of that key)
-    v/<bucket 8><key><end><8>       versions and markers that are not current, newest first
-    y/<bucket 8><key><end>          order of the null version among them
+    x/<bucket 8><key><end>          current delete markers (the key then has no o/ record)
+    v/<bucket 8><key><end><8>       noncurrent versions and markers, newest first
+    y/<bucket 8><key><end>          order of the noncurrent null version
     u/<bucket 8><key><end><id 16>   multipart uploads, in ListMultipartUploads' order
-    f/<bucket 8><key><end><id 16>   finished uploads, kept for an hour: out of the way of the others
+    f/<bucket 8><key><end><id 16>   completed uploads, kept for an hour
     p/<upload 16><number 2>         parts of an upload
     g/<id 16>                       garbage: groups and blobs that no record refers to any more
-    g/end/<name>                    that a bucket, an account or an identity of that id has ended
-    r/<group 16>/<record key>       further records that use a group (copies)
-    n/<record key>                  objects stored narrower than the scheme asks: to be re-encoded
-    d/<partition 2><slot 2>         damage: a write left this drive out of this partition
+    g/end/<name>                    tombstones of deleted buckets, accounts and IAM entities, by id
+    r/<group 16>/<record key>       references: additional records that use a group (copies)
+    n/<record key>                  objects stored at reduced width, queued for re-encoding
+    d/<partition 2><slot 2>         damage marks: a write to this partition skipped this drive
     e/<key id>                      master keys of the local key ring (sealed)
-    h/scrub                         how far the scrub is
-    h/sweep                         what the sweep remembers between passes
-    h/aside/<blob 16>               when an orphan was set aside
-    h/lifecycle                     how far the lifecycle rules of all buckets are applied
-    h/existing/<bucket 8><0xfe><id 8>  how far older versions were queued for a destination
-    h/report/<bucket 8><id>         how far the newest S3 Inventory report of a configuration is
-    h/snapshot                      how far the metadata is copied to the drives
-    h/part/<number 8><part 4>       parts of those copies: where their bytes are
-    h/traffic/<span><number 8>      requests of a slot of time
-    h/space                         how full the drives were
-    h/size/<bucket 8>               what a counted bucket held
-    m/window/<number 8>             write windows: how late the commit of a new blob may come
-    m/reading/<group 16><lease 8>   a process reads the group for long: its size (leased)
-    m/windowed                      there are write windows, or were
+    h/scrub                         progress of the scrub
+    h/sweep                         state of the sweep between passes
+    h/aside/<blob 16>               when an orphan was quarantined
+    h/lifecycle                     progress of applying lifecycle rules
+    h/existing/<bucket 8><0xfe><id 8>  progress of queueing existing versions for a destination
+    h/report/<bucket 8><id>         progress of a configuration's latest S3 Inventory report
+    h/snapshot                      progress of the newest metadata snapshot
+    h/part/<number 8><part 4>       parts of metadata snapshots
+    h/traffic/<span><number 8>      request counts of a time slot
+    h/space                         history of used drive space
+    h/size/<bucket 8>               history of a bucket's size
+    m/window/<number 8>             write windows, which limit how late a new blob can be committed
+    m/reading/<group 16><lease 8>   a long read of the group, with the object's size (leased)
+    m/windowed                      present once any write window has been opened
     m/mark/<drive 16>               the newest mark that a drive of a cluster has flushed
-    m/restored/<drive 16>           when a drive was found older than that
+    m/restored/<drive 16>           when a drive was found to be older than its mark
     m/lineage                       the starts of `serve` that led to this metadata
-    m/migration                     how far the metadata of `serve` was copied into this etcd
-    m/rebuilt                       this metadata was rebuilt from drives, and nobody confirmed it yet
+    m/migration                     progress of copying the metadata of `serve` into this etcd
+    m/rebuilt                       this metadata was rebuilt from drives and awaits confirmation
     t/<name>                        destinations of event notifications
-    q/<destination>/<ms 8><id 8>    events that wait for their delivery
-    l/<name>                        stores that buckets may be replicated to
-    j/<bucket 8><0xfe><id 8>        versions that wait for their replication to a destination:
-      …<order 8><id 8>              the oldest first
-      …<0xff><ms 8><16>             those that were refused, and when
-    j/<bucket 8>…                   the same (and h/existing/<bucket 8>) from when there was but one
+    q/<destination>/<ms 8><id 8>    events queued for delivery
+    l/<name>                        remotes: stores that buckets can replicate to
+    j/<bucket 8><0xfe><id 8>        replication queue of one destination:
+      …<order 8><id 8>              pending tasks, oldest first
+      …<0xff><ms 8><16>             failed tasks, by time of failure
+    j/<bucket 8>…                   legacy tasks without a destination (also h/existing/<bucket 8>)
     z/q/b/<bucket 8>                quotas of buckets         z/q/a/<account id>   of accounts
-    z/u/<bucket 8>                  what counted buckets hold
-    z/s                             settings of the whole store
-    z/g                             how much garbage waits for its collection
-    C/<8 zeros><key><end>           objects of canaries, for the moment that they exist
+    z/u/<bucket 8>                  usage of buckets
+    z/s                             store-wide settings
+    z/g                             number of uncollected garbage entries
+    C/<8 zeros><key><end>           short-lived objects of the canary
 
 <key><end>: the key's UTF-8 bytes with 0x00 written as 0x00 0xff, then 0x00 0x01. So any key works,
 byte order is kept, and no key's record is a prefix of another's.
@@ -113,378 +112,389 @@ READINGS = b"m/reading/"
 CANARY = b"C/"
 _ORDER_MAX = (1 << 64) - 1
 _TO_DESTINATION = b"\xfe"
-"""Before a destination's id. No order begins so."""
+"""Precedes a destination id in replication keys. No version order starts with this byte."""
 _BUCKET_SIZE_BYTES = len(REPLICATIONS) + 8
 _QUEUE_SIZE_BYTES = _BUCKET_SIZE_BYTES + len(_TO_DESTINATION) + 8
-"""Of the prefixes of what waits in a bucket for its replication, and for that to one destination."""
+"""Lengths of the replication key prefixes of a bucket and of one destination's queue."""
 _GROUP_SIZE_BYTES = 16
 ROOT_ACCOUNT_ID = "000000000000"
 
 
 def escape(key: bytes) -> bytes:
-    """An S3 key (or prefix of one) in the order-preserving form, without the end mark."""
+    """Return an S3 key or prefix in its order-preserving escaped form, without the end mark."""
     return key.replace(b"\x00", b"\x00\xff") if 0 in key else key
 
 
 def unescape(escaped: bytes) -> bytes:
-    """The S3 key of an escaped one."""
+    """Return the S3 key for an escaped key."""
     return escaped.replace(b"\x00\xff", b"\x00") if 0 in escaped else escaped
 
 
 def map_epoch(epoch: Epoch) -> bytes:
-    """Key of one epoch's cluster map."""
+    """Return the key of one epoch's cluster map."""
     return b"m/epoch/" + epoch.to_bytes(8, "big")
 
 
 def window(number: int) -> bytes:
-    """Key of an open write window."""
+    """Return the key of an open write window."""
     return WINDOWS + number.to_bytes(8, "big")
 
 
 def window_number(key: bytes) -> int:
-    """The other way."""
+    """Return the number of the write window with this key."""
     return int.from_bytes(key[len(WINDOWS) :], "big")
 
 
 def reading(group: bytes, lease: int) -> bytes:
-    """Key saying that the process with that lease still reads the group."""
+    """Return the key that records that the process holding `lease` is still reading a blob
+    group.
+    """
     return READINGS + group + lease.to_bytes(8, "big")
 
 
 def group_read(key: bytes) -> bytes:
-    """The group that such a key names."""
+    """Return the id of the blob group in a long read's key."""
     return key[len(READINGS) : -8]
 
 
 def bucket(name: str) -> bytes:
-    """Key of a bucket's record."""
+    """Return the key of a bucket's record."""
     return BUCKETS + name.encode()
 
 
 def account(account_id: str) -> bytes:
-    """Key of an account's record."""
+    """Return the key of an account's record."""
     return ACCOUNTS + account_id.encode()
 
 
 def access_key(access_key_id: str) -> bytes:
-    """Key of an access key's record."""
+    """Return the key of an access key's record."""
     return ACCESS_KEYS + access_key_id.encode()
 
 
 def canonical(canonical_id: str) -> bytes:
-    """Key that finds an account by its canonical id."""
+    """Return the key that maps a canonical id to its account id."""
     return b"c/" + canonical_id.encode()
 
 
 def account_name(name: str) -> bytes:
-    """Key that finds an account by its name."""
+    """Return the key that maps an account name to its account id."""
     return b"s/" + name.encode()
 
 
 def identities_of(account_id: str) -> bytes:
-    """Prefix of all that IAM keeps of an account."""
+    """Return the key prefix of all IAM data of an account."""
     return IDENTITIES + account_id.encode() + b"/"
 
 
 def identity(account_id: str, unique_id: str) -> bytes:
-    """Key of a user's, group's, role's or managed policy's record."""
+    """Return the key of the record of a user, group, role or managed policy."""
     return identities_of(account_id) + b"e/" + unique_id.encode()
 
 
 def identity_names(account_id: str, kind: str) -> bytes:
-    """Prefix of the names of one kind."""
+    """Return the key prefix of an account's name index for one kind of IAM entity."""
     return identities_of(account_id) + b"n/" + kind.encode() + b"/"
 
 
 def identity_name(account_id: str, kind: str, name: str) -> bytes:
-    """Key that finds one by its name, whatever its case."""
+    """Return the key that maps an IAM entity's name, ignoring case, to its id."""
     return identity_names(account_id, kind) + name.lower().encode()
 
 
 def members_of(account_id: str, group_id: str) -> bytes:
-    """Prefix of the members of a group."""
+    """Return the key prefix of an IAM group's members."""
     return identities_of(account_id) + b"m/" + group_id.encode() + b"/"
 
 
 def attachments_of(account_id: str, policy_id: str) -> bytes:
-    """Prefix of what a managed policy is attached to."""
+    """Return the key prefix of the entities that a managed policy is attached to."""
     return identities_of(account_id) + b"t/" + policy_id.encode() + b"/"
 
 
 def owned_buckets(account_id: str) -> bytes:
-    """Prefix of the index of an account's buckets."""
+    """Return the key prefix of the index of an account's buckets."""
     return OWNED_BUCKETS + account_id.encode() + b"/"
 
 
 def owned_bucket(account_id: str, name: str) -> bytes:
-    """Key of one bucket in its owner's index."""
+    """Return the key of a bucket in its owner's index."""
     return owned_buckets(account_id) + name.encode()
 
 
 def objects_of(bucket_id: BucketId) -> bytes:
-    """Prefix of a bucket's current objects."""
+    """Return the key prefix of a bucket's current objects."""
     return OBJECTS + bucket_id
 
 
 def object_(bucket_id: BucketId, key: bytes) -> bytes:
-    """Key of an object's current record; `key` is the S3 key in UTF-8."""
+    """Return the key of an object's current record. `key` is the S3 key in UTF-8."""
     return OBJECTS + bucket_id + escape(key) + END
 
 
 def key_of_object(record_key: bytes) -> bytes:
-    """The S3 key in a current object's record key."""
+    """Return the S3 key contained in the key of a current object's record."""
     return unescape(record_key[10:-2])
 
 
 def marker(object_key: bytes) -> bytes:
-    """Key of the delete marker that is current in the place of this object."""
+    """Return the key at which an object's current delete marker is stored."""
     return MARKERS + object_key[2:]
 
 
 def null_version(object_key: bytes) -> bytes:
-    """Key that tells the order of an object's null version while that is not current."""
+    """Return the key that stores the order of an object's null version while it is noncurrent."""
     return b"y/" + object_key[2:]
 
 
 def versions_of(object_key: bytes) -> bytes:
-    """Prefix of the versions of an object that are not current."""
+    """Return the key prefix of an object's noncurrent versions."""
     return VERSIONS + object_key[2:]
 
 
 def version(object_key: bytes, order: int) -> bytes:
-    """Key of a version that is not current; a greater order comes first."""
+    """Return the key of a noncurrent version. Higher orders (newer versions) sort first."""
     return VERSIONS + object_key[2:] + order_suffix(order)
 
 
 def order_suffix(order: int) -> bytes:
-    """How a version's order ends its key: descending."""
+    """Encode a version's order as the suffix of its key, so that higher orders sort first."""
     return (_ORDER_MAX - order).to_bytes(8, "big")
 
 
 def order_at(version_key: bytes) -> int:
-    """The order that a version's key tells."""
+    """Return the order encoded in a noncurrent version's key."""
     return _ORDER_MAX - int.from_bytes(version_key[-8:], "big")
 
 
 def object_of(record_key: bytes) -> bytes:
-    """Key of the current object's record, of any record of an object: of a version or a marker."""
+    """Convert the key of any version or delete marker to the key of the object's current record."""
     if record_key.startswith(VERSIONS):
         return OBJECTS + record_key[2:-8]
     return OBJECTS + record_key[2:]
 
 
 def object_of_upload(upload_key: bytes) -> bytes:
-    """Key of the object record that an upload completes to."""
+    """Return the key of the object record that completing this upload will write."""
     return OBJECTS + upload_key[2:-16]
 
 
 def uploads_of(bucket_id: BucketId) -> bytes:
-    """Prefix of a bucket's multipart uploads."""
+    """Return the key prefix of a bucket's multipart uploads."""
     return UPLOADS + bucket_id
 
 
 def upload(bucket_id: BucketId, key: bytes, upload_id: UploadId) -> bytes:
-    """Key of a multipart upload's record."""
+    """Return the key of a multipart upload's record."""
     return UPLOADS + bucket_id + escape(key) + END + upload_id
 
 
 def finished(upload_key: bytes) -> bytes:
-    """Key of the same upload's record once it has become an object."""
+    """Return the key to which an upload's record moves when the upload is completed."""
     return FINISHED + upload_key[2:]
 
 
 def parts_of(upload_id: UploadId) -> bytes:
-    """Prefix of an upload's parts."""
+    """Return the key prefix of an upload's parts."""
     return PARTS + upload_id
 
 
 def part(upload_id: UploadId, number: int) -> bytes:
-    """Key of one part, 1 ≤ number ≤ 10,000."""
+    """Return the key of one part of an upload. `number` is 1 to 10,000."""
     return PARTS + upload_id + number.to_bytes(2, "big")
 
 
 def garbage(identity: GroupId | BlobId | bytes) -> bytes:
-    """Key of a garbage entry: of a group or of single blobs."""
+    """Return the key of the garbage entry for a blob group or for individual blobs."""
     return GARBAGE + identity
 
 
 def ended(name: bytes) -> bytes:
-    """Key of the garbage entry that tells of the end of what has no bytes: by its id, which is given
-    once. That a group's id begins alike is as good as impossible."""
+    """Return the key of the tombstone for a deleted bucket, account or IAM entity with this id.
+
+    Ids are never reused. Tombstones share the garbage prefix, but a clash with a random group id is
+    practically impossible.
+    """
     return ENDED + name
 
 
 def references_of(group: GroupId | bytes) -> bytes:
-    """Prefix of the further records that use a group."""
+    """Return the key prefix of the references to a blob group."""
     return REFERENCES + group + b"/"
 
 
 def reference(group: GroupId | bytes, record_key: bytes) -> bytes:
-    """Key saying that this record uses the group too."""
+    """Return the key that records that an additional record uses a blob group."""
     return references_of(group) + record_key
 
 
 def record_of_reference(key: bytes) -> bytes:
-    """The record key in a reference."""
+    """Return the key of the record that holds this reference to a blob group."""
     return key[len(REFERENCES) + _GROUP_SIZE_BYTES + 1 :]
 
 
 def narrow(record_key: bytes) -> bytes:
-    """Key asking for an object to be re-encoded when drives return."""
+    """Return the key that queues an object of reduced width for re-encoding when drives return."""
     return NARROW + record_key
 
 
 def damage(partition: Partition, slot: Slot) -> bytes:
-    """Key marking that a committed write left a drive out of a partition."""
+    """Return the key that marks that a committed write skipped a drive of a partition."""
     return DAMAGE + partition.to_bytes(2, "big") + slot.to_bytes(2, "big")
 
 
 def marked_slot(key: bytes) -> bytes:
-    """The slot that a damage mark tells of, as it ends its key; b"" for any other key."""
+    """Return the encoded drive slot in a damage mark's key, or b"" for any other key."""
     return key[-2:] if key.startswith(DAMAGE) else b""
 
 
 def kms_key(key_id: str) -> bytes:
-    """Key of a master key of the local key ring."""
+    """Return the metadata key of a master key in the local key ring."""
     return KMS_KEYS + key_id.encode()
 
 
 def snapshot_parts(number: int) -> bytes:
-    """Prefix of the parts of one snapshot of the metadata; where those of earlier ones end."""
+    """Return the key prefix of one metadata snapshot's parts. Older snapshots sort before it."""
     return SNAPSHOT_PARTS + number.to_bytes(8, "big")
 
 
 def snapshot_part(number: int, part: int) -> bytes:
-    """Key of one part, and the owner key in its shards' envelopes."""
+    """Return the key of a snapshot part, which is also the owner key in its shards' envelopes."""
     return snapshot_parts(number) + part.to_bytes(4, "big")
 
 
 def traffic_of(span: bytes) -> bytes:
-    """Prefix of the slots of one span, which a letter names."""
+    """Return the key prefix of the traffic history at one resolution, named by the letter
+    `span`.
+    """
     return TRAFFIC + span
 
 
 def traffic(span: bytes, number: int) -> bytes:
-    """Key of what one slot counted."""
+    """Return the key of the request counts for one time slot of the traffic history."""
     return traffic_of(span) + number.to_bytes(8, "big")
 
 
 def sizes(bucket_id: BucketId | bytes) -> bytes:
-    """Key of what a bucket held over time."""
+    """Return the key of a bucket's size history."""
     return SIZES + bucket_id
 
 
 def report(bucket_id: BucketId, configuration: str) -> bytes:
-    """Key of what the keeper knows of the newest report of one configuration of S3 Inventory."""
+    """Return the key of the progress record of an S3 Inventory configuration's latest report."""
     return REPORTS + bucket_id + configuration.encode()
 
 
 def destination(name: str) -> bytes:
-    """Key of a destination of event notifications."""
+    """Return the key of a notification destination's record."""
     return DESTINATIONS + name.encode()
 
 
 def events_of(destination_name: str) -> bytes:
-    """Prefix of the events that wait for a destination, the oldest first."""
+    """Return the key prefix of the events queued for a destination, which sort oldest first."""
     return EVENTS + destination_name.encode() + b"/"
 
 
 def events_with(event_key: bytes) -> bytes:
-    """Prefix of the events that wait for the same destination."""
+    """Return the key prefix of the destination queue that contains this event."""
     return event_key[: event_key.index(b"/", len(EVENTS)) + 1]
 
 
 def event(destination_name: str, at_ms: int, unique: bytes) -> bytes:
-    """Key of one of them; `unique` is what no other has in that millisecond."""
+    """Return the key of a queued event. `unique` separates events of the same millisecond."""
     return events_of(destination_name) + at_ms.to_bytes(8, "big") + unique
 
 
 def remote(name: str) -> bytes:
-    """Key of a store that buckets may be replicated to."""
+    """Return the key of a remote, which is another store that buckets can replicate to."""
     return REMOTES + name.encode()
 
 
 def replications_of(bucket_id: BucketId) -> bytes:
-    """Prefix of the versions of a bucket that wait for their replication."""
+    """Return the key prefix of all of a bucket's replication tasks."""
     return REPLICATIONS + bucket_id
 
 
 def queues_of(replications: bytes) -> bytes:
-    """Prefix of those among them that are queued for a destination: all but the earliest."""
+    """Return the key prefix of a bucket's per-destination queues, which excludes legacy tasks."""
     return replications + _TO_DESTINATION
 
 
 def replication_queue(bucket_id: BucketId, destination: bytes) -> bytes:
-    """Prefix of those that wait for one destination, the oldest first."""
+    """Return the key prefix of a bucket's replication queue for one destination, oldest first."""
     return queues_of(replications_of(bucket_id)) + destination
 
 
 def replication(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> bytes:
-    """Key of one of them: `order` is the version's, `commit_id` that of the write that asks for it.
-    A version that `is_new` comes before what was amended of it."""
+    """Return the key of a replication task.
+
+    `order` is the version's order, and `commit_id` identifies the write that queues the task. A
+    task for a new version sorts before tasks for updates to that version.
+    """
     rank = b"\x00" if is_new else b"\x01"
     return queue + order.to_bytes(8, "big") + rank + commit_id[1:]
 
 
 def existing(queue: bytes) -> bytes:
-    """Key of how far the versions that a bucket had before are in this queue."""
+    """Return the key that tracks how many of a bucket's existing versions were added to a queue."""
     return EXISTING + queue[len(REPLICATIONS) :]
 
 
 def queue_of_existing(key: bytes) -> bytes:
-    """The other way."""
+    """Return the prefix of the replication queue that an `existing` progress key belongs to."""
     return REPLICATIONS + key[len(EXISTING) :]
 
 
 def refused_replications(queue: bytes) -> bytes:
-    """Prefix of those in a queue that were refused: behind all others, as no order begins so."""
+    """Return the key prefix of a queue's failed tasks. They sort after all other tasks."""
     return queue + b"\xff"
 
 
 def refused_replication(key: bytes, at_ms: int) -> bytes:
-    """The key that it has once it was refused, or refused again."""
+    """Return the key to which a replication task moves when it fails at `at_ms`."""
     return refused_replications(queue_of(key)) + at_ms.to_bytes(8, "big") + key[-16:]
 
 
 def was_refused(replication_key: bytes) -> bool:
-    """Whether what waits there was refused before."""
+    """Return whether the replication task at this key has failed before."""
     return replication_key.startswith(b"\xff", _QUEUE_SIZE_BYTES)
 
 
 def queue_of(replication_key: bytes) -> bytes:
-    """The queue of what waits there. What was queued when a bucket had only one destination is in none:
-    then the prefix of all that waits in the bucket."""
+    """Return the prefix of the queue that contains a replication task.
+
+    Legacy tasks, from when a bucket had only one destination, give the bucket's prefix instead.
+    """
     is_queued = replication_key.startswith(_TO_DESTINATION, _BUCKET_SIZE_BYTES)
     return replication_key[: _QUEUE_SIZE_BYTES if is_queued else _BUCKET_SIZE_BYTES]
 
 
 def queued_for(key: bytes, destination: bytes) -> bytes:
-    """The key in the queue of a destination, of what was queued, or begun, when there was only one."""
+    """Convert the key of a legacy task or progress record to its key under a destination."""
     place = _BUCKET_SIZE_BYTES + (len(EXISTING) - len(REPLICATIONS)) * key.startswith(EXISTING)
     return key[:place] + _TO_DESTINATION + destination + key[place:]
 
 
 def bucket_of_queue(queue: bytes) -> BucketId:
-    """The id of the bucket whose versions wait there."""
+    """Return the id of the bucket that a replication queue belongs to."""
     return BucketId(queue[len(REPLICATIONS) : _BUCKET_SIZE_BYTES])
 
 
 def destination_of_queue(queue: bytes) -> bytes:
-    """The id of the destination that they wait for; b"" when that is not named. The key of what waits in a
-    queue tells it too."""
+    """Return the destination id in a queue's prefix or a task's key, or b"" for a legacy queue."""
     return queue[_BUCKET_SIZE_BYTES + len(_TO_DESTINATION) : _QUEUE_SIZE_BYTES]
 
 
 def bucket_quota(bucket_id: BucketId) -> bytes:
-    """Key of a bucket's quota."""
+    """Return the key of a bucket's quota."""
     return BUCKET_QUOTAS + bucket_id
 
 
 def account_quota(account_id: str) -> bytes:
-    """Key of an account's quota."""
+    """Return the key of an account's quota."""
     return ACCOUNT_QUOTAS + account_id.encode()
 
 
 def usage(bucket_id: BucketId | bytes) -> bytes:
-    """Key of what a bucket was counted to hold."""
+    """Return the key of a bucket's usage, as counted by the keeper."""
     return USAGE + bucket_id

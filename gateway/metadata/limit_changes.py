@@ -23,7 +23,10 @@ _TRIES = 20
 
 
 async def set_bucket_quota(metadata: Metadata, bucket: str, quota: Quota | None) -> None:
-    """Give a bucket a quota, or (None) take it away. Raises NoSuchBucket, QuotaInvalid, BucketBusy."""
+    """Set a bucket's quota, or remove it if `quota` is None.
+
+    Raises NoSuchBucket, QuotaInvalid or BucketBusy.
+    """
     for attempt in range(_TRIES):
         entry = await metadata.buckets.read_unasked(bucket)
         change = _change(keys.bucket_quota(entry.bucket_id), quota, bucket)
@@ -34,27 +37,30 @@ async def set_bucket_quota(metadata: Metadata, bucket: str, quota: Quota | None)
 
 
 async def set_account_quota(metadata: Metadata, name_or_id: str, quota: Quota | None) -> None:
-    """The same of an account: of all its buckets together. Raises NoSuchAccount, QuotaInvalid."""
+    """Set the quota for all of an account's buckets together, or remove it if `quota` is None.
+
+    Raises NoSuchAccount or QuotaInvalid.
+    """
     record = await metadata.accounts.named(name_or_id)
     change = _change(keys.account_quota(record.account_id), quota, "")
     if not await _applied(metadata, exists(keys.account(record.account_id)), change):
-        raise Contended(f"account {record.name} was deleted meanwhile")
+        raise Contended(f"account {record.name} was deleted during the request")
 
 
 async def quota_at(metadata: Metadata, key: bytes) -> Quota | None:
-    """The quota under that key, as it is now."""
+    """Read the quota stored at a metadata key, or None if there is none."""
     (found,) = await metadata.metastore.get_many([key])
     return None if found is None else decode(QuotaRecord, found.value).quota
 
 
 async def usage_of(metadata: Metadata, bucket_id: bytes) -> UsageRecord | None:
-    """What the keeper last published of a bucket; None when it is not counted, or not yet."""
+    """Read the usage that the keeper last published for a bucket, or None if there is none."""
     (found,) = await metadata.metastore.get_many([keys.usage(bucket_id)])
     return None if found is None else decode(UsageRecord, found.value)
 
 
 async def store_settings(metadata: Metadata) -> StoreSettings:
-    """The settings of the whole store, as they are now."""
+    """Read the current store-wide settings."""
     (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
     return StoreSettings() if found is None else decode(StoreSettings, found.value)
 
@@ -62,7 +68,7 @@ async def store_settings(metadata: Metadata) -> StoreSettings:
 async def change_settings(
     metadata: Metadata, change: Callable[[StoreSettings], StoreSettings]
 ) -> StoreSettings:
-    """Replace the settings by what `change` makes of them. Raises Contended."""
+    """Apply `change` to the store-wide settings and return the result. Raises Contended."""
     for attempt in range(_TRIES):
         (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
         now = StoreSettings() if found is None else decode(StoreSettings, found.value)
@@ -71,17 +77,17 @@ async def change_settings(
         if new == now or await _applied(metadata, compare, Put(keys.STORE_SETTINGS, encode(new))):
             return new
         await metadata.transactions.pause(attempt, first_seconds=0.001)
-    raise Contended("the settings keep changing")
+    raise Contended("the settings are being changed by other requests; try again")
 
 
 def _change(key: bytes, quota: Quota | None, name: str) -> Operation:
     if quota is None:
         return DeleteRange(key)
     if quota == Quota():
-        raise QuotaInvalid("a quota limits bytes, or objects, or both")
+        raise QuotaInvalid("a quota must limit bytes, objects or both")
     for limit in quota:
         if limit is not None and not 0 <= limit <= QUOTA_MAX:
-            raise QuotaInvalid(f"a quota is a number from 0 to {QUOTA_MAX}")
+            raise QuotaInvalid(f"a quota must be a number from 0 to {QUOTA_MAX}")
     record = QuotaRecord(
         name=name,
         size_bytes_max=-1 if quota.size_bytes_max is None else quota.size_bytes_max,

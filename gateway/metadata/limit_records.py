@@ -5,7 +5,9 @@ from gateway.metadata.records import Record
 
 
 class QuotaRecord(Record, frozen=True, kw_only=True):
-    """A quota; -1: none. `name` is the bucket's (its key holds its id), "" of an account's."""
+    """A stored quota, where -1 means unlimited. `name` is the bucket's name, or "" for an
+    account.
+    """
 
     name: str = ""
     size_bytes_max: int = -1
@@ -13,7 +15,7 @@ class QuotaRecord(Record, frozen=True, kw_only=True):
 
     @property
     def quota(self) -> Quota:
-        """As the rules know it."""
+        """The record as a `Quota`, where None means unlimited."""
         return Quota(
             None if self.size_bytes_max < 0 else self.size_bytes_max,
             None if self.objects_max < 0 else self.objects_max,
@@ -21,8 +23,11 @@ class QuotaRecord(Record, frozen=True, kw_only=True):
 
 
 class UsageRecord(Record, frozen=True, kw_only=True):
-    """What a bucket holds, counted through every change up to `revision`: current objects, versions
-    that are not current (delete markers left out), and parts of unfinished uploads."""
+    """A bucket's usage, including every change up to `revision`.
+
+    It counts current objects, noncurrent versions (without delete markers) and the parts of
+    unfinished uploads.
+    """
 
     bucket: str
     owner: str
@@ -37,7 +42,7 @@ class UsageRecord(Record, frozen=True, kw_only=True):
 
     @property
     def amount(self) -> Amount:
-        """As quotas count it."""
+        """The total bytes and objects that count against quotas."""
         return Amount(
             self.size_bytes + self.noncurrent_bytes + self.parts_bytes,
             self.objects + self.noncurrent,
@@ -45,15 +50,18 @@ class UsageRecord(Record, frozen=True, kw_only=True):
 
 
 class GarbageWaiting(Record, frozen=True, kw_only=True):
-    """How many entries of garbage wait for their collection, counted through `revision`."""
+    """The number of uncollected garbage entries, counted up to `revision`."""
 
     entries: int
     revision: int
 
 
 class StoreSettings(Record, frozen=True, kw_only=True):
-    """Settings of the whole store. `default_encryption`: AES256, or "" for none; `bucket_metrics`:
-    of so many buckets, the largest, metrics tell apart."""
+    """Store-wide settings.
+
+    `default_encryption` is AES256, or "" for none. `bucket_metrics` is how many of the largest
+    buckets get their own metrics.
+    """
 
     default_encryption: str = ""
     bucket_metrics: int = 0

@@ -1,7 +1,8 @@
-"""Whom policies of buckets and roles name: users and roles are bound to their unique ids when a policy is
-put, so that neither a namesake nor a new name changes whom it means.
+"""Binds the users and roles in bucket and trust policies to their unique ids.
 
-Source: IAM User Guide, "AWS JSON policy elements: Principal" and "IAM identifiers".
+Binding happens when a policy is saved, so renaming a user or reusing its name does not change who
+the policy applies to. Source: IAM User Guide, "AWS JSON policy elements: Principal" and "IAM
+identifiers".
 """
 
 import json
@@ -29,8 +30,11 @@ _KINDS: Final[dict[str, Kind]] = {USER.word: USER, ROLE.word: ROLE}
 async def bind_principals(
     identities: Identities, accounts: Accounts, policy: Policy
 ) -> tuple[PolicyPrincipal, ...]:
-    """The ids of the users and roles that a policy names. Raises MalformedPolicy for one that is not
-    there: whoever gets the name later would be meant."""
+    """Return the unique ids of the users and roles that a policy names.
+
+    Raises MalformedPolicy if one does not exist, because the policy would apply to whoever takes
+    the name later.
+    """
     named = [each.principals for each in policy.statements if each.principals is not None]
     arns = sorted({arn for each in named for arn in each.arns})
     ids = sorted({unique_id for each in named for unique_id in each.ids})
@@ -40,7 +44,9 @@ async def bind_principals(
 
 
 async def _bound(identities: Identities, arn: str) -> PolicyPrincipal | None:
-    """None for what has no id: accounts, and names that nobody can have here."""
+    """Resolve an ARN to a unique id. Return None for accounts and for unsupported principal
+    types.
+    """
     session = ""
     if found := _OF_USER_OR_ROLE.fullmatch(arn):
         account_id, kind, name = found[1], _KINDS[found[2]], found[3]
@@ -60,7 +66,7 @@ async def _bound(identities: Identities, arn: str) -> PolicyPrincipal | None:
 
 
 async def _at_id(identities: Identities, accounts: Accounts, written: str) -> PolicyPrincipal:
-    """Of an id that a policy names itself, whichever account it is of."""
+    """Find the account of a unique id that a policy names directly. Raises MalformedPolicy."""
     unique_id = written.partition(":")[0]
     for account in await accounts.list():
         (entity,) = await identities.by_ids(account.account_id, [unique_id])
@@ -74,7 +80,7 @@ async def _at_id(identities: Identities, accounts: Accounts, written: str) -> Po
 async def names_today(
     identities: Identities, bound: Iterable[PolicyPrincipal]
 ) -> dict[PolicyPrincipal, str]:
-    """The ARNs that they have now; the id of those that are gone."""
+    """Return each principal's current ARN, or its unique id if it has been deleted."""
     by_account: dict[str, list[PolicyPrincipal]] = {}
     for each in bound:
         by_account.setdefault(each.account_id, []).append(each)
@@ -95,12 +101,12 @@ async def names_today(
 async def policy_today(
     identities: Identities, document: bytes, bound: Sequence[PolicyPrincipal]
 ) -> bytes:
-    """A policy as it was put, with whom it names by the names that they have now."""
+    """Return a policy document with its principals replaced by their current ARNs."""
     return _renamed(document, await names_today(identities, bound), bound) if bound else document
 
 
 async def roles_today(identities: Identities, entities: Sequence[Entity]) -> list[Entity]:
-    """Entities with their trust policies, where they have one, as `policy_today` tells them."""
+    """Return the entities with the principals in their trust policies replaced by current ARNs."""
     names = await names_today(identities, [p for each in entities for p in each.record.principals])
     return [_told(each, names) for each in entities]
 

@@ -1,7 +1,8 @@
-"""Metadata records as stored: MessagePack arrays after a version byte.
+"""Stored metadata records: a version byte followed by a MessagePack array.
 
-Fields are only ever appended, with defaults, within a version; anything else raises the version and
-adds a migration to `_decoders`. Golden bytes in tests/golden hold every version readable.
+Within a version, fields may only be appended, with defaults. Any other change needs a new version
+and a migration in `_decoders`. The fixtures in tests/golden check that every version stays
+readable.
 """
 
 import struct
@@ -18,12 +19,15 @@ _PREFIX = bytes([VERSION])
 
 
 class Record(msgspec.Struct, array_like=True, frozen=True, kw_only=True, gc=False):
-    """Base of all records."""
+    """Base class of all stored records."""
 
 
 class BlobRef(Record, frozen=True, kw_only=True):
-    """Where bytes are: blob, geometry, size. k = 1 means m + 1 whole copies. The size is that of
-    the bytes as they are stored: of encrypted ones that of the ciphertext."""
+    """A blob's id, erasure-coding scheme and size.
+
+    k = 1 means m + 1 full copies. `size_bytes` is the stored size, which for an encrypted blob is
+    the size of the ciphertext.
+    """
 
     blob: bytes
     k: int
@@ -33,8 +37,11 @@ class BlobRef(Record, frozen=True, kw_only=True):
 
 
 class PartRef(Record, frozen=True, kw_only=True):
-    """One part of a multipart object, in order. `number` is the client's part number. `salt` is
-    that of an encrypted part (`gateway.objects.ciphers`), b"" of one that is not."""
+    """One part of a multipart object.
+
+    `number` is the client's part number. `salt` is used to derive an encrypted part's key
+    (`gateway.objects.encrypted`), and is b"" if the part is not encrypted.
+    """
 
     number: int
     data: BlobRef
@@ -43,14 +50,17 @@ class PartRef(Record, frozen=True, kw_only=True):
 
     @property
     def size_bytes(self) -> int:
-        """Of the plain bytes."""
+        """The part's size before encryption."""
         size = self.data.size_bytes
         return plain_size(size) if self.salt else size
 
 
 class Checksum(Record, frozen=True, kw_only=True):
-    """An additional checksum. `algorithm` is S3's name ("CRC32C"); `type` FULL_OBJECT or COMPOSITE;
-    `value` raw bytes; `parts` > 0 for COMPOSITE ("-N" in text)."""
+    """An object's additional checksum.
+
+    `algorithm` is S3's name, such as "CRC32C". `type` is FULL_OBJECT or COMPOSITE. `value` is the
+    raw digest. `parts` is the part count of a COMPOSITE checksum, shown as "-N".
+    """
 
     algorithm: str
     type: str
@@ -63,16 +73,19 @@ def _hold(record: "ObjectRecord | UploadRecord") -> bool | None:
 
 
 class ObjectRecord(Record, frozen=True, kw_only=True):
-    """An object version. Plain ones have `data`; multipart ones `parts`, or `manifest` naming a blob
-    that holds the encoded list of PartRef when it is long."""
+    """An object version.
+
+    A single-part object has `data`. A multipart object has `parts` or, if that list is long, a
+    `manifest` blob that holds it.
+    """
 
     owner: str  # account id
-    group: bytes  # unit of reclaiming: the blob's id, or the upload's
+    group: bytes  # the unit of garbage collection: the blob's or upload's id
     size_bytes: int
     etag: bytes  # MD5, or MD5 of MD5s
-    etag_parts: int = 0  # > 0: "-N" follows the hex
+    etag_parts: int = 0  # if positive, the ETag ends in "-N"
     modified_ms: int
-    commit_id: bytes  # 8 random bytes: settles unknown outcomes
+    commit_id: bytes  # 8 random bytes, used to resolve unknown outcomes
     data: BlobRef | None = None
     parts: tuple[PartRef, ...] = ()
     manifest: BlobRef | None = None
@@ -86,43 +99,46 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
     tags: tuple[tuple[str, str], ...] = ()
     retention: tuple[str, int] | None = None
     legal_hold: bool = False
-    encryption: bytes = b""  # an encoded EncryptionEnvelope; b"" when the bytes are stored plain
+    encryption: bytes = b""  # an encoded EncryptionEnvelope, or b"" if not encrypted
     delete_marker: bool = False
-    group_owner: bytes = b""  # record key of the group's first owner, when that is not this record:
-    # then `r/<group>/<this record's key>` exists as long as this record does
-    acl: tuple[tuple[str, str], ...] | None = None  # (account id or group, permission); None: the
-    # owner's full control
-    scheme: tuple[int, int] | None = None  # k and m that its class or bucket asked for; None: those
-    # that were the default. The blobs tell their own: narrower ones, or whole copies
-    hold_lifted: bool = False  # a legal hold was set, to "off" in the end
-    replication: str = ""  # a ReplicationStatus; "" when no rule asks for any
-    replicas: tuple[tuple[bytes, str], ...] = ()  # (id of a destination, its ReplicationStatus);
-    # () in records from when a bucket had only one destination: `replication` tells of that
+    group_owner: bytes = b""  # the key of the group's first owner, if not this record;
+    # `r/<group>/<this record's key>` then exists as long as this record
+    acl: tuple[tuple[str, str], ...] | None = None  # (account id or group, permission); None
+    # means that only the owner has access
+    scheme: tuple[int, int] | None = None  # k and m of its class or bucket; None means
+    # the default. Each blob has its actual scheme, which may be narrower or copies
+    hold_lifted: bool = False  # a legal hold was explicitly set to off
+    replication: str = ""  # a ReplicationStatus, or "" if no rule applies
+    replicas: tuple[tuple[bytes, str], ...] = ()  # (destination id, ReplicationStatus);
+    # legacy records with a single destination have () and use only `replication`
 
     @property
     def hold(self) -> bool | None:
-        """Its legal hold: on, taken off again, or None: never set. Of one that was taken off before
-        records told it, None."""
+        """The legal hold: True if on, False if set to off, and None if never set.
+
+        Old records also give None for a hold that was set to off.
+        """
         return _hold(self)
 
 
 class UnreadableRecord(ObjectRecord, frozen=True, kw_only=True):
-    """Stands for an object record that cannot be decoded (`gateway.metadata.unreadable`). Encoded it
-    is what is `stored`, as it was."""
+    """A placeholder for an object record that cannot be decoded (`gateway.metadata.unreadable`).
+
+    Encoding it returns the original bytes, `stored`.
+    """
 
     stored: bytes
 
 
 class ListedChecksum(Record, frozen=True, kw_only=True):
-    """The head of a Checksum."""
+    """The leading fields of a Checksum, which are all that listings need."""
 
     algorithm: str
     type: str
 
 
 class ListedObject(Record, frozen=True, kw_only=True):
-    """The head of an ObjectRecord, field by field: what listings show. What it does not look into is
-    skipped unread."""
+    """The leading fields of an ObjectRecord, for listings. `Raw` fields are skipped undecoded."""
 
     owner: str
     group: msgspec.Raw
@@ -142,7 +158,7 @@ class ListedObject(Record, frozen=True, kw_only=True):
 
 
 class ListedVersion(Record, frozen=True, kw_only=True):
-    """An ObjectRecord as far as `delete_marker`: what listings of versions show."""
+    """The fields of an ObjectRecord up to `delete_marker`, for version listings."""
 
     owner: str
     group: msgspec.Raw
@@ -169,8 +185,11 @@ class ListedVersion(Record, frozen=True, kw_only=True):
 
 
 class BucketEncryption(Record, frozen=True, kw_only=True):
-    """How new objects of a bucket are encrypted when a request says nothing. `algorithm` is AES256,
-    aws:kms, or "" when the rule only blocks. `blocked` names forms that requests may not ask for."""
+    """A bucket's default encryption, for requests that specify none.
+
+    `algorithm` is AES256, aws:kms, or "" if the rule only blocks. `blocked` lists the encryption
+    types that requests may not use.
+    """
 
     algorithm: str
     key_id: str = ""
@@ -179,12 +198,12 @@ class BucketEncryption(Record, frozen=True, kw_only=True):
 
 
 class EncryptionEnvelope(Record, frozen=True, kw_only=True):
-    """How an object is encrypted: what `ObjectRecord.encryption` holds, encoded.
+    """An object's encryption parameters, stored encoded in `ObjectRecord.encryption`.
 
-    `kind` is AES256 (SSE-S3), aws:kms, SSE-C or at-rest (encrypted without anybody asking).
-    `wrapped_key` is the object's data key, wrapped by the key service under `key_id`, or under the
-    customer's key. `key_md5` is that key's MD5, in base64 as S3 shows it. `context` is the KMS
-    encryption context as canonical JSON. `cipher` names the format of the bytes: 1 is AES-256-GCM
+    `kind` is AES256 (SSE-S3), aws:kms, SSE-C or at-rest (store-wide encryption that the client did
+    not request). `wrapped_key` is the object's data key, wrapped by the key service under `key_id`
+    or by the customer's key. `key_md5` is the base64 MD5 of the customer's key. `context` is the
+    KMS encryption context as canonical JSON. `cipher` identifies the data format: 1 is AES-256-GCM
     in blocks (`gateway.domain.storage.ciphertext`).
     """
 
@@ -198,7 +217,7 @@ class EncryptionEnvelope(Record, frozen=True, kw_only=True):
 
 
 class KmsKeyVersion(Record, frozen=True, kw_only=True):
-    """The bytes of a master key, sealed under the named sealing key."""
+    """One version of a master key, encrypted under the sealing key named `sealing_key`."""
 
     sealed: bytes
     sealing_key: str
@@ -206,8 +225,11 @@ class KmsKeyVersion(Record, frozen=True, kw_only=True):
 
 
 class KmsKeyRecord(Record, frozen=True, kw_only=True):
-    """A master key of the local key ring. The last version wraps, all of them unwrap; version n is
-    `versions[n - 1]`."""
+    """A master key of the local key ring.
+
+    The latest version wraps data keys, and every version can unwrap. Version n is `versions[n -
+    1]`.
+    """
 
     key_id: str
     created_ms: int
@@ -215,8 +237,10 @@ class KmsKeyRecord(Record, frozen=True, kw_only=True):
 
 
 class PolicyPrincipal(Record, frozen=True, kw_only=True):
-    """A user or role that a policy names: as it was written, and the unique id that it had then, of a
-    role's session with ":" and the session's name."""
+    """A user or role as written in a policy, with its unique id at the time the policy was saved.
+
+    For a role session, the id is followed by ":" and the session name.
+    """
 
     written: str
     unique_id: str
@@ -224,7 +248,7 @@ class PolicyPrincipal(Record, frozen=True, kw_only=True):
 
 
 class BucketRecord(Record, frozen=True, kw_only=True):
-    """A bucket. `settings_revision` grows with each change of settings."""
+    """A bucket and its settings. `settings_revision` increases with each change of settings."""
 
     bucket_id: bytes
     owner: str  # account id
@@ -233,29 +257,29 @@ class BucketRecord(Record, frozen=True, kw_only=True):
     home: str = ""
     versioning: str = ""  # "", Enabled, Suspended
     object_lock: bool = False
-    ownership: str = "BucketOwnerEnforced"  # "" when no controls are set: as ObjectWriter
+    ownership: str = "BucketOwnerEnforced"  # "" (unset) behaves like ObjectWriter
     settings_revision: int = 1
     tags: tuple[tuple[str, str], ...] = ()
     policy: bytes = b""  # the document as the client sent it, compressed (zlib)
-    acl: tuple[tuple[str, str], ...] | None = None  # as an object's
+    acl: tuple[tuple[str, str], ...] | None = None  # see ObjectRecord.acl
     public_access_block: tuple[bool, bool, bool, bool] | None = None  # BlockPublicAcls,
     # IgnorePublicAcls, BlockPublicPolicy, RestrictPublicBuckets
     encryption: BucketEncryption | None = None
-    lock_default: tuple[str, int, str] | None = None  # retention of new versions: mode, count, unit
-    cors: bytes = b""  # cross-origin rules (`gateway.metadata.buckets.cors`)
-    lifecycle: bytes = b""  # lifecycle rules (`gateway.metadata.buckets.lifecycle`)
-    website: bytes = b""  # (`gateway.metadata.buckets.website`)
-    scheme: tuple[int, int] | None = None  # k and m of its STANDARD objects; None: the default's
-    acceleration_suspended: bool = False  # somebody asked for it; there never is any
-    notifications: bytes = b""  # (`gateway.metadata.buckets.notifications`)
+    lock_default: tuple[str, int, str] | None = None  # default retention: mode, count, unit
+    cors: bytes = b""  # see `gateway.metadata.buckets.cors`
+    lifecycle: bytes = b""  # see `gateway.metadata.buckets.lifecycle`
+    website: bytes = b""  # see `gateway.metadata.buckets.website`
+    scheme: tuple[int, int] | None = None  # k and m for STANDARD; None means the default
+    acceleration_suspended: bool = False  # only recorded; acceleration is not supported
+    notifications: bytes = b""  # see `gateway.metadata.buckets.notifications`
     logging: LoggingTarget | None = None
-    inventories: bytes = b""  # configurations of reports (`gateway.metadata.buckets.inventories`)
-    replication: bytes = b""  # (`gateway.metadata.buckets.replication`)
-    policy_principals: tuple[PolicyPrincipal, ...] = ()  # whom `policy` names
+    inventories: bytes = b""  # see `gateway.metadata.buckets.inventories`
+    replication: bytes = b""  # see `gateway.metadata.buckets.replication`
+    policy_principals: tuple[PolicyPrincipal, ...] = ()  # the principals in `policy`
 
 
 class AccountRecord(Record, frozen=True, kw_only=True):
-    """An account: what owns buckets. `canonical_id` is 64 hex digits."""
+    """An account, which owns buckets and IAM entities. `canonical_id` is 64 hex digits."""
 
     account_id: str
     canonical_id: str
@@ -267,8 +291,10 @@ class AccountRecord(Record, frozen=True, kw_only=True):
 
 
 class AccessKeyRecord(Record, frozen=True, kw_only=True):
-    """An access key; the secret is sealed under the named key. `user_id` is empty when it signs for
-    the account's root. From `expires_ms` on it signs for nobody; 0: it has no end."""
+    """An access key, with its secret encrypted under the sealing key named `sealing_key`.
+
+    `user_id` is empty for an account's root. `expires_ms` is 0 if the key never expires.
+    """
 
     access_key: str
     account_id: str
@@ -281,9 +307,11 @@ class AccessKeyRecord(Record, frozen=True, kw_only=True):
 
 
 class UploadRecord(Record, frozen=True, kw_only=True):
-    """A multipart upload. `state`: open, completing, done. `token` digests the part list that the
-    completion in progress (or done) was asked for; `result` is the object's record when done, without
-    its blobs."""
+    """A multipart upload, whose `state` is open, completing or done.
+
+    `token` is a digest of the part list of the running or finished completion. `result` is the
+    completed object's record without its blobs.
+    """
 
     upload_id: bytes
     owner: str
@@ -301,26 +329,29 @@ class UploadRecord(Record, frozen=True, kw_only=True):
     manifest: BlobRef | None = None
     completing_ms: int = 0
     tags: tuple[tuple[str, str], ...] = ()
-    acl: tuple[tuple[str, str], ...] | None = None  # of the object that it will be
-    encryption: bytes = b""  # as an object's: of the object that it will be
-    retention: tuple[str, int] | None = None  # asked for the object that it will be
+    acl: tuple[tuple[str, str], ...] | None = None  # for the completed object
+    encryption: bytes = b""  # for the completed object
+    retention: tuple[str, int] | None = None  # for the completed object
     legal_hold: bool = False
-    scheme: tuple[int, int] | None = None  # as an object's: of all its parts
-    hold_lifted: bool = False  # as an object's
-    begun_with: tuple[tuple[str, str], ...] = ()  # headers that policies may ask about
-    source_version: bytes = b""  # the UUID of the version that a MinIO server brings by it
-    initiator_id: str = ""  # of the user or role; "" for a root, and in older records
+    scheme: tuple[int, int] | None = None  # for all parts; see ObjectRecord.scheme
+    hold_lifted: bool = False  # for the completed object
+    begun_with: tuple[tuple[str, str], ...] = ()  # initial headers that policies can test
+    source_version: bytes = b""  # the version's UUID, if a MinIO server is replicating it
+    initiator_id: str = ""  # the user's or role's id; "" for root and in old records
 
     @property
     def hold(self) -> bool | None:
-        """As an object's: what was asked for."""
+        """The legal hold requested for the object: True, False, or None if unspecified."""
         return _hold(self)
 
 
 class PartRecord(Record, frozen=True, kw_only=True):
-    """One uploaded part. `checksum` is of the upload's algorithm (CRC64NVME when it has none);
-    `declared` what the client sent of another one, to an upload that has none. `number` is there
-    for whoever finds the record on a drive."""
+    """One uploaded part.
+
+    `checksum` uses the upload's algorithm, or CRC64NVME if it has none. In that case `declared`
+    holds any other checksum that the client sent. `number` identifies the part when this record is
+    read from a shard's envelope.
+    """
 
     data: BlobRef
     etag: bytes
@@ -332,21 +363,24 @@ class PartRecord(Record, frozen=True, kw_only=True):
     declared_algorithm: str = ""
     declared: bytes = b""
     salt: bytes = b""
-    encryption: bytes = b""  # the upload's, for whoever finds the record on a drive
+    encryption: bytes = b""  # the upload's, for recovery from a shard's envelope
 
     @property
     def size_bytes(self) -> int:
-        """Of the plain bytes."""
+        """The part's size before encryption."""
         size = self.data.size_bytes
         return plain_size(size) if self.salt else size
 
 
 class GarbageRecord(Record, frozen=True, kw_only=True):
-    """Blobs to delete once nobody can be reading them. `group` when the entry is a whole group: then
-    `r/<group>/` must be empty and the group's first owner, `owner_key`, must not use it.
-    `manifest` names a blob listing further parts to delete. `commit_id` is that of the record that
-    ended (its writer, unsure of the outcome, finds it here). `claimed`: checked, nobody can come to
-    use it any more; its shards may be deleted."""
+    """A garbage entry: blobs to delete once no reader can still be using them.
+
+    If `group` is set, the entry covers a whole blob group. It may be deleted only if `r/<group>/`
+    is empty and its first owner, `owner_key`, does not use it. `manifest` is a blob that lists more
+    parts to delete. `commit_id` comes from the deleted record, so that its writer can resolve an
+    unknown outcome. `claimed` means that nothing can use the blobs again and their shards may be
+    deleted.
+    """
 
     commit_id: bytes
     queued_ms: int
@@ -369,32 +403,32 @@ _encoder = msgspec.msgpack.Encoder()
 _decoders: dict[type[Record], msgspec.msgpack.Decoder[Record]] = {}
 
 
-# Of many stored forms in a row: the version byte is MessagePack's for that number.
+# These decode concatenated records as one array: the version byte is a valid MessagePack integer.
 _listed_decoder = msgspec.msgpack.Decoder(list[int | ListedObject])
 _versions_decoder = msgspec.msgpack.Decoder(list[int | ListedVersion])
 
 
 _ARRAY = struct.Struct(">BI")
-"""The head of a MessagePack array: 0xdd and the number of its elements."""
+"""The header of a MessagePack array: 0xdd and the number of elements."""
 
 
 class RecordError(ValueError):
-    """Stored bytes are not a record this code reads."""
+    """A stored record is damaged or has an unsupported format version."""
 
 
 class ObjectRecordDamaged(RecordError):
-    """An object's own record cannot be decoded: write the object again, or delete it."""
+    """An object's record cannot be decoded. Overwrite or delete the object."""
 
 
 def encode(record: Record) -> bytes:
-    """The stored form: version byte, MessagePack."""
+    """Encode a record for storage: a version byte, then MessagePack."""
     if type(record) is UnreadableRecord:
         return record.stored
     return _PREFIX + _encoder.encode(record)
 
 
 def decode(kind: type[R], data: bytes) -> R:
-    """Read a stored record; raises RecordError for foreign bytes or a newer version."""
+    """Decode a stored record. Raises RecordError if it is damaged or of a newer version."""
     if not data or data[0] != VERSION:
         raise RecordError(f"not a version {VERSION} {kind.__name__}")
     decoder = _decoders.get(kind)
@@ -407,19 +441,19 @@ def decode(kind: type[R], data: bytes) -> R:
 
 
 def decode_listed(values: Sequence[bytes]) -> list[ListedObject]:
-    """The heads of many object records, as `decode` would read each. Raises RecordError."""
+    """Decode the fields that object listings need from many records. Raises RecordError."""
     return _heads(ListedObject, values, _listed_decoder)
 
 
 def decode_versions(values: Sequence[bytes]) -> list[ListedVersion]:
-    """The same, as far as listings of versions look."""
+    """Decode the fields that version listings need from many records. Raises RecordError."""
     return _heads(ListedVersion, values, _versions_decoder)
 
 
 def _heads(
     kind: type[R], values: Sequence[bytes], decoder: msgspec.msgpack.Decoder[list[int | R]]
 ) -> list[R]:
-    """All of them by one call, which costs less than a call each."""
+    """Decode many records with one decoder call, which is cheaper than one call per record."""
     try:
         found = decoder.decode(_ARRAY.pack(0xDD, 2 * len(values)) + b"".join(values))
     except msgspec.DecodeError as error:

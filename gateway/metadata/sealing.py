@@ -13,12 +13,12 @@ NONCE_SIZE_BYTES = 12
 
 
 class SealingKey:
-    """One named key. `name` is stored with what it sealed, so that keys can be exchanged."""
+    """A key that encrypts secrets at rest. `name` is stored with each secret to allow rotation."""
 
     def __init__(self, cluster_key: bytes, *, name: str = "cluster-1") -> None:
-        """Derive from the cluster's 32 bytes; they are used for nothing directly."""
+        """Derive the key from the 32-byte cluster key, which is never used directly."""
         if len(cluster_key) != CLUSTER_KEY_SIZE_BYTES:
-            raise ValueError(f"a cluster key has {CLUSTER_KEY_SIZE_BYTES} bytes")
+            raise ValueError(f"the cluster key must have {CLUSTER_KEY_SIZE_BYTES} bytes")
         self.name = name
         derived = HKDF(SHA256(), 32, salt=None, info=b"ostraka secrets at rest v1")
         self._cipher = AESGCM(derived.derive(cluster_key))
@@ -27,15 +27,17 @@ class SealingKey:
         return f"SealingKey({self.name!r})"
 
     def seal(self, secret: bytes, belongs_to: bytes, randomness: Randomness) -> bytes:
-        """Nonce and ciphertext; opens only for the same `belongs_to`."""
+        """Encrypt a secret and return nonce and ciphertext. Decryption needs the same
+        `belongs_to`.
+        """
         nonce = randomness.token(NONCE_SIZE_BYTES)
         return nonce + self._cipher.encrypt(nonce, secret, belongs_to)
 
     def open(self, sealed: bytes, belongs_to: bytes) -> bytes:
-        """The secret. Raises SealBroken."""
+        """Decrypt a secret that `seal` encrypted. Raises UnsealFailed."""
         try:
             return self._cipher.decrypt(
                 sealed[:NONCE_SIZE_BYTES], sealed[NONCE_SIZE_BYTES:], belongs_to
             )
         except (InvalidTag, ValueError) as error:
-            raise SealBroken("a stored secret does not open with the cluster key") from error
+            raise SealBroken("a stored secret cannot be decrypted with the cluster key") from error

@@ -1,11 +1,13 @@
 """Metadata snapshots on the drives: their parts, the keys they hold, and how many are kept.
 
-A **snapshot** is a row of parts, each a blob of its own that says in its shards' envelopes what it is.
-Applied in their order they give the key space as it was at one revision. Pages come first, each read
-at the moment's revision; between them and after them come changes, all since the first page and in
-order. Once the changes reach the revision of the last page the snapshot is *whole*, and every further
-part of changes carries it forward. A following snapshot goes on with the changes where the one before
-stopped, so that an earlier one can be carried forward by the changes in later ones.
+A snapshot is a sequence of parts. Each part is a blob whose shards' envelopes describe it. Applying
+the parts in order gives the key space at one revision. Page parts hold ranges of keys, each read at
+the revision current at that time. Change parts, between and after the pages, hold every change
+since the first page in order.
+
+Once the changes reach the last page's revision the snapshot is complete, and each further change
+part advances it. The next snapshot continues the changes where the previous one stopped, so its
+change parts can also advance the earlier snapshot.
 """
 
 import zlib
@@ -21,11 +23,11 @@ from placement.membership.records import DRIVES, LEADERS, MACHINES, NODES, PROGR
 PAGES = "pages"
 CHANGES = "changes"
 PART_SIZE_BYTES = 1 << 20
-"""A part ends when it holds so much, or with the page that passes it."""
+"""A part ends once it reaches this size. Pages are not split."""
 WHOLE_KEPT = 2
-"""Whole snapshots that are kept; earlier ones are deleted."""
+"""Number of complete snapshots to keep. Older ones are deleted."""
 LOG_SIZE_BYTES_MIN = 64 << 20
-"""So many bytes of changes are never a reason to begin anew."""
+"""A change log smaller than this never triggers a new snapshot early."""
 _PAYLOAD_VERSION = b"\x01"
 _INFLATED_SIZE_BYTES_MAX = 256 << 20
 _NOT_COPIED = (
@@ -56,21 +58,22 @@ _NOT_COPIED = (
 )
 
 Change = tuple[bytes, bytes | None]
-"""A key and its value, None when it was deleted."""
+"""A key and its new value, or None if the key was deleted."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(list[Change])
 
 
 class SnapshotPart(Record, frozen=True, kw_only=True):
-    """One part: at its key in the metadata, and in the envelopes of its shards.
+    """Describes one part of a snapshot, both in the metadata and in its shards' envelopes.
 
-    `chain` names the snapshot for good, `number` orders snapshots. `kind` is PAGES or CHANGES.
-    Changes are those after `first_revision` up to `last_revision`; pages were read between the two.
-    `whole`: with this part the snapshot is whole, at `last_revision`. `as_of_ms` is when that was.
-    `digest` is the xxh3-128 of the bytes of the blob. `before` is the blob of the part before,
-    `changes_before` that of the last part of changes before: of this snapshot or of the one that it
-    goes on from; b"": there is none, this snapshot stands alone.
+    `chain` is the snapshot's unique id, and `number` orders snapshots. `kind` is PAGES or CHANGES.
+    Changes cover the revisions after `first_revision` up to `last_revision`; pages were read
+    between the two. `whole` means that the snapshot is complete with this part, at `last_revision`,
+    which was current at `as_of_ms`. `digest` is the blob's xxh3-128.
+
+    `before` is the previous part's blob. `changes_before` is the blob of the previous change part,
+    in this snapshot or the one that it continues, or b"" if there is none.
     """
 
     cluster_id: bytes
@@ -91,12 +94,15 @@ class SnapshotPart(Record, frozen=True, kw_only=True):
 
 
 class SnapshotState(Record, frozen=True, kw_only=True):
-    """How far the newest snapshot is. `cursor`: the pages reach up to here; `paged`: they are done,
-    the last was read at `paged_revision`. `logged`: changes are written up to this revision, as of
-    `logged_ms`. `before` and `changes_before` are for the next part; `alone`: changes before this
-    snapshot's first are lost. `told`: up to which revision parts of changes lead. `complete_ms`: when the drives last told everything,
-    before this snapshot was begun. `kept` are the numbers of the newest whole snapshots, this one
-    included, oldest first."""
+    """The progress of the newest snapshot.
+
+    Pages have been written up to the key `cursor`. `paged` means that all are written, and the last
+    was read at `paged_revision`. Changes are written up to revision `logged`, as of `logged_ms`,
+    and change parts reach revision `told`. `before` and `changes_before` are the values for the
+    next part. `alone` means that changes before this snapshot's start were lost. `complete_ms` is
+    when the drives last held a full copy before this snapshot began. `kept` lists the numbers of
+    the newest complete snapshots, including this one, oldest first.
+    """
 
     chain: bytes
     number: int
@@ -120,14 +126,17 @@ class SnapshotState(Record, frozen=True, kw_only=True):
 
     @property
     def is_restorable(self) -> bool:
-        """Whether the drives tell all up to `logged`."""
+        """Whether the metadata up to revision `logged` can be restored from the drives."""
         return self.whole or (bool(self.kept) and not self.alone)
 
 
 class RebuiltRecord(Record, frozen=True, kw_only=True):
-    """This metadata was rebuilt from drives, or was older than these remember: garbage and sweep wait for
-    the operator. `running`: it is not complete yet. `as_of_ms` and `revision` say what it was rebuilt
-    to, or how old it was found. `behind`: what happened since is not brought back."""
+    """Marks metadata that was rebuilt from the drives or is older than the drives expect.
+
+    Garbage collection and the sweep pause until an operator confirms. `running` means that the
+    rebuild is not finished. `as_of_ms` and `revision` give the state that was rebuilt or found.
+    `behind` means that later changes are not being restored.
+    """
 
     running: bool
     incarnation: int
@@ -138,54 +147,56 @@ class RebuiltRecord(Record, frozen=True, kw_only=True):
 
 
 def is_copied(key: bytes) -> bool:
-    """Whether the key belongs into a snapshot: what processes say of themselves does not,
-    nor what can be counted again or done without."""
+    """Return whether snapshots include a key. Process status and recomputable data are excluded."""
     return not key.startswith(_NOT_COPIED)
 
 
 def copied(changes: Iterable[Change]) -> list[Change]:
-    """Those of keys that belong into a snapshot."""
+    """Return only the changes to keys that snapshots include."""
     return [change for change in changes if not change[0].startswith(_NOT_COPIED)]
 
 
 def encode_changes(changes: Sequence[Change]) -> bytes:
-    """The bytes of a part."""
+    """Serialize and compress the contents of a snapshot part."""
     return _PAYLOAD_VERSION + zlib.compress(_encoder.encode(changes), 1)
 
 
 def decode_changes(data: bytes) -> list[Change]:
-    """Raises RecordError for other bytes."""
+    """Decode the contents of a snapshot part. Raises RecordError if they are invalid."""
     if data[:1] != _PAYLOAD_VERSION:
-        raise RecordError("a snapshot of the metadata was written by another version")
+        raise RecordError("a metadata snapshot was written by another version of Ostraka")
     inflater = zlib.decompressobj()
     try:
         plain = inflater.decompress(memoryview(data)[1:], _INFLATED_SIZE_BYTES_MAX)
         if not inflater.eof:
-            raise RecordError("a part of a snapshot is cut off, or too long")
+            raise RecordError("a snapshot part is truncated or too long")
         return _decoder.decode(plain)
     except (zlib.error, msgspec.DecodeError) as error:
-        raise RecordError(f"a part of a snapshot is damaged: {error}") from error
+        raise RecordError(f"a snapshot part is damaged: {error}") from error
 
 
 def digest_of(data: bytes) -> bytes:
-    """What `SnapshotPart.digest` holds."""
+    """Return the digest of a snapshot part's blob, for `SnapshotPart.digest`."""
     return xxhash.xxh3_128_digest(data)
 
 
 def size_of(changes: Iterable[Change]) -> int:
-    """About how many bytes they take, before they are packed."""
+    """Estimate the size of the changes in bytes before compression."""
     return sum(len(key) + len(value or b"") + 8 for key, value in changes)
 
 
 def has_passed(state: SnapshotState, number: int, part: int) -> bool:
-    """Whether the writer is at that part or beyond it: then one that its key does not name is not
-    named any more once `state` was put anew. What a later number claims is another life of this
-    metadata, and never passed."""
+    """Return whether the snapshot writer has reached or passed this part.
+
+    If so, a blob that the part's key does not name can never be named once `state` is rewritten. A
+    higher snapshot number comes from another incarnation of the metadata and never counts as
+    passed.
+    """
     return (number, part) <= (state.number, state.parts)
 
 
 def place_of(owner_key: bytes) -> tuple[int, int]:
-    """Number and part in a part's key. Raises ValueError."""
+    """Return the snapshot number and part number in a part's key. Raises ValueError."""
     rest = owner_key[len(keys.SNAPSHOT_PARTS) :]
     if not owner_key.startswith(keys.SNAPSHOT_PARTS) or len(rest) != 12:
         raise ValueError("not the key of a snapshot's part")
@@ -193,18 +204,20 @@ def place_of(owner_key: bytes) -> tuple[int, int]:
 
 
 def first_kept(state: SnapshotState) -> int:
-    """Snapshots with a smaller number may go; 0: none."""
+    """Return the number of the oldest snapshot to keep, or 0 if none may be deleted yet."""
     return state.kept[-WHOLE_KEPT] if len(state.kept) >= WHOLE_KEPT else 0
 
 
 def age_of(state: SnapshotState, now_ms: int) -> float:
-    """Seconds since a snapshot was begun, or until then: a clock that was ahead must not put off the
-    next one for as long."""
+    """Return a snapshot's age in seconds.
+
+    The absolute value is used, so that a clock that ran ahead does not delay the next snapshot.
+    """
     return abs(now_ms - state.started_ms) / 1000
 
 
 def is_due(state: SnapshotState, now_ms: int, every_seconds: float) -> bool:
-    """Whether a new snapshot is to be begun, when the last one is whole and not broken."""
+    """Return whether to start a new snapshot, because the last is old or its change log is long."""
     if not state.whole or not state.log_size_bytes:
         return False
     age_seconds = age_of(state, now_ms)

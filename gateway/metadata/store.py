@@ -1,4 +1,4 @@
-"""The metadata repository: all reads and commits of operations go through it."""
+"""The metadata repository, through which operations read and commit all metadata."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
@@ -48,10 +48,10 @@ _REFRESHES_MAX = 8
 
 
 class BucketPages:
-    """The `PageSource` over a bucket's current objects; values are encoded records.
+    """A `PageSource` over a bucket's current objects, with encoded records as values.
 
-    Every page is read together with the bucket's key, so that a bucket that was deleted and made
-    again is never listed from its former id.
+    Every page is read together with the bucket's key, so that a recreated bucket is never listed
+    under its old id.
     """
 
     def __init__(self, metadata: "Metadata", entry: BucketEntry) -> None:
@@ -60,7 +60,7 @@ class BucketPages:
         self._objects = keys.objects_of(entry.bucket_id)
 
     async def page(self, prefix: bytes, start: Position, limit: int) -> Page:
-        """Raises NoSuchBucket when the bucket is not the one it was."""
+        """Return a page of objects. Raises NoSuchBucket if the bucket was deleted or recreated."""
         first = self._objects + keys.escape(prefix)
         begin = max(first, self._begin(start))
         end = prefix_end(first)
@@ -93,22 +93,23 @@ class BucketPages:
 
 @runtime_checkable
 class ReadsNow(Protocol):
-    """A metadata store that can be read without waiting, as the embedded one can."""
+    """A metadata store that supports synchronous reads, as the embedded store does."""
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
-        """The key and the guard's revision, at one instant."""
+        """Read a key and the revision of the key `guard` atomically."""
         ...
 
     def scan_guarded_now(self, key: bytes, end: bytes, limit: int, guard: bytes) -> GuardedScan:
-        """The same of the first keys in [key, end)."""
+        """Read up to `limit` keys in [key, end) and the revision of the key `guard` atomically."""
         ...
 
 
 class Metadata:
-    """Buckets, objects, identities. One a process; `start` and `close` inside the running loop.
+    """The repository of buckets, objects and identities. One per process.
 
-    Errors: `gateway.metadata.errors` and those of the metadata port (`MetastoreUnavailable`,
-    `OutcomeUnknown`: after the latter nobody may delete the shards concerned).
+    Call `start` and `close` in the running event loop. Methods raise the errors in
+    `gateway.metadata.errors`, `MetastoreUnavailable` and `OutcomeUnknown`. After `OutcomeUnknown`,
+    the write's shards must not be deleted.
     """
 
     def __init__(
@@ -139,9 +140,7 @@ class Metadata:
         )
         self.identities = Identities(metastore, self.transactions, credentials)
         self.destinations = Destinations(metastore, self.transactions, credentials)
-        """Of event notifications."""
         self.remotes = Remotes(metastore, self.transactions, credentials)
-        """Stores that buckets may be replicated to."""
         self.quotas = Quotas(metastore, self.transactions, clock=clock, randomness=randomness)
         self.commits = Commits(
             metastore,
@@ -151,7 +150,6 @@ class Metadata:
             clock=clock,
             randomness=randomness,
         )
-        """Of object records."""
         self.versions = Versions(
             self.buckets, self.transactions, self.commits.versions, self.snapshot, self.now_ms
         )
@@ -191,36 +189,36 @@ class Metadata:
         )
 
     def start(self) -> None:
-        """Begin to watch buckets, identities, quotas and settings."""
+        """Start watching buckets, identities, quotas and settings."""
         self.quotas.mirror.start()
         for watcher in self._watchers:
             watcher.start()
 
     async def close(self) -> None:
-        """End the watches. The metastore is closed by whoever opened it."""
+        """Stop the watches. The caller remains responsible for closing the metastore."""
         await self.long_reads.close()
         await self.quotas.mirror.close()
         for watcher in self._watchers:
             await watcher.close()
 
-    # Who is asking
+    # Identities
 
     def identity_now(self, access_key: str) -> Identity | None:
-        """The cached identity; None says nothing, then ask `identity`."""
+        """Return the cached identity of an access key. On None, call `identity` to look it up."""
         return self.accounts.cached_identity(access_key)
 
     async def identity(self, access_key: str) -> Identity | None:
-        """(principal, secret) of an access key; None when there is none."""
+        """Return the principal and secret of an access key, or None if it is not valid."""
         return await self.accounts.identity(access_key)
 
     async def session_identity(self, access_key: str, token: str) -> Identity | None:
-        """The same of a session's credentials. Raises SessionExpired."""
+        """Return the identity for temporary credentials, or None. Raises SessionExpired."""
         return await self.accounts.session_identity(access_key, token)
 
     # Buckets
 
     async def bucket(self, name: str, principal: Principal) -> BucketEntry:
-        """The bucket as it is now. Raises NoSuchBucket, NotBucketOwner."""
+        """Read a bucket and check the principal's access. Raises NoSuchBucket or NotBucketOwner."""
         return await self.buckets.read(name, principal)
 
     async def create_bucket(
@@ -235,7 +233,7 @@ class Metadata:
         object_lock: bool = False,
         tags: tuple[tuple[str, str], ...] = (),
     ) -> BucketEntry:
-        """Raises BucketOwned, BucketTaken, TooManyBuckets, BucketBusy."""
+        """Create a bucket. Raises BucketOwned, BucketTaken, TooManyBuckets or BucketBusy."""
         return await self.buckets.create(
             name,
             principal,
@@ -248,7 +246,9 @@ class Metadata:
         )
 
     async def delete_bucket(self, name: str, principal: Principal) -> None:
-        """Raises NoSuchBucket, NotBucketOwner, BucketNotEmpty, BucketBusy."""
+        """Delete an empty bucket. Raises NoSuchBucket, NotBucketOwner, BucketNotEmpty or
+        BucketBusy.
+        """
         await self.buckets.delete(name, principal, is_counted=self.quotas.active)
 
     async def change_bucket(
@@ -260,7 +260,7 @@ class Metadata:
     async def owned_buckets(
         self, principal: Principal, *, prefix: str, after: str, region: str | None, limit: int
     ) -> OwnedBuckets:
-        """A page of the caller's buckets."""
+        """Return a page of the buckets that the principal's account owns."""
         return await self.buckets.owned(
             principal.account_id, prefix=prefix, after=after, region=region, limit=limit
         )
@@ -270,7 +270,7 @@ class Metadata:
     def lookup_now(
         self, bucket: str, key: str, principal: Principal
     ) -> tuple[BucketEntry, ObjectEntry | None] | None:
-        """As `lookup`, without waiting; None when that is not possible just now."""
+        """Look up a bucket and object synchronously. On None, the caller must use `lookup`."""
         entry = self.buckets.cached.get(bucket)
         if entry is None or self._get_guarded_now is None:
             return None
@@ -293,9 +293,9 @@ class Metadata:
     async def lookup(
         self, bucket: str, key: str, principal: Principal
     ) -> tuple[BucketEntry, ObjectEntry | None]:
-        """The bucket and the object as they were at one instant after the call; linearizable.
+        """Read a bucket and an object in one linearizable read, and check the principal's access.
 
-        Raises NoSuchBucket, NotBucketOwner, BucketBusy.
+        Raises NoSuchBucket, NotBucketOwner or BucketBusy.
         """
         done = self.lookup_now(bucket, key, principal)
         if done is not None:
@@ -313,9 +313,11 @@ class Metadata:
         raise BucketBusy(bucket)
 
     def bucket_for_new(self, bucket: str) -> BucketEntry | None:
-        """The bucket as last known, if a write may begin on the presumption that it is still so and
-        that the key is new (`Commits.commit` with `presumed`); None: use `lookup`. Nobody was
-        admitted yet. Never where versions or quotas want to know what is there."""
+        """Return the cached bucket if a write may skip `lookup` and assume that its key is new.
+
+        The write must then commit with `presumed`. Access has not been checked. Return None if the
+        key is not predicted to be new, or if versioning or quotas need the existing object.
+        """
         if self.quotas.active:
             return None
         entry = self.buckets.cached.get(bucket)
@@ -326,9 +328,9 @@ class Metadata:
     async def snapshot(
         self, entry: BucketEntry, requests: Sequence[Range]
     ) -> tuple[RangeResult, ...]:
-        """Ranges inside a bucket, read at one instant at which the bucket was that one.
+        """Read several key ranges of a bucket atomically.
 
-        Raises NoSuchBucket when it was deleted, or made again, since the entry was read.
+        Raises NoSuchBucket if the bucket was deleted or recreated since `entry` was read.
         """
         bucket, *results = await self.metastore.read((Range(entry.key), *requests))
         kv = bucket.kvs[0] if bucket.kvs else None
@@ -336,9 +338,9 @@ class Metadata:
         return tuple(results)
 
     def pages(self, entry: BucketEntry) -> BucketPages:
-        """A bucket's objects for `domain.listing`. Take the entry fresh from `bucket`."""
+        """Return the page source for listing a bucket's objects. `entry` must be freshly read."""
         return BucketPages(self, entry)
 
     def now_ms(self) -> int:
-        """Milliseconds since 1970."""
+        """Return the current Unix time in milliseconds."""
         return self._clock.now_ms()

@@ -1,9 +1,9 @@
-"""Object records that cannot be decoded: one costs its own object, and no other.
+"""Handles object records that cannot be decoded, so that each affects only its own object.
 
-Whoever writes or deletes gets a stand-in for the record, and ends it as any other. Its blobs are not
-known, so nothing of them is queued as garbage: the sweep finds them once the record is gone. Whoever
-reads the object is refused (`demand_readable`). Listings show the key, without size and date: a tool
-that mirrors a bucket must not take the object for deleted.
+Writes and deletes get a placeholder record and replace it like any other. Its blobs are unknown and
+cannot be queued as garbage, so the sweep finds them once the record is gone. Reads fail
+(`require_readable`). Listings show the key without size or date, so that a tool that mirrors the
+bucket does not treat the object as deleted.
 """
 
 from collections.abc import Callable, Sequence
@@ -30,23 +30,23 @@ from placement.metastore.interface import KeyValue
 
 _GROUP_SIZE_BYTES = 16
 _GROUP_HEAD = bytes((0xC4, _GROUP_SIZE_BYTES))
-"""How MessagePack begins so many bytes. The group is the first such field of a record."""
+"""The MessagePack header of a 16-byte value. The group is the first such field in a record."""
 _LONG_ARRAY, _SHORT_TEXT, _SHORT_TEXT_MAX = 0xDC, 0xA0, 32
-"""How it begins an array of more than 15 elements, and a text of less than 32 bytes."""
+"""The MessagePack headers of an array of over 15 elements and of a string under 32 bytes."""
 _ETAG = bytes(16)
 
 H = TypeVar("H", ListedObject, ListedVersion)
 
 
 def entry_in_place(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
-    """What is at an object's key, for whoever replaces or ends it."""
+    """Decode an object's entry, using a placeholder if it is damaged. Return None if not found."""
     if found is None:
         return None
     return ObjectEntry(record_key, record_in_place(record_key, found.value), found.mod_revision)
 
 
 def record_in_place(record_key: bytes, value: bytes) -> ObjectRecord:
-    """The record, or its stand-in."""
+    """Decode an object's record, or return a placeholder if it is damaged."""
     try:
         return decode(ObjectRecord, value)
     except RecordError:
@@ -54,18 +54,18 @@ def record_in_place(record_key: bytes, value: bytes) -> ObjectRecord:
 
 
 def demand_readable(entry: ObjectEntry) -> None:
-    """Raises ObjectRecordDamaged for a stand-in."""
+    """Raise ObjectRecordDamaged if the entry is a placeholder for a damaged record."""
     if isinstance(entry.record, UnreadableRecord):
         raise ObjectRecordDamaged(f"the metadata record of {entry.key!r} is damaged")
 
 
 def listed_objects(values: Sequence[bytes]) -> list[ListedObject]:
-    """What listings show of these records."""
+    """Decode object records for a listing, using placeholders for damaged ones."""
     return _heads(values, [b""] * len(values), decode_listed)
 
 
 def listed_versions(found: Sequence[KeyValue]) -> list[ListedVersion]:
-    """The same, of versions."""
+    """Decode version records for a listing, using placeholders for damaged ones."""
     return _heads([kv.value for kv in found], [kv.key for kv in found], decode_versions)
 
 
@@ -93,7 +93,7 @@ def _stand_in(record_key: bytes, value: bytes) -> UnreadableRecord:
 
 
 def _owner(value: bytes) -> str:
-    """The first field, if it is still there: listings and permissions ask whose an object is."""
+    """Recover the owner, which listings and access checks need, from a damaged record, or ""."""
     try:
         start = 4 if value[1] == _LONG_ARRAY else 2
         length = value[start] ^ _SHORT_TEXT
@@ -104,7 +104,10 @@ def _owner(value: bytes) -> str:
 
 
 def _fields(record_key: bytes, value: bytes) -> ObjectRecord:
-    """`group_owner` is the key itself, so that a reference from there goes with the record."""
+    """Build the placeholder fields for a damaged record.
+
+    `group_owner` is set to the record's own key, so that deleting it also deletes any reference.
+    """
     order, version_id = 0, b""
     if record_key.startswith(keys.VERSIONS):
         order = keys.order_at(record_key)

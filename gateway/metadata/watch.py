@@ -16,8 +16,10 @@ RETRY_SECONDS_MAX = 2.0
 
 
 class Watcher:
-    """Calls `changed(key)` for every change under the prefixes and `lost()` whenever a change may
-    have been missed: at the start, and when a watch broke. One task a prefix, owned here."""
+    """Watches key prefixes, with one task per prefix, and calls `changed(key)` for every change.
+
+    It calls `lost()` whenever changes may have been missed: at the start and when a watch fails.
+    """
 
     def __init__(
         self,
@@ -38,7 +40,7 @@ class Watcher:
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
-        """Begin to follow; needs a running loop."""
+        """Start the watch tasks in the running event loop."""
         assert not self._tasks
         self._tasks = [
             start_supervised(partial(self._follow, prefix), self._clock, f"watch of {prefix!r}")
@@ -46,7 +48,7 @@ class Watcher:
         ]
 
     async def close(self) -> None:
-        """End the tasks and wait for them."""
+        """Cancel the watch tasks and wait for them."""
         for task in self._tasks:
             await cancel_and_wait(task)
         self._tasks = []
@@ -58,15 +60,15 @@ class Watcher:
             try:
                 async for batch in self._metastore.watch(prefix, prefix_end(prefix)):
                     if not batch.events:
-                        # The watch stands from here on; what was cached before may be older.
+                        # The watch is established. Anything cached earlier may be stale.
                         self._lost()
                     for event in batch.events:
                         self._changed(event.kv.key)
                     pause_seconds = RETRY_SECONDS_MIN
             except PlacementError as error:
-                # Once, not at each try: a peer that restarts is away for seconds.
+                # Warn only once, because a restarting peer is offline for several seconds.
                 level = logging.WARNING if pause_seconds == RETRY_SECONDS_MIN else logging.DEBUG
-                _log.log(level, "watch of %r broke: %s", prefix, error)
+                _log.log(level, "the metadata watch on %r failed; retrying: %s", prefix, error)
             self._lost()
             await self._clock.sleep(pause_seconds * (0.5 + self._randomness.uniform()))
             pause_seconds = min(pause_seconds * 2, RETRY_SECONDS_MAX)

@@ -16,10 +16,10 @@ log = logging.getLogger("ostraka.mirror")
 
 
 class WatchedCache:
-    """Tells `changed(key, value or None)` of every key under a prefix: of all at first, then of each
-    that changes. After a lost watch everything is read anew, and what went meanwhile is told too.
+    """Reports the keys under a prefix to `changed(key, value)`: first all, then each change.
 
-    One task, owned here: `start` and `close` in the running loop.
+    The value is None for a deleted key. After a failed watch everything is read again, and
+    deletions in between are reported too. Call `start` and `close` in the running event loop.
     """
 
     def __init__(
@@ -42,29 +42,29 @@ class WatchedCache:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether everything was read once."""
+        """Whether the initial read of all keys has finished."""
         return self._read.is_set()
 
     def start(self) -> None:
-        """Begin to read and to follow."""
+        """Start the task that reads the keys and watches them."""
         assert self._task is None
         self._task = start_supervised(self._follow, self._clock, f"mirror of {self._prefix!r}")
 
     async def close(self) -> None:
-        """End it."""
+        """Stop the watch task."""
         if self._task is not None:
             await cancel_and_wait(self._task)
             self._task = None
 
     async def loaded(self, seconds: float) -> bool:
-        """Wait until everything was read once; whether that came to pass in time."""
+        """Wait up to `seconds` for the initial read of all keys, and return whether it finished."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._read.wait()
         return self._read.is_set()
 
     async def load(self) -> int:
-        """Read everything; the revision from which a watch tells the rest."""
+        """Read all keys under the prefix, and return the revision after which to watch."""
         start, end = self._prefix, prefix_end(self._prefix)
         seen: dict[bytes, int] = {}
         revision = 0
@@ -73,7 +73,7 @@ class WatchedCache:
             revision = revision or page.revision
             for kv in page.kvs:
                 seen[kv.key] = kv.mod_revision
-                # Also a smaller one: then an older etcd took the place of the one before.
+                # The revision can also decrease, if etcd was restored from a backup.
                 if self._known.get(kv.key) != kv.mod_revision:
                     self._take(kv)
             if not page.more:
@@ -96,12 +96,12 @@ class WatchedCache:
                     for event in batch.events:
                         self._apply(event)
             except PlacementError as error:
-                log.info("the watch of %r ended: %s", self._prefix, error)
+                log.info("the metadata watch on %r ended: %s", self._prefix, error)
             await self._clock.sleep(RETRY_SECONDS * (0.5 + self._randomness.uniform()))
 
     def _apply(self, event: Event) -> None:
         if not event.deleted:
-            # Unless a page that was read later told more.
+            # Skip the event if `load` already read a newer value.
             if self._known.get(event.kv.key, 0) < event.kv.mod_revision:
                 self._take(event.kv)
         elif self._known.pop(event.kv.key, None) is not None:

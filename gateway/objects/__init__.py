@@ -1,1 +1,1 @@
-"""Writing blobs as shards and reading them back."""
+"""Writes blobs as shards and reads them back."""

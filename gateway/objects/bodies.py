@@ -1,4 +1,4 @@
-"""Request bodies made of what was read already: streams of stored bytes, and bodies begun before."""
+"""Adapters that present stored streams and partly read bodies as request bodies."""
 
 from collections.abc import Sequence
 
@@ -7,17 +7,17 @@ from gateway.s3.message import Buffer, RequestBody, ResponseStream
 
 
 class StreamBody:
-    """A stream of stored bytes as the `RequestBody` of something new."""
+    """Presents a stream of stored bytes as the `RequestBody` of a new write."""
 
     def __init__(self, stream: ResponseStream) -> None:
         self.size_bytes = stream.size_bytes
         self.trailers: dict[str, str] = {}
         self._groups = stream.chunks()
         self._pieces: list[memoryview] = []
-        """Of the present group, the last one first."""
+        """The unread pieces of the current chunk group, in reverse order."""
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer; fewer bytes only at the end."""
+        """Fill the buffer and return the byte count, which is short only at the end of the body."""
         filled = 0
         while filled < len(buffer):
             if not self._pieces:
@@ -35,7 +35,7 @@ class StreamBody:
         return filled
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The whole of it, when nothing was read before; EntityTooLarge beyond the limit."""
+        """Return the entire unread body. Raises EntityTooLarge if it exceeds the limit."""
         if self.size_bytes > limit_bytes:
             raise S3Error(ErrorCode.ENTITY_TOO_LARGE)
         data = bytearray(self.size_bytes)
@@ -45,7 +45,9 @@ class StreamBody:
 
 
 class StartedBody:
-    """A `RequestBody` whose first bytes were taken already: they come first again."""
+    """A `RequestBody` that replays the bytes already read from another body, then continues with the
+    rest.
+    """
 
     def __init__(self, start: bytearray, rest: RequestBody) -> None:
         self.size_bytes = rest.size_bytes
@@ -54,11 +56,11 @@ class StartedBody:
 
     @property
     def trailers(self) -> dict[str, str]:
-        """Those of the rest."""
+        """The trailers of the underlying body."""
         return self._rest.trailers
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer, except at the end."""
+        """Fill the buffer and return the byte count, which is short only at the end of the body."""
         count = min(len(self._start), len(buffer))
         buffer[:count] = self._start[:count]
         self._start = self._start[count:]
@@ -67,5 +69,5 @@ class StartedBody:
         return count
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """All of it, which the caller knows to fit."""
+        """Return the entire body, which the caller must know to be within the limit."""
         return bytes(self._start) + await self._rest.read_all(limit_bytes - len(self._start))

@@ -1,6 +1,6 @@
-"""A pool of buffers for large bodies: few, of one size, with their pages already allocated.
+"""Pools of fixed-size, prefaulted buffers for large request bodies.
 
-The pools bound the memory of large writes in a process: a request that finds none free waits for one.
+The pools bound the memory that large writes use in a process. A request waits if no buffer is free.
 """
 
 import asyncio
@@ -13,17 +13,23 @@ from placement.schemes import Scheme
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES
 
 LATE_BUFFERS_PER_BUFFER = 3
-"""What slow clients may hold beside what all may: 48 MiB in a process, while there are so many."""
+"""Extra buffers that slow clients may hold, per regular buffer. This is up to 48 MiB per
+process.
+"""
 UNUSED_SECONDS = 1.0
-"""Buffers that nobody needed for so long go: between writes a process needs none."""
+"""Buffers that are unused for this long are freed, so an idle process holds none."""
 BATCH_STRIPES = 2
-"""Received, coded and written at once: 2 MiB. Fewer cost more hops, more cost memory and overlap
-less with receiving."""
+"""Stripes that are received, encoded and written together (2 MiB). Fewer need more thread handoffs;
+more use more memory and overlap less with receiving.
+"""
 
 
 class BufferPool:
-    """At most `count` buffers of `size_bytes`, made when needed and kept while they are; and one more
-    for each that is excused, up to `late_max`. Belongs to one event loop."""
+    """A pool of up to `count` buffers of `size_bytes`, allocated on demand and freed when idle.
+
+    It allows one extra buffer for each that is marked late, up to `late_max`. Use it from one event
+    loop only.
+    """
 
     def __init__(self, size_bytes: int, count: int, late_max: int = 0) -> None:
         assert count >= 1
@@ -33,19 +39,19 @@ class BufferPool:
         self._late = 0
         self._made = 0
         self._free: list[memoryview] = []
-        """The one used last is taken first."""
+        """A stack: the most recently used buffer is reused first."""
         self._unused = 0
-        """So many of the free ones were free ever since the timer was set."""
+        """How many free buffers have stayed unused since the timer was set."""
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: deque[asyncio.Future[memoryview]] = deque()
 
     @property
     def wanted(self) -> bool:
-        """Whether somebody waits for one."""
+        """Whether any request is waiting for a buffer."""
         return any(not waiter.done() for waiter in self._waiting)
 
     async def acquire(self) -> memoryview:
-        """A buffer, in order of asking; waits while all are in use."""
+        """Return a buffer, waiting in FIFO order while all are in use."""
         buffer = None if self._waiting else self.acquire_now()
         if buffer is not None:
             return buffer
@@ -56,12 +62,12 @@ class BufferPool:
         except asyncio.CancelledError:
             if waiter.done() and not waiter.cancelled():
                 self.release(waiter.result())
-            elif waiter in self._waiting:  # or others would queue behind it
+            elif waiter in self._waiting:  # otherwise later callers would queue behind it
                 self._waiting.remove(waiter)
             raise
 
     def acquire_now(self) -> memoryview | None:
-        """A buffer if one is free."""
+        """Return a buffer without waiting, or None if none is available."""
         if self._free:
             return self._take_free()
         if self._made < self._count + self._late:
@@ -70,13 +76,17 @@ class BufferPool:
         return None
 
     def forget(self) -> None:
-        """One that was acquired does not come back: another may be made in its place."""
+        """Write off an acquired buffer that will never be released, so that another can be
+        allocated.
+        """
         self._made -= 1
         self._make_for_waiting()
 
     def excuse(self) -> bool:
-        """One that was acquired comes back late: until `expect` another may be made beside it. False
-        when too many are late already."""
+        """Mark an acquired buffer as late, which allows one extra buffer until `unmark_late`.
+
+        Return False if too many buffers are late already.
+        """
         if self._late == self._late_max:
             return False
         self._late += 1
@@ -84,14 +94,14 @@ class BufferPool:
         return True
 
     def expect(self) -> None:
-        """One that was excused is no longer late."""
+        """Undo one `mark_late`, and free a surplus buffer if there is one."""
         self._late -= 1
         if self._free and self._made > self._count + self._late:
             self._take_free()
             self._made -= 1
 
     def release(self, buffer: memoryview) -> None:
-        """Give one back; its contents may be overwritten at once."""
+        """Return a buffer to the pool. Its contents may be overwritten immediately."""
         assert len(buffer) == self.size_bytes
         if self._made > self._count + self._late:
             self._made -= 1
@@ -129,22 +139,22 @@ class BufferPool:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Where stripes lie in a receiving buffer, and the shards' parts in a region."""
+    """The positions of stripes in a receive buffer, and of each shard's part in a region."""
 
     stripes: int
-    """Stripes of a batch."""
+    """Number of stripes per batch."""
     slot_size_bytes: int
-    """Room of one padded stripe."""
+    """Space for one padded stripe."""
     regions: int
-    """Parts that differ: all, or one when every shard is a copy."""
+    """Number of distinct shard parts: k + m, or 1 if all shards are copies."""
     part_size_bytes: int
-    """Room of one shard's part; a multiple of the block."""
+    """Space for one shard's part, a multiple of the block size."""
 
     @classmethod
     def of(
         cls, geometry: Geometry, m: int, buffer_size_bytes: int, region_size_bytes: int
     ) -> "Layout":
-        """As many stripes as fit, at least one."""
+        """Return the layout with as many stripes per batch as fit, and at least one."""
         slot = geometry.k * geometry.fragment_size_bytes
         regions = 1 if geometry.k == 1 else geometry.k + m
         part = region_size_bytes // regions // BLOCK_SIZE_BYTES * BLOCK_SIZE_BYTES
@@ -157,20 +167,22 @@ class Layout:
         return cls(stripes, slot, regions, part)
 
     def region_start(self, index: int) -> int:
-        """Where that shard's part begins."""
+        """Return the offset of shard `index`'s part in a region."""
         return 0 if self.regions == 1 else index * self.part_size_bytes
 
 
 class WritingMemory:
-    """What large writes of a process receive into (`buffers`) and lay shards out in (`regions`).
-    Belongs to one event loop.
+    """The pools for large writes: `buffers` receive bodies, and `regions` hold encoded shards.
 
-    `count` of the former, each of two stripes, and three quarters as many of the latter, each for
-    the shards of two stripes: with 8 and 4+2 that is 16 + 18 MiB.
+    There are `count` buffers of two stripes each, and three quarters as many regions, each for the
+    shards of two stripes. With a count of 8 and 4+2 that is 16 + 18 MiB. Use it from one event loop
+    only.
     """
 
     def __init__(self, scheme: Scheme, count: int, before: "WritingMemory | None" = None) -> None:
-        """Room for this scheme, for those narrowed from it, and for what `before` had room for."""
+        """Size the pools for `scheme`, its reduced-width forms and everything that `before`
+        fits.
+        """
         buffer, region = _sizes_of(scheme)
         if before is not None:
             buffer = max(buffer, before.buffers.size_bytes)
@@ -180,17 +192,17 @@ class WritingMemory:
         self.regions: BufferPool = BufferPool(region, max(1, count * 3 // 4))
 
     def suits(self, scheme: Scheme) -> bool:
-        """Whether there is room for this scheme."""
+        """Return whether the pools' buffers are large enough for this scheme."""
         buffer, region = _sizes_of(scheme)
         return buffer <= self.buffers.size_bytes and region <= self.regions.size_bytes
 
     def layout(self, geometry: Geometry, m: int) -> Layout:
-        """How a blob of that geometry uses them."""
+        """Return the layout of a blob with this geometry in the pools' buffers."""
         return Layout.of(geometry, m, self.buffers.size_bytes, self.regions.size_bytes)
 
 
 def _sizes_of(scheme: Scheme) -> tuple[int, int]:
-    """Bytes of a buffer and of a region: for a full batch, or one stripe of a narrower scheme."""
+    """Return the buffer and region sizes for a full batch, or one stripe at reduced width."""
     full = _region_size_bytes(scheme.k, scheme.m, scheme.stripe_size_bytes, BATCH_STRIPES)
     narrow = _region_size_bytes(min(2, scheme.k), scheme.m, scheme.stripe_size_bytes, 1)
     return BATCH_STRIPES * (scheme.stripe_size_bytes + scheme.k), max(full, narrow)
@@ -203,6 +215,8 @@ def _region_size_bytes(k: int, m: int, stripe_size_bytes: int, stripes: int) -> 
 
 
 def _prefaulted(size_bytes: int) -> memoryview:
-    """Anonymous memory whose pages are there: the first use costs no page faults."""
+    """Allocate anonymous memory with its pages populated, so that first use causes no page
+    faults.
+    """
     flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | getattr(mmap, "MAP_POPULATE", 0)
     return memoryview(mmap.mmap(-1, size_bytes, flags=flags))

@@ -1,4 +1,4 @@
-"""Commits staged bytes to a record, and retries where that is allowed."""
+"""Stores a staged blob and commits its record, retrying where that is safe."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -26,12 +26,12 @@ async def commit_blob(
     *,
     along: bool = False,
 ) -> T:
-    """Make the shards durable and publish the record that `build` makes of the blob.
+    """Make a staged blob's shards durable, then publish the record that `build` creates for it.
 
-    `publish(record, encoded record, stored)` runs the metadata transaction; with `along` it heeds
-    `stored.carrier`. Where drives failed or the map changed meanwhile, the blob is staged anew (with
-    another `BlobRef`) or its compares are renewed. On a refusal the blob is discarded; after an
-    unknown outcome it is not.
+    `publish(record, encoded record, stored)` runs the metadata transaction. With `use_carrier` it
+    must honor `stored.carrier`. If drives fail or the map changes, the blob is staged again (with a
+    new `BlobRef`) or its compares are renewed. The blob is discarded after a definite failure, but
+    never after an unknown outcome.
     """
     stored: Stored | None = None
     publishing = False
@@ -47,7 +47,9 @@ async def commit_blob(
                     stored = await objects.commit(staged, owner_key, value)
                 publishing = True
                 published = await publish(record, value, stored)
-                assert stored.carrier is None or stored.carrier.arrived, "shards were forgotten"
+                assert stored.carrier is None or stored.carrier.arrived, (
+                    "publish ignored the carrier"
+                )
                 return published
             except ShardsLeftBehind as error:
                 last = error
@@ -66,7 +68,7 @@ async def commit_blob(
                 except PlacementChanged:
                     stored = None
                     staged = await objects.restage(staged)
-        raise NotEnoughDrives("drives failed again and again during the write") from last
+        raise NotEnoughDrives("drives failed repeatedly during the write") from last
     except OutcomeUnknown:
         raise
     except asyncio.CancelledError:

@@ -5,9 +5,11 @@ from dataclasses import dataclass
 
 @dataclass(slots=True)
 class BlobCounts:
-    """`degraded_reads`: blobs of which a shard could not be had where it was expected, so that
-    others were read or computed in its place. `degraded_writes`: blobs stored with a drive left
-    out, or under a narrower scheme."""
+    """Counts of degraded blob reads and writes.
+
+    A read is degraded if a shard was unavailable at its expected location, so that others were read
+    or decoded instead. A write is degraded if it skipped a drive or used reduced width.
+    """
 
     degraded_reads: int = 0
     degraded_writes: int = 0

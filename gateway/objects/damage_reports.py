@@ -1,4 +1,4 @@
-"""Reports missing and damaged shards to their nodes, in the background, and each now and then."""
+"""Reports missing and damaged shards to their nodes in the background, without frequent repeats."""
 
 import asyncio
 import contextlib
@@ -13,24 +13,29 @@ from storage_node.interface import NodeInterface, ShardId
 
 REMEMBERED_MAX = 4096
 AGAIN_SECONDS = 600.0
-"""A shard that is found so after this time is reported again: the word was lost, or it has decayed once
-more."""
+"""Minimum time before a shard is reported again. By then the report was lost, or the shard was
+damaged again.
+"""
 RUNNING_MAX = 16
-"""Reports under way at once; beyond it they are dropped, for the next reader finds the same."""
+"""Maximum number of concurrent reports. More are dropped, since the next reader will find the same
+damage.
+"""
 
 
 class DamageReports:
-    """Sends reports for the readers of one process."""
+    """Sends damage reports for the readers of one process."""
 
     def __init__(self, nodes: Mapping[str, NodeInterface]) -> None:
         self._nodes = nodes
         self._remembered: OrderedDict[tuple[DriveId, ShardId], float] = OrderedDict()
         self._running: set[asyncio.Task[None]] = set()
         self.sent = 0
-        """Reports sent since the start."""
+        """Number of reports sent since startup."""
 
     def report(self, ask: Ask, blob: BlobId) -> None:
-        """Shard `ask.index` of the blob is not, or not whole, where it should be."""
+        """Report in the background that a shard of the blob is missing or damaged at this
+        location.
+        """
         what = (ask.drive, ShardId(blob, ask.index))
         now = asyncio.get_running_loop().time()
         reported_at = self._remembered.get(what, -math.inf)
@@ -46,11 +51,11 @@ class DamageReports:
         task.add_done_callback(self._running.discard)
 
     async def close(self) -> None:
-        """Wait for reports under way."""
+        """Wait for the reports in progress."""
         if self._running:
             await asyncio.wait(self._running)
 
     async def _send(self, node: str, drive: DriveId, shard: ShardId) -> None:
-        # A node that cannot be reached is seen as missing by everyone else, too.
+        # The report is not needed: an unreachable node is noticed anyway.
         with contextlib.suppress(PeerUnavailable):
             await self._nodes[node].report_damage(drive, shard)

@@ -1,9 +1,9 @@
-"""Encrypted blobs: encrypts bodies on the way in, decrypts streams on the way out.
+"""Encrypts bodies as they are written and decrypts streams as they are read.
 
-The store below sees ciphertext only, so repair, re-encoding and copies need no key. Every blob has a
-key of its own, derived from the object's data key and the blob's salt; the number of a block is its
-nonce, so that no block can stand in another's place or another blob's. AES-GCM of one block takes
-some ten microseconds and holds the interpreter, so it is done in place; hashing has threads.
+The blob store sees only ciphertext, so repair, re-encoding and copies need no key. Each blob has
+its own key, derived from the object's data key and the blob's salt. A block's number is its nonce,
+so blocks cannot be swapped within or between blobs. AES-GCM takes tens of microseconds per block
+and holds the GIL, so it runs on the event loop; hashing runs in threads.
 """
 
 import asyncio
@@ -39,28 +39,30 @@ _LABEL = b"ostraka blob v1\x00"
 
 
 class BlobCipher:
-    """AES-256-GCM of one blob's blocks. Only one body may ever be encrypted with it."""
+    """Encrypts and decrypts one blob's blocks with AES-256-GCM. Never encrypt two bodies with
+    it.
+    """
 
     def __init__(self, data_key: bytes, salt: bytes) -> None:
         self._aead = AESGCM(hmac.digest(data_key, _LABEL + salt, "sha256"))
 
     def seal(self, number: int, plain: Buffer) -> bytes:
-        """Ciphertext and tag of a block."""
+        """Encrypt block `number` and return its ciphertext and tag."""
         return self._aead.encrypt(number.to_bytes(12, "big"), plain, _LABEL)
 
     def seal_into(self, number: int, plain: Buffer, stored: memoryview) -> None:
-        """The same, in place."""
+        """Encrypt block `number` into the buffer `stored`."""
         self._aead.encrypt_into(number.to_bytes(12, "big"), plain, _LABEL, stored)
 
     def open(self, number: int, stored: Buffer) -> bytes:
-        """The plain block. Raises BlobDamaged."""
+        """Decrypt block `number`. Raises BlobDamaged if authentication fails."""
         try:
             return self._aead.decrypt(number.to_bytes(12, "big"), stored, _LABEL)
         except InvalidTag as error:
             raise _damaged(number) from error
 
     def open_into(self, number: int, stored: Buffer, room: memoryview) -> None:
-        """The same, into the start of a buffer."""
+        """Decrypt block `number` into the start of a buffer. Raises BlobDamaged."""
         room = room[: len(stored) - TAG_SIZE_BYTES]
         try:
             self._aead.decrypt_into(number.to_bytes(12, "big"), stored, _LABEL, room)
@@ -68,7 +70,7 @@ class BlobCipher:
             raise _damaged(number) from error
 
     def seal_all(self, data: bytes) -> bytes:
-        """A whole small body."""
+        """Encrypt an entire small body."""
         if len(data) <= BLOCK_PLAIN_SIZE_BYTES:
             return self.seal(0, data) if data else b""
         view, size = memoryview(data), BLOCK_PLAIN_SIZE_BYTES
@@ -76,7 +78,7 @@ class BlobCipher:
         return b"".join(self.seal(n, view[at : at + size]) for n, at in enumerate(starts))
 
     def open_all(self, stored: bytes) -> bytes:
-        """A whole small blob. Raises BlobDamaged."""
+        """Decrypt an entire small blob. Raises BlobDamaged."""
         if len(stored) <= BLOCK_STORED_SIZE_BYTES:
             return self.open(0, stored) if stored else b""
         view, size = memoryview(stored), BLOCK_STORED_SIZE_BYTES
@@ -85,7 +87,7 @@ class BlobCipher:
 
 
 def _damaged(number: int) -> BlobDamaged:
-    return BlobDamaged(f"block {number} of an encrypted blob is not what was stored")
+    return BlobDamaged(f"block {number} of an encrypted blob failed authentication")
 
 
 # Writing
@@ -101,7 +103,10 @@ async def stage_body(
     group: GroupId | None = None,
     scheme: Scheme | None = None,
 ) -> Staged:
-    """As `Objects.stage`, encrypted if there is a cipher; the digests are of the plain bytes."""
+    """Stage a body like `Objects.stage`, encrypting it if `cipher` is given.
+
+    The digests are computed over the plaintext.
+    """
     if cipher is None:
         return await objects.stage(body, size_bytes, digests, group=group, scheme=scheme)
     stored = stored_size(size_bytes)
@@ -122,17 +127,17 @@ async def stage_encrypted_to_end(
     *,
     scheme: Scheme | None = None,
 ) -> Staged:
-    """As `Objects.stage_to_end`."""
+    """Encrypt and stage a body of unknown size, like `Objects.stage_to_end`."""
     sealing = EncryptingBody(body, cipher, digests)
     size_bytes = stored_size(size_bytes_max)
     return await objects.stage_to_end(sealing, size_bytes, NoHashing(), scheme=scheme)
 
 
 class EncryptingBody:
-    """A `RequestBody` of ciphertext over a plain one, which is hashed on the way.
+    """A `RequestBody` that hashes and encrypts another body as it is read.
 
-    While one piece is hashed in threads the next one is received: two pieces of 1 MiB at most, made
-    when the first is read. `digests` are complete once the end was read.
+    The next piece is received while threads hash the previous one, using two lazily allocated
+    buffers of up to 1 MiB. `digests` are complete once the end has been read.
     """
 
     def __init__(self, body: RequestBody, cipher: BlobCipher, digests: Hashing) -> None:
@@ -148,11 +153,13 @@ class EncryptingBody:
 
     @property
     def trailers(self) -> dict[str, str]:
-        """Those of the plain body."""
+        """The trailers of the plaintext body."""
         return self._body.trailers
 
     async def read_into(self, buffer: memoryview) -> int:
-        """Fill the buffer with ciphertext; fewer bytes only at the end."""
+        """Fill the buffer with ciphertext and return the byte count, which is short only at the
+        end.
+        """
         filled = self._take_spill(buffer)
         while filled < len(buffer) and not self._ended:
             blocks = (len(buffer) - filled) // BLOCK_STORED_SIZE_BYTES
@@ -178,7 +185,7 @@ class EncryptingBody:
         return taken
 
     async def _receive(self, blocks: int) -> memoryview:
-        """The next whole blocks of the plain body, on their way into the digests."""
+        """Read the next plaintext blocks and start hashing them in threads."""
         if len(self._scratches) < 2:
             size = _SCRATCH_BLOCKS * BLOCK_PLAIN_SIZE_BYTES
             scratch = memoryview(bytearray(size))
@@ -199,13 +206,13 @@ class EncryptingBody:
         return plain
 
     async def _settle(self) -> None:
-        """Wait for what is being hashed."""
+        """Wait for the hashing in progress."""
         hashing, self._hashing = self._hashing, ()
         for future in hashing:
             await future
 
     async def read_all(self, limit_bytes: int) -> bytes:
-        """The whole of it, which the caller knows to fit."""
+        """Return the entire ciphertext, which the caller must know to be within the limit."""
         data = bytearray(min(self.size_bytes, limit_bytes) + 1)
         filled = await self.read_into(memoryview(data))
         return bytes(memoryview(data)[:filled])
@@ -215,7 +222,7 @@ class EncryptingBody:
 
 
 class EncryptedPiece(NamedTuple):
-    """[offset, offset + length) of the plain bytes of a blob."""
+    """The plaintext range [offset, offset + length) of an encrypted blob."""
 
     ref: BlobRef
     cipher: BlobCipher
@@ -224,8 +231,10 @@ class EncryptedPiece(NamedTuple):
 
 
 async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> ResponseStream:
-    """As `Objects.read`, of plain bytes: the first group is opened when this returns. Raises
-    BlobDamaged."""
+    """Return a stream of the decrypted ranges, whose first chunk is already decrypted.
+
+    Raises BlobDamaged.
+    """
     pieces = [piece for piece in pieces if piece.length]
     if not pieces:
         return BlobStream.of(b"")
@@ -247,8 +256,10 @@ def _blocks(pieces: Sequence[EncryptedPiece]) -> Iterator[tuple[BlobCipher, Bloc
 async def _opened(
     groups: AsyncIterator[Sequence[Buffer]], pieces: Sequence[EncryptedPiece]
 ) -> AsyncIterator[Sequence[Buffer]]:
-    """The plain bytes, group by group, in a buffer that is used again for the next one. What of a
-    block is left over waits for the next group."""
+    """Decrypt each group of chunks into a buffer that is reused for the next group.
+
+    An incomplete block at the end of a group is held until the next group arrives.
+    """
     blocks = _blocks(pieces)
     current = next(blocks, None)
     held = bytearray()
@@ -258,7 +269,7 @@ async def _opened(
         if len(room) < size:
             room = memoryview(bytearray(size))
         plain: list[Buffer] = []
-        start = end = 0  # in the room: what was opened and not handed over yet
+        start = end = 0  # the decrypted range that has not been yielded yet
         for buffer in group:
             view = memoryview(buffer)
             while current is not None and len(view):
@@ -273,7 +284,7 @@ async def _opened(
                     held.clear()
                 view = view[lacking:]
                 cipher.open_into(block.number, whole, room[end:])
-                if block.skip:  # the first of a piece: what it skips stays behind
+                if block.skip:  # a piece's first block: drop the bytes before the range
                     plain.append(room[start:end])
                     start = end = end + block.skip
                 end += block.take
@@ -283,4 +294,4 @@ async def _opened(
         if plain:
             yield plain
     if current is not None:
-        raise BlobDamaged("an encrypted blob is shorter than it was stored")
+        raise BlobDamaged("an encrypted blob is truncated")

@@ -1,36 +1,44 @@
-"""Errors of blob reads and writes. Each says what the caller can do."""
+"""Errors of blob reads and writes."""
 
 from gateway.s3.message import DataUnreadable
 
 
 class ObjectsError(Exception):
-    """Base of this package's errors."""
+    """Base class of blob store errors."""
 
 
 class NotEnoughDrives(ObjectsError):
-    """Fewer drives took the blob than the least that may be acknowledged. Nothing was committed.
-    The client may retry (503)."""
+    """Too few drives stored the blob to acknowledge it. Nothing was committed; retry (503)."""
 
 
 class StoreFull(NotEnoughDrives):
-    """Enough drives could be reached, had they room. An operator, or who deletes objects, makes it."""
+    """A write failed because too many drives are full. Add drives or delete objects."""
 
 
 class WriteFellShort(NotEnoughDrives):
-    """Drives failed during the write, but k shards are there: `Objects.restage` can copy the blob
-    into a narrower scheme without the client."""
+    """Drives failed during a write, but k shards were stored.
+
+    `Objects.restage` can copy the blob at reduced width without the client's help.
+    """
 
 
 class PlacementChanged(ObjectsError):
-    """The cluster map changed so that the shards just written are not where readers will look.
-    Write again under the new map (503 for the client when its body is gone)."""
+    """The cluster map changed, so readers would not find the shards that were just written.
+
+    Write the blob again under the new map, or return 503 if the body is no longer available.
+    """
 
 
 class BlobDamaged(ObjectsError, DataUnreadable):
-    """Fewer than k shards can be had. Read the record again, for the blob may have been replaced
-    meanwhile; if it is still the one, an operator must look (503)."""
+    """Fewer than k shards of a blob are readable (503).
+
+    Read the record again, because the object may have been replaced. If it has not, an operator
+    must investigate.
+    """
 
 
 class BlobOutOfReach(BlobDamaged):
-    """Fewer than k shards can be had now, but drives that may hold the others are away, late or
-    still recovering. The client may retry (503)."""
+    """Fewer than k shards are readable, but offline, slow or recovering drives may hold the rest.
+
+    The client may retry (503).
+    """

@@ -1,38 +1,41 @@
-"""Feeds digests the bytes that pass: small bodies at once, others in threads."""
+"""Computes digests of bodies: small ones on the event loop, large ones in threads."""
 
 import asyncio
 from concurrent.futures import Executor
 from typing import Protocol
 
 INLINE_SIZE_BYTES_MAX = 256 << 10
-"""Bodies up to this size are hashed and coded on the event loop: a thread hop costs more."""
+"""Bodies up to this size are hashed and encoded on the event loop, which is cheaper than a thread
+handoff.
+"""
 
 
 class Hashing(Protocol):
-    """What the writer feeds while bytes pass (`gateway.s3.checksums.Digests`): two halves, so that
-    MD5 and the rest run in two threads."""
+    """The digests of a body (`gateway.s3.checksums.Digests`), split so that two threads can update
+    them.
+    """
 
     def update_md5(self, buffer: memoryview) -> None:
-        """Feed MD5."""
+        """Add the bytes to the MD5 digest."""
         ...
 
     def update_rest(self, buffer: memoryview) -> None:
-        """Feed every other algorithm."""
+        """Add the bytes to every digest other than MD5."""
         ...
 
 
 class NoHashing:
-    """For bytes whose digests are known, or are made elsewhere."""
+    """A `Hashing` that does nothing, for data whose digests are known or computed elsewhere."""
 
-    def update_md5(self, buffer: memoryview) -> None:
-        """Nothing to feed."""
+    def update_md5(self, buffer: memoryview) -> None: ...
 
-    def update_rest(self, buffer: memoryview) -> None:
-        """Nothing to feed."""
+    def update_rest(self, buffer: memoryview) -> None: ...
 
 
 async def hash_whole(digests: Hashing, data: bytes, threads: Executor | None = None) -> None:
-    """Feed a body that is all there. `threads` None: the loop's own."""
+    """Hash a body that is entirely in memory. A large body uses `threads` or the default
+    executor.
+    """
     if len(data) <= INLINE_SIZE_BYTES_MAX:
         _feed(digests, data)
     else:

@@ -1,11 +1,12 @@
-"""The blob store's interface: stage, commit, then one metadata transaction.
+"""The blob store's interface. A write stages a blob, commits its shards, then runs a transaction.
 
-staged = await objects.stage(body, size_bytes, digests)     reads the body to its end
-payload.verify(digests)                                      refuses a body that is not as announced
-... build the record (ETag from digests) ...
-stored = await objects.commit(staged, owner_key, record)     shards durable, record in their envelopes
+staged = await objects.stage(body, size_bytes, digests)   # reads the body to its end
+payload.verify(digests)                                   # rejects a body with wrong checksums
+record = ...                                              # the ETag comes from the digests
+stored = await objects.commit(staged, owner_key, record)  # makes the shards durable
 await metadata.txn(... stored.compares ..., stored.puts ...)
-or, on any refusal before or after:  await objects.discard(staged)
+
+After a definite failure at any step, call `objects.discard(staged)`.
 """
 
 from collections.abc import Sequence
@@ -20,25 +21,28 @@ from placement.schemes import Scheme, Schemes
 
 
 class Staged(Protocol):
-    """A blob whose bytes were received and coded but are not durable yet."""
+    """A blob that has been received but is not durable yet."""
 
     @property
     def ref(self) -> BlobRef:
-        """Blob id, geometry and the size received."""
+        """The blob's id, scheme and received size."""
         ...
 
 
 class Objects(Protocol):
-    """The store of blobs. Errors: `gateway.objects.errors.NotEnoughDrives` (503) when fewer than
-    the invariant's least can be written, `BlobOutOfReach` (503) while drives that may hold a blob
-    are away, `BlobDamaged` (503) when k shards cannot be had though all drives are there.
+    """The blob store.
 
-    Blobs are coded under the default scheme unless another is named; on too few drives under the
-    widest of the same m that fits."""
+    Blobs use the default scheme unless another is given. With too few drives, they use the widest
+    scheme with the same m that fits.
+
+    Writes raise `NotEnoughDrives` if too few shards can be stored. Reads raise `BlobUnavailable`
+    while drives that may hold the blob are offline, and `BlobDamaged` if fewer than k shards are
+    readable with all drives online. Clients get 503 for all three.
+    """
 
     @property
     def schemes(self) -> Schemes:
-        """The default scheme and those of storage classes, as they are now."""
+        """The current default scheme and the schemes of storage classes."""
         ...
 
     async def stage(
@@ -50,7 +54,7 @@ class Objects(Protocol):
         group: GroupId | None = None,
         scheme: Scheme | None = None,
     ) -> Staged:
-        """Receive `size_bytes` from the body. Memory: a few stripe buffers from a bounded pool."""
+        """Receive and hash `size_bytes` from the body, using a few buffers from a bounded pool."""
         ...
 
     async def stage_to_end(
@@ -61,56 +65,68 @@ class Objects(Protocol):
         *,
         scheme: Scheme | None = None,
     ) -> Staged:
-        """Receive a body whose size shows only when it ends, after at most `size_bytes_max`; then
-        `Staged.ref` tells it. Memory: as `stage`."""
+        """Receive a body of unknown size, up to `size_bytes_max`. `Staged.ref` has the actual
+        size.
+        """
         ...
 
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
     ) -> Staged:
-        """A blob from memory (manifests, small bodies already hashed)."""
+        """Stage a blob from memory, such as a manifest or a small body that is already hashed."""
         ...
 
     async def commit(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored:
-        """Make all shards durable with their envelopes (group, owner key, record)."""
+        """Make all shards durable, with the group, owner key and record in their envelopes."""
         ...
 
     def commit_along(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored | None:
-        """The same, put off until the transaction, which `Stored.carrier` then runs. None where the
-        shards and the metadata do not go to one process, or not all drives are well."""
+        """Defer storing the shards to `StoredBlob.carrier`, which sends them with the transaction.
+
+        Return None unless one process receives both shards and metadata, and all drives are
+        healthy.
+        """
         ...
 
     async def restage(self, staged: Staged) -> Staged:
-        """The same bytes as a new blob on the drives that are left, after `WriteFellShort` or
-        `PlacementChanged`; the old one is discarded. `gateway.objects.commit` does this."""
+        """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
+
+        `commit_blob` calls this after `WriteFellShort` or `PlacementChanged`.
+        """
         ...
 
     async def renew(self, staged: Staged) -> Stored:
-        """What a transaction must compare now, after it found an earlier `Stored.compares` broken.
-        Raises `PlacementChanged` when too few shards are where readers will look."""
+        """Return fresh compares for a stored blob whose earlier compares no longer hold.
+
+        Raises `PlacementChanged` if too few shards are where readers will look for them.
+        """
         ...
 
     async def discard(self, staged: Staged) -> None:
-        """Forget a blob that no transaction refers to. Never after an unknown outcome."""
+        """Delete a blob that no transaction refers to. Never call this after an unknown outcome."""
         ...
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
-        """A whole small blob, verified."""
+        """Read and verify an entire small blob."""
         ...
 
     def read_now(self, ref: BlobRef) -> bytes | None:
-        """A blob of one stripe if it can be had without waiting; None: use `read` or `read_bytes`."""
+        """Read a single-stripe blob synchronously. On None, use `read` or `read_bytes`."""
         ...
 
     async def read_small(self, ref: BlobRef) -> bytes | None:
-        """A whole small blob, verified, by one question; None: use `read` or `read_bytes`."""
+        """Read and verify a small blob with one request. On None, use `read` or `read_bytes`."""
         ...
 
     async def demand_shards(self, refs: Sequence[BlobRef]) -> None:
-        """Raises `BlobDamaged` where too few shards of a blob are left. Reads none of them."""
+        """Raise `BlobDamaged` if any of the blobs has too few shards left. No shard data is
+        read.
+        """
         ...
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
-        """Stream [offset, offset + length) of each blob in turn. The first group of buffers has been
-        read and verified when this returns."""
+        """Stream the (blob, offset, length) ranges in order.
+
+        The first group of buffers has been read and verified when this returns.
+        """
         ...

@@ -1,10 +1,10 @@
-"""Writes large blobs: codes each stripe and writes it to the drives while more arrives.
+"""Writes large blobs, encoding each stripe and writing it to the drives while more arrives.
 
-Two receiving buffers serve a request, if there are as many: one is filled from the body while the
-other is hashed and coded. MD5, the slowest step, runs in a thread of its own. Coding lays each
-shard's part out in one piece, in a region; threads of the disks write these pieces, one thread a
-device, while the next batch is coded into another region. What does not fill a block waits for the
-next piece, so that files can be written past the page cache.
+A request uses two receive buffers if available: one fills from the body while the other is hashed
+and encoded. MD5, the slowest step, has its own thread. Encoding lays out each shard's part
+contiguously in a region. Disk threads, one per device, write these parts while the next batch is
+encoded into another region. Bytes that do not fill a block are carried over to the next part, so
+that files can be written with direct I/O.
 """
 
 import asyncio
@@ -29,29 +29,33 @@ from storage_node.interface import Buffer, Outcome, StagedShard
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
 Append = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
-"""Sends a part of the shard of that index over the wire; false when that failed."""
+"""Sends part of the shard with the given index to its node, and returns False on failure."""
 
 LATE_SECONDS = 20.0
-"""A write that takes longer while at least half of the others have ended: its drive has failed."""
+"""A drive counts as failed if its write takes this long and at least half of the other writes have
+finished.
+"""
 STALLED_SECONDS = 60.0
-"""The same while they have not: the drives may share a busy disk."""
+"""The write timeout when most writes are still running, as when drives share a busy disk."""
 IDLE_SECONDS = 0.05
-"""A client that takes longer to fill a buffer leaves to others what it does not need for that."""
+"""A request that takes this long to fill a buffer releases its other buffer and its regions."""
 SLOW_SECONDS = 1.0
-"""One that takes longer leaves to others another buffer in place of its own."""
+"""If a request takes this long to fill a buffer, the pool may allocate an extra one."""
 FILL_SECONDS = 60.0
-"""One that takes longer while others wait for a buffer is turned away: less than 35 kB a second."""
+"""A request that takes this long to fill a buffer (under 35 kB/s) times out if others are
+waiting.
+"""
 LANES_MAX = 2
-"""Batches of one body that are coded or written at once."""
+"""Maximum number of batches of one body that are being encoded or written at once."""
 
 
 @dataclass(frozen=True, slots=True)
 class Threads:
-    """Where a writer's steps run."""
+    """The thread pools that a large write uses."""
 
     coding: Executor
     disks: Executor
-    """Its threads wait for disks and for nothing else."""
+    """Threads that only wait for disk I/O."""
 
 
 @dataclass(slots=True)
@@ -62,12 +66,12 @@ class _Batch:
     first: int
     sizes: list[int]
     ended: bool = False
-    """The body ended here, before the size that it was given."""
+    """Whether the body ended in this batch, before its maximum size."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Piece:
-    """What one shard's file takes of a batch."""
+    """The part of a batch to write to one shard's file."""
 
     index: int
     file: ShardFile
@@ -77,15 +81,15 @@ class _Piece:
 
 @dataclass(slots=True)
 class _Lane:
-    """A batch on its way from the coder to the disks."""
+    """A batch that is being encoded or written to disk."""
 
     region: memoryview | None
-    """None where the bytes lie elsewhere."""
+    """None for the final partial blocks, which are not in a region."""
     writes: dict[Future[None], list[_Piece]] = field(default_factory=dict)
 
 
 class LargeWriter:
-    """Writes one body into its staged files."""
+    """Encodes one large body and writes it into its staged shard files."""
 
     def __init__(
         self,
@@ -97,7 +101,9 @@ class LargeWriter:
         may_end_early: bool = False,
         is_placed: bool = True,
     ) -> None:
-        """`is_placed`: all that may read the blob know checksums that say where a fragment belongs."""
+        """`bind_checksums` means that all readers support checksums bound to a fragment's
+        position.
+        """
         self._staged = staged
         self._may_end_early = may_end_early
         self._digests = digests
@@ -107,7 +113,7 @@ class LargeWriter:
         self._codec: Codec = codec_for(staged.ref.k, staged.ref.m)
         self._layout: Layout = memory.layout(self._geometry, staged.ref.m)
         self._is_long = self._geometry.stripes > self._layout.stripes
-        """One buffer does not hold it: its files pass the page cache by."""
+        """Whether the blob exceeds one buffer. Its files are then written with direct I/O."""
         is_placed = is_placed and self._geometry.stripes > 1
         self._places = [
             shard_seed(staged.ref.blob, index, staged.ref.k) if is_placed else None
@@ -116,20 +122,23 @@ class LargeWriter:
         self._block = BLOCK_SIZE_BYTES if self._is_long else 1
         self._files: dict[int, ShardFile] = {}
         self._carried: dict[int, bytes] = {}
-        """Of each shard, what does not fill a block yet."""
+        """For each shard, the trailing bytes that do not fill a block yet."""
         self._coding: list[Future[None]] = []
         self._lanes: deque[_Lane] = deque()
         self._abandoned: list[Future[None]] = []
-        """Writes that nobody waits for any more."""
+        """Disk operations that are no longer awaited but may still be running."""
         self._leaving: asyncio.Task[None] | None = None
         self.full: set[int] = set()
-        """Indices whose drive had no space left (the other failed ones erred)."""
+        """The failed shard indices whose drives were full."""
         self.remote: dict[int, memoryview] = {}
-        """Of the batch in work: parts of the shards that no local file takes."""
+        """The current batch's parts for shards that must be sent to their nodes."""
 
     async def receive(self, body: RequestBody, append: Append) -> None:
-        """Read the body to its end. Raises what the body raises, and NotEnoughDrives when fewer
-        than k shards are left. The blob takes the size of a body that may end early and does."""
+        """Read the body to its end and write its shards.
+
+        If the body may end early and does, the blob shrinks to its size. Raises the body's errors,
+        and NotEnoughDrives if fewer than k shards are left.
+        """
         pool = self._memory.buffers
         buffers = [await pool.acquire()]
         try:
@@ -157,14 +166,14 @@ class LargeWriter:
             await self._finish(append)
             await self._settle_all()
             await self._write_ends()
-            # The body's end brings its trailers and its own verdict.
+            # Reading past the end processes the trailers and runs the body's final checks.
             extra = await body.read_into(buffers[0][:1])
-            assert extra == 0, "the body is longer than it said"
+            assert extra == 0, "the body is longer than its declared size"
         finally:
             self._release_after(buffers)
 
     async def _open_files(self) -> None:
-        """Open the shards' files, in a thread of the disks: one that is stuck answers this neither."""
+        """Open the shard files in a disk thread, because opening can hang on a stuck drive."""
         shards = [shard for shard in self._staged.shards if shard.path]
         while shards:
             opening = self._threads.disks.submit(self._open, shards)
@@ -187,8 +196,10 @@ class LargeWriter:
         buffers: list[memoryview],
         append: Append,
     ) -> _Batch:
-        """Fill the buffer from the body. A client that is slow holds nothing else meanwhile. Raises
-        RequestTimeout where it takes `FILL_SECONDS` and others wait."""
+        """Fill the buffer from the body, releasing other pooled memory if the client is slow.
+
+        Raises RequestTimeout after `FILL_SECONDS` if other requests are waiting for a buffer.
+        """
         loop = asyncio.get_running_loop()
         filled = asyncio.Event()
         idling: asyncio.Task[None] | None = None
@@ -224,8 +235,9 @@ class LargeWriter:
         filled: asyncio.Event,
         limit: asyncio.Timeout,
     ) -> None:
-        """Until the buffer is filled: let others have the regions and the buffer that were in work,
-        and another buffer in place of this one."""
+        """Release a slow request's regions and second buffer, and mark `buffer` late until it is
+        full.
+        """
         await self._finish(append)
         await self._settle_all()
         pool = self._memory.buffers
@@ -246,13 +258,13 @@ class LargeWriter:
                 pool.expect()
 
     async def _begin(self, batch: _Batch) -> None:
-        """Put the batch in work."""
+        """Start hashing and encoding a batch in threads."""
         while len(self._lanes) >= LANES_MAX:
             await self._settle()
         regions = self._memory.regions
         region = regions.acquire_now()
         if region is None:
-            # Whoever waits for one holds none.
+            # Release this request's regions before waiting, to avoid a deadlock.
             await self._settle_all()
             region = await regions.acquire()
         lane = _Lane(region)
@@ -263,8 +275,10 @@ class LargeWriter:
         )
 
     def _release_after(self, buffers: list[memoryview]) -> None:
-        """Close the files and give the buffers back, but not while a thread still uses them, as
-        it may when the request was cancelled."""
+        """Close the files and release the buffers once no thread is using them.
+
+        Threads can still be running if the request was canceled.
+        """
         if self._again_after([*self._coding], buffers):
             return
         while buffers:
@@ -279,14 +293,19 @@ class LargeWriter:
         self._files.clear()
 
     async def _leave(self) -> None:
-        """Free the regions that a request left in work when it ended badly; a disk that is stuck keeps
-        none of them for long, or those who leave it would in time hold all."""
+        """Free the regions that a failed request left in use.
+
+        The wait for a stuck disk is limited, because failed requests would otherwise come to hold
+        every region.
+        """
         while self._lanes:
             await self._free_oldest()
         self._release_after([])
 
     def _again_after(self, futures: Sequence[Future[None]], buffers: list[memoryview]) -> bool:
-        """Whether one of these still runs; then `_release_after` comes again when it has ended."""
+        """If a future is still running, call `_release_when_idle` again after it and return
+        True.
+        """
         running = next((future for future in futures if not future.done()), None)
         if running is None:
             return False
@@ -299,7 +318,7 @@ class LargeWriter:
             self._memory.regions.release(lane.region)
 
     def outcome_of(self, index: int) -> Outcome:
-        """How a failed index is to be reported."""
+        """Return the outcome to report for a failed shard: drive full or drive failed."""
         return Outcome.DRIVE_FULL if index in self.full else Outcome.DRIVE_FAILED
 
     async def _fill(self, body: RequestBody, buffer: memoryview, first: int) -> _Batch:
@@ -310,7 +329,7 @@ class LargeWriter:
             start = position * self._layout.slot_size_bytes
             received = await body.read_into(buffer[start : start + size])
             if received < size:
-                assert self._may_end_early, "a body shorter than it said raises by itself"
+                assert self._may_end_early, "a body shorter than its declared size must raise"
                 batch.ended = True
                 if received:
                     batch.sizes.append(received)
@@ -319,13 +338,15 @@ class LargeWriter:
         return batch
 
     def _shrink(self, size_bytes: int) -> None:
-        """The size is known at last. Nothing is in work; what was written lies where it belongs,
-        since only the last stripe's place in a shard depends on the size."""
+        """Set the blob's final size after the body ended early. No batch may be in progress.
+
+        Data already written stays valid, because only the last stripe's layout depends on the size.
+        """
         self._staged.ref = msgspec.structs.replace(self._staged.ref, size_bytes=size_bytes)
         self._geometry = geometry_of(self._staged.ref)
 
     async def _finish(self, append: Append) -> None:
-        """Wait until the batch in work is coded; send its parts for remote shards."""
+        """Wait until the current batch is encoded, then send its parts for remote shards."""
         if not self._coding:
             return
         for future in self._coding:
@@ -341,7 +362,7 @@ class LargeWriter:
             raise kind("too many drives failed while the body was written")
 
     async def _send(self, append: Append) -> None:
-        """The parts for remote shards, to all nodes at once."""
+        """Send the current batch's parts for remote shards to all their nodes concurrently."""
         remote, self.remote = self.remote, {}
         indices = [index for index in remote if index not in self._staged.failed]
         sent = await asyncio.gather(*(append(index, [remote[index]]) for index in indices))
@@ -371,7 +392,7 @@ class LargeWriter:
             self._memory.regions.forget()
 
     async def _written(self, writes: dict[Future[None], list[_Piece]]) -> bool:
-        """Wait for these, but not for a disk that is stuck; false when some have not ended."""
+        """Wait for the writes, abandoning those on stuck disks. Return whether all finished."""
         count = sum(len(pieces) for pieces in writes.values())
         waiting = {asyncio.wrap_future(write): write for write in writes}
         left: set[asyncio.Future[None]] = set(waiting)
@@ -386,13 +407,15 @@ class LargeWriter:
         return not left
 
     def _give_up(self, write: Future[None], pieces: Sequence[_Piece]) -> None:
-        """Their drives have failed. Until the kernel answers it may read the region, which goes with
-        the thread; others get new memory."""
+        """Mark the drives of a hung write as failed.
+
+        The kernel may still read the write's region, so the region is not reused.
+        """
         self._staged.failed.update(piece.index for piece in pieces)
         self._abandoned.append(write)
 
     async def _write_ends(self) -> None:
-        """Write what fills no block."""
+        """Write each shard's final partial block."""
         end = self._geometry.shard_size_bytes
         pieces = [
             _Piece(index, self._files[index], memoryview(part), end - len(part))
@@ -404,7 +427,7 @@ class LargeWriter:
         self._submit(lane, pieces, ends=True)
         await self._settle()
 
-    # In threads
+    # These run in threads
 
     def _open(self, shards: Sequence[StagedShard]) -> None:
         for shard in shards:
@@ -415,7 +438,7 @@ class LargeWriter:
                 self._note(index, error)
                 continue
             if self._files.setdefault(index, file) is not file:
-                file.close()  # this thread was late, and another has opened the rest
+                file.close()  # this thread was slow, and another has opened the file
 
     def _hash(self, batch: _Batch) -> None:
         slot = self._layout.slot_size_bytes
@@ -424,7 +447,7 @@ class LargeWriter:
             self._digests.update_md5(batch.buffer[start : start + size])
 
     def _code(self, batch: _Batch, lane: _Lane) -> None:
-        """Feed the other digests, lay out every shard's part, have them written."""
+        """Update the digests other than MD5, encode the batch and submit its disk writes."""
         region = lane.region
         assert region is not None
         offset = self._geometry.shard_offset(batch.first)
@@ -446,8 +469,10 @@ class LargeWriter:
         self._submit(lane, pieces)
 
     def _lay_out(self, batch: _Batch, region: memoryview, at: int) -> int:
-        """Write checksum, fragment, checksum, fragment … of every shard into its part of the
-        region, from `at` on; where they end."""
+        """Write each shard's checksums and fragments into its part of the region, starting at `at`.
+
+        Return the offset at which they end.
+        """
         k, width = self._codec.k, self._layout.regions
         starts = [self._layout.region_start(index) for index in range(width)]
         slot = self._layout.slot_size_bytes
@@ -468,7 +493,7 @@ class LargeWriter:
         return at
 
     def _submit(self, lane: _Lane, pieces: Sequence[_Piece], *, ends: bool = False) -> None:
-        """Have them written, each device's by a thread of its own."""
+        """Submit the pieces for writing, with one thread per device."""
         by_device: dict[int, list[_Piece]] = {}
         for piece in pieces:
             by_device.setdefault(piece.file.device, []).append(piece)
@@ -492,7 +517,7 @@ class LargeWriter:
 
 
 async def _happens(event: asyncio.Event, seconds: float) -> bool:
-    """Whether it does within that time."""
+    """Wait up to `seconds` for the event, and return whether it was set."""
     try:
         async with asyncio.timeout(seconds):
             await event.wait()

@@ -15,19 +15,21 @@ READ_NOW_SIZE_BYTES_MAX = 256 << 10
 
 @runtime_checkable
 class ReadsNow(Protocol):
-    """A node client on the node's own host, which can read without waiting."""
+    """A client for a node on this host, which can read shards synchronously."""
 
     def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
-        """What is at hand; None: ask with `get`."""
+        """Read shards synchronously. Each None in the result must be read with `get` instead."""
         ...
 
     def forget(self, drive: DriveId, shard: ShardId) -> None:
-        """What was read of the shard fails its checksum: it may lie elsewhere by now."""
+        """Drop the cached location of a shard that failed its checksum, since it may have moved."""
         ...
 
 
 class LocalSmallReader:
-    """Reads what is where the newest map says; anything odd is left to `BlobReader`."""
+    """Reads small blobs from their drives in the newest map, leaving all problems to
+    `BlobReader`.
+    """
 
     def __init__(self, nodes: Mapping[str, NodeInterface], topology: Topology) -> None:
         self._nodes = nodes
@@ -35,8 +37,9 @@ class LocalSmallReader:
         self._topology = topology
 
     def _reader(self, name: str) -> ReadsNow | None:
-        """The node's client if it can read without waiting. Nodes come and go: what is known of
-        one holds for that client only."""
+        """Return the node's client if it supports synchronous reads. The check is cached per
+        client.
+        """
         node = self._nodes.get(name)
         if node is None:
             return None
@@ -46,7 +49,7 @@ class LocalSmallReader:
         return known[1]
 
     def read(self, ref: BlobRef) -> bytes | None:
-        """The blob's bytes, verified, or None."""
+        """Return the blob's verified bytes, or None if they cannot be read synchronously."""
         size = ref.size_bytes
         if size == 0:
             return b""

@@ -14,14 +14,14 @@ _decoder = msgspec.msgpack.Decoder(tuple[PartRef, ...])
 
 
 def encode_parts(parts: Sequence[PartRef]) -> bytes:
-    """The manifest blob's bytes."""
+    """Encode a part table as the contents of a manifest blob."""
     return _VERSION + msgspec.msgpack.encode(list(parts))
 
 
 def decode_parts(data: bytes) -> tuple[PartRef, ...]:
-    """Read a manifest. Raises RecordError for foreign bytes."""
+    """Decode the part table in a manifest blob. Raises RecordError if it is invalid."""
     if data[:1] != _VERSION:
-        raise RecordError("unknown version of a manifest")
+        raise RecordError("a manifest has an unknown format version")
     try:
         return _decoder.decode(memoryview(data)[1:])
     except msgspec.DecodeError as error:
@@ -29,21 +29,21 @@ def decode_parts(data: bytes) -> tuple[PartRef, ...]:
 
 
 async def parts_of(record: ObjectRecord, objects: Objects) -> tuple[PartRef, ...]:
-    """The parts whose blobs hold the object's bytes, in order; none for one that is a single blob."""
+    """Return an object's parts in order, reading its manifest if needed. A single blob has none."""
     if record.manifest is not None:
         return decode_parts(await objects.read_bytes(record.manifest))
     return record.parts
 
 
 async def body_blobs(record: ObjectRecord, objects: Objects) -> list[BlobRef]:
-    """The blobs that hold the object's bytes, in order."""
+    """Return the blobs that hold the object's data, in order."""
     if record.data is not None:
         return [record.data]
     return [part.data for part in await parts_of(record, objects)]
 
 
 async def ways_stored(record: ObjectRecord, objects: Objects) -> list[StoredAs]:
-    """How each of these lies on the drives."""
+    """Return the scheme and size of each blob that holds the object's data."""
     return [
         StoredAs(Scheme(ref.k, ref.m, ref.stripe_size_bytes), ref.size_bytes)
         for ref in await body_blobs(record, objects)
@@ -51,6 +51,9 @@ async def ways_stored(record: ObjectRecord, objects: Objects) -> list[StoredAs]:
 
 
 async def shown_parts(record: ObjectRecord, objects: Objects) -> tuple[PartRef, ...]:
-    """The parts that clients are told of. The copy of a multipart object has none: it shares its
-    source's blobs, but S3 knows it as one object."""
+    """Return the parts of an object that clients can see.
+
+    A copy of a multipart object has none: it shares its source's blobs, but to S3 it is a single
+    part.
+    """
     return await parts_of(record, objects) if record.etag_parts else ()

@@ -1,4 +1,4 @@
-"""Sends a small blob's shards together with the transaction that relies on them."""
+"""Sends a small blob's shards together with the transaction that commits the blob."""
 
 from collections.abc import Callable
 
@@ -14,7 +14,7 @@ _STORED = Outcome.STORED
 
 
 class ShardsWithCommit:
-    """Implements `gateway.objects.interface.Carrier`."""
+    """A `ShardCarrier` for a small blob whose shards and metadata go to the same process."""
 
     def __init__(
         self, staged: StagedBytes, envelope: Callable[[int], bytes], joint: PutAndCommitClient
@@ -25,14 +25,16 @@ class ShardsWithCommit:
         self._joint = joint
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """See Carrier. The staged blob knows afterwards what is to be discarded."""
+        """Store the shards and run the transaction, recording which shards a discard must
+        delete.
+        """
         seats = self._staged.plan.seats
         try:
             outcomes, result = await self._joint.put_and_commit(self._puts, self._payload, txn)
         except OutcomeUnknown:
             raise
         except PlacementError:
-            self._staged.stored = dict(enumerate(seats))  # perhaps
+            self._staged.stored = dict(enumerate(seats))  # they may have been stored
             raise
         if result is None:
             self._staged.stored = {

@@ -1,8 +1,8 @@
-"""Reads blobs: data shards first, spares for failed or late ones. Every fragment is verified.
+"""Reads blobs, using data shards first and spares for failed or late ones.
 
-A blob is read in steps of whole stripes. Bytes go out as views of what the drives gave; only
-missing data fragments are computed. Memory: one step (about `STEP_SIZE_BYTES`) a blob being read,
-and one more while it is sent.
+Every fragment is verified. A blob is read in steps of whole stripes. The output consists of views
+of the buffers that the drives returned, and only missing data fragments are decoded. A read holds
+one step (about `STEP_SIZE_BYTES`) in memory, and one more while that is being sent.
 """
 
 import asyncio
@@ -27,14 +27,17 @@ from storage_node.interface import Buffer, GetShard, NodeInterface, Outcome, Sha
 STEP_SIZE_BYTES = 2 << 20
 DEADLINE_SECONDS = 30.0
 ALONE_SIZE_BYTES_MIN = 128 << 10
-"""Reads of a drive from this size on are calls of their own: the drives of a node answer as they can,
-and each is known by how long it took."""
+"""Shard reads of at least this size get one request each, so that drives respond independently and
+are timed separately.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What readers share in a process. `report` is told of shards that should be there and are not,
-    or are damaged, once the blob was read in spite of it."""
+    """The state that all blob readers of a process share.
+
+    `report` is called for each missing or damaged shard, once the blob has been read without it.
+    """
 
     nodes: Mapping[str, NodeInterface]
     topology: Topology
@@ -44,7 +47,7 @@ class Surroundings:
 
 
 class BlobReader:
-    """Reads one blob's steps in order, remembering which sources were good."""
+    """Reads one blob step by step, remembering which shard locations worked."""
 
     def __init__(self, ref: BlobRef, surroundings: Surroundings) -> None:
         self.geometry = geometry_of(ref)
@@ -58,14 +61,19 @@ class BlobReader:
             first = copy_to_ask(orders[0][: 1 + ref.m], topology.unwell, loads)
         self._plan = ReadPlan(ref.k, ref.m, orders, topology.unwell, loads.loaded, first or 0)
         self._failed: set[Ask] = set()
-        """Of the present step: a long read outlives restarts of nodes, and moves."""
+        """Failures of the current step only, because a long read outlives node restarts and shard
+        moves.
+        """
         self._bad: list[Ask] = []
         self._degraded = False
 
     async def read(self, step: Step) -> list[Buffer]:
-        """The plain bytes of a step, in order. Raises `BlobDamaged` when fewer than k shards can be
-        had (those found missing or damaged are not reported then: the blob may just be gone), as
-        `BlobOutOfReach` while drives are away that may hold enough of them."""
+        """Read one step and return its decoded data as a list of buffers.
+
+        Raises `BlobDamaged` if fewer than k shards are readable, or its subclass `BlobUnavailable`
+        if offline drives may hold enough. Missing shards are not reported then, because the blob
+        may have been deleted.
+        """
         self._failed.clear()
         fragments = await _Fetch(self, step).run()
         for ask in self._bad:
@@ -80,7 +88,7 @@ class BlobReader:
         return self._ref.k > 1 and any(index not in fragments for index in step.indices)
 
     def gone(self, ask: Ask, outcome: Outcome) -> None:
-        """An ask failed for good."""
+        """Record that a shard is missing or damaged at a location, or that its drive failed."""
         self._plan.failed(ask)
         self._failed.add(ask)
         if outcome is Outcome.DRIVE_FAILED:
@@ -88,28 +96,32 @@ class BlobReader:
         else:
             self._bad.append(ask)
             forget = getattr(self._around.nodes.get(ask.node), "forget", None)
-            if forget is not None:  # as `get_now`, of a node on this host
+            if forget is not None:  # only clients of local nodes cache locations
                 forget(ask.drive, ShardId(self.blob, ask.index))
 
     def late(self, ask: Ask) -> None:
-        """It was not answered in time. The drive may only be busy with reads: its node says whether it takes
-        writes."""
+        """Record that a shard read timed out.
+
+        The drive is only marked slow. It may just be busy, and its node reports whether it is
+        writable.
+        """
         self._plan.failed(ask)
         self._failed.add(ask)
         self._around.topology.note_slow(ask.drive)
 
     def unreadable(self, good_count: int) -> BlobDamaged:
-        """Why the blob cannot be read, when only so many shards are good and all places were
-        asked."""
-        text = f"{good_count} of the {self.geometry.k} shards needed can be read"
+        """Return the error for a blob with only `good_count` readable shards after every
+        attempt.
+        """
+        text = f"only {good_count} of the {self.geometry.k} required shards can be read"
         away = {ask.drive for ask in self._failed} - {ask.drive for ask in self._bad}
         away |= self._around.topology.away
         if good_count + len(away) >= self.geometry.k:
-            return BlobOutOfReach(f"{text}; drives that are away: {len(away)}")
+            return BlobOutOfReach(f"{text}; offline drives: {len(away)}")
         return BlobDamaged(text)
 
     async def search(self) -> None:
-        """Look for the blob's shards on all drives of all nodes."""
+        """Search all drives of all nodes for the blob's shards."""
         places: list[Ask] = []
         for name, node in self._around.nodes.items():
             try:
@@ -122,11 +134,11 @@ class BlobReader:
 
 
 class _Fetch:
-    """One step of a reader: asks, waits, asks spares."""
+    """Fetches the fragments for one step of a `BlobReader`, using spare shards where needed."""
 
     def __init__(self, reader: BlobReader, step: Step) -> None:
         self._reader = reader
-        self._plan = reader._plan  # noqa: SLF001 — two halves of one thing
+        self._plan = reader._plan  # noqa: SLF001 — this class is part of BlobReader
         self._around = reader._around  # noqa: SLF001
         self._blob = reader.blob
         geometry = reader.geometry
@@ -138,7 +150,7 @@ class _Fetch:
         self._resent: set[Ask] = set()
 
     async def run(self) -> dict[int, memoryview]:
-        """Runs of at least k verified fragments by index (or the wanted data fragments)."""
+        """Return verified data by shard index, for the step's data shards or for any k shards."""
         plan = self._plan
         plan.begin(self._step.indices)
         loop = asyncio.get_running_loop()
@@ -150,10 +162,10 @@ class _Fetch:
                 self._send(asks)
                 if plan.done:
                     break
-                if plan.outstanding:  # calls that were given up may still be pending
+                if plan.outstanding:  # `_pending` may also hold abandoned requests
                     await self._wait(deadline)
                 elif asks:
-                    continue  # all were answered at once, and some in vain: spares may be left
+                    continue  # all completed synchronously, some failing: try spares
                 elif plan.wants_search:
                     await self._reader.search()
                     deadline = loop.time() + DEADLINE_SECONDS
@@ -163,7 +175,7 @@ class _Fetch:
             plan.abandon()
             for task in self._pending:
                 task.cancel()
-            # A cancelled task keeps its frames, and these keep this fetch and what it has read.
+            # A canceled task keeps its frames, which would keep this object and its data alive.
             self._pending.clear()
         self._around.latency.add(loop.time() - started)
         return self._fragments
@@ -205,7 +217,7 @@ class _Fetch:
     async def _timed(
         self, port: NodeInterface, reads: Sequence[GetShard]
     ) -> Sequence[Buffer | Outcome]:
-        """The answers, while the drives' loads are kept."""
+        """Read shards from a node, and record the load and latency of each drive."""
         loads, loop = self._around.topology.loads, asyncio.get_running_loop()
         for read in reads:
             loads.begun(read.drive, read.length)
@@ -239,7 +251,7 @@ class _Fetch:
                 answers = task.result()
             except (
                 ResponseTimeout
-            ):  # in the same moment as the deadline, or later if it was given up
+            ):  # raised at the deadline, or later for an abandoned read
                 for ask in asks:
                     if ask in self._plan.outstanding:
                         self._reader.late(ask)
@@ -259,8 +271,11 @@ class _Fetch:
                     self._reader.late(ask)
 
     def _hedge(self) -> None:
-        """What is outstanding is late: spares will be asked; and each late one of a joint call is
-        asked alone, so that one slow drive does not hold up the others."""
+        """Mark the outstanding reads as late, so that spare shards are requested.
+
+        Late reads that shared a request are resent separately, so that one slow drive does not
+        delay the others.
+        """
         for asks in list(self._pending.values()):
             for ask in asks:
                 if ask in self._resent:
@@ -291,8 +306,10 @@ class _Fetch:
 
 
 def verified(geometry: Geometry, step: Step, run: memoryview, place: int) -> bool:
-    """Whether a shard's bytes for the step's stripes are whole and match their checksums. `place`: see
-    `fragment_places`."""
+    """Return whether a shard's data for a step is complete and matches its checksums.
+
+    `place` binds the checksums to the shard (`placement.fragment_binding`).
+    """
     of_many = geometry.stripes > 1
     position = 0
     for stripe in range(step.first, step.last):
@@ -310,8 +327,7 @@ def verified(geometry: Geometry, step: Step, run: memoryview, place: int) -> boo
 def plain_views(
     geometry: Geometry, m: int, step: Step, fragments: Mapping[int, memoryview]
 ) -> list[Buffer]:
-    """The step's plain bytes from verified runs: views where data fragments are at hand, else
-    computed."""
+    """Return a step's data from verified shards, decoding only the missing data fragments."""
     k = geometry.k
     if k == 1:
         fragments = {0: next(iter(fragments.values()))}
@@ -344,7 +360,7 @@ def plain_views(
 
 
 class BlobStream:
-    """A response body over pieces of blobs; the first step was read before it was made."""
+    """A response body that streams blob data, whose first chunk has already been read."""
 
     def __init__(
         self, size_bytes: int, first: Sequence[Buffer], rest: AsyncIterator[Sequence[Buffer]]
@@ -355,11 +371,11 @@ class BlobStream:
 
     @classmethod
     def of(cls, data: bytes) -> "BlobStream":
-        """A stream of bytes at hand."""
+        """Return a stream over bytes in memory."""
         return cls(len(data), (data,), _nothing())
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """Groups of buffers in order. Raises `BlobDamaged` where the bytes end."""
+        """Yield groups of buffers in order. Raises `BlobDamaged` if the rest cannot be read."""
         first, self._first = self._first, ()
         yield first
         del first
@@ -370,7 +386,7 @@ class BlobStream:
 async def groups_of(
     pieces: Sequence[tuple[BlobRef, int, int]], surroundings: Surroundings
 ) -> AsyncIterator[Sequence[Buffer]]:
-    """Read the pieces step by step."""
+    """Yield the data of (blob, offset, length) ranges, one read step at a time."""
     for ref, offset, length in pieces:
         if length == 0:
             continue

@@ -1,4 +1,4 @@
-"""Reads small replicated blobs from other hosts: one request, one answer."""
+"""Reads small replicated blobs from other hosts with a single request."""
 
 import asyncio
 from collections.abc import Mapping
@@ -14,8 +14,9 @@ from storage_node.interface import CHECKSUM_SIZE_BYTES, GetShard, NodeInterface,
 
 
 class RemoteSmallReader:
-    """Asks the best copy. What is odd in any way is left to `BlobReader`, which asks anew: an answer
-    that is late, or none, a copy that is missing or damaged."""
+    """Reads the best copy of a small blob, leaving slow, missing or damaged copies to
+    `BlobReader`.
+    """
 
     def __init__(
         self, nodes: Mapping[str, NodeInterface], topology: Topology, latency: ReadLatency
@@ -25,7 +26,7 @@ class RemoteSmallReader:
         self._latency = latency
 
     async def read(self, ref: BlobRef) -> bytes | None:
-        """The blob's bytes, verified, or None."""
+        """Return the blob's verified bytes, or None if a single request does not yield them."""
         if ref.k != 1 or not 0 < ref.size_bytes <= ref.stripe_size_bytes:
             return None
         topology, blob = self._topology, BlobId(ref.blob)

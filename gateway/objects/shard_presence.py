@@ -1,4 +1,4 @@
-"""Finds out whether blobs can be read without reading them: the indexes of the drives tell."""
+"""Checks that blobs have enough shards, using the drives' indexes instead of reading data."""
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
@@ -12,22 +12,24 @@ from storage_node.interface import NodeInterface, ShardInfo
 
 BLOBS_PER_CALL = 128
 NODE_SECONDS_MAX = 5.0
-"""A node that takes longer counts as away."""
+"""A node that takes longer than this to respond counts as offline."""
 
 
 async def demand_shards(
     refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], topology: Topology
 ) -> None:
-    """Raises `BlobDamaged` where fewer than k shards of a blob are left, as `BlobOutOfReach` while
-    drives are away that may hold the others. Healthy blobs cost a question to the nodes that should
-    hold them."""
+    """Raise `BlobDamaged` if any of the blobs has fewer than k shards left.
+
+    The error is `BlobUnavailable` if offline drives may hold the rest. Healthy blobs cost one
+    request to each node that should hold them.
+    """
     unique = [*{ref.blob: ref for ref in refs if ref.size_bytes}.values()]
     for start in range(0, len(unique), BLOBS_PER_CALL):
         await _Look(nodes, topology, unique[start : start + BLOBS_PER_CALL]).demand()
 
 
 class _Look:
-    """A look for the shards of some blobs."""
+    """Searches the nodes for the shards of a batch of blobs."""
 
     def __init__(
         self, nodes: Mapping[str, NodeInterface], topology: Topology, refs: Sequence[BlobRef]
@@ -38,8 +40,8 @@ class _Look:
         self._found: dict[bytes, set[int]] = {ref.blob: set() for ref in refs}
 
     async def demand(self) -> None:
-        """See `demand_shards`."""
-        # All nodes are asked twice: a shard may move from one to another meanwhile.
+        """Raise `BlobDamaged` unless k shards of every blob in the batch are found."""
+        # Query all nodes twice, because a shard can move between nodes during a pass.
         for names in (self._homes(), self._nodes, self._nodes):
             await self._ask(names)
             if not self._lacking:
@@ -48,15 +50,16 @@ class _Look:
         for ref in self._lacking:
             good = len(self._found[ref.blob])
             if good + len(topology.recovering) >= ref.k:
-                continue  # these drives do not know yet what they hold
-            text = f"{good} of the {ref.k} shards needed are left"
+                continue  # recovering drives do not know all their shards yet
+            text = f"only {good} of the {ref.k} required shards are left"
             if good + len(topology.away) >= ref.k:
-                raise BlobOutOfReach(f"{text}; drives that are away: {len(topology.away)}")
+                raise BlobOutOfReach(f"{text}; offline drives: {len(topology.away)}")
             raise BlobDamaged(text)
 
     def _homes(self) -> set[str]:
-        """Nodes that should hold the shards, as far as they answer: the next ones take what is stored
-        meanwhile."""
+        """Return the nodes that should hold the shards, skipping unhealthy drives as a write
+        would.
+        """
         names: set[str] = set()
         unwell = self._topology.unwell
         for ref in self._lacking:
@@ -66,7 +69,7 @@ class _Look:
         return names & self._nodes.keys()
 
     async def _ask(self, names: Collection[str]) -> None:
-        """Ask nodes until enough shards are found."""
+        """Query the nodes concurrently, and stop once every blob has enough shards."""
         refs = self._lacking
         blobs = [BlobId(ref.blob) for ref in refs]
         unusable = self._topology.away - self._topology.recovering

@@ -1,4 +1,4 @@
-"""Writes small blobs: coded in memory and stored with one message per node."""
+"""Writes small blobs, which are encoded in memory and sent in one message per node."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -19,7 +19,7 @@ from storage_node.interface import (
 )
 
 ROUNDS_MAX = 4
-"""Attempts to put shards of failed drives elsewhere before the outcome is judged."""
+"""Maximum number of rounds in which shards of failed drives are sent to other drives."""
 
 
 async def put_small(
@@ -28,8 +28,10 @@ async def put_small(
     nodes: Mapping[str, NodeInterface],
     topology: Topology,
 ) -> set[int]:
-    """Store the shards; the indices that are on stable storage. Failed ones are tried on other live
-    drives while there are any."""
+    """Store a small blob's shards and return the indices that are durable.
+
+    Failed shards are retried on other writable drives while any are left.
+    """
     plan = staged.plan
     shards = _Shards(staged, envelope)
     seats = dict(enumerate(plan.seats))
@@ -55,7 +57,7 @@ async def put_small(
 
 
 def whole_message(staged: StagedBytes, envelope: Callable[[int], bytes]) -> "Message":
-    """All shards, for the one node that holds every seat of the plan."""
+    """Return the message with all of a blob's shards, for a plan whose drives are on one node."""
     plan = staged.plan
     return _Shards(staged, envelope).message(range(plan.scheme.width), plan.seats)
 
@@ -66,7 +68,7 @@ def _note(
     staged: StagedBytes,
     topology: Topology,
 ) -> set[int]:
-    """Keep what was stored, tell the topology of the rest; the failed indices."""
+    """Record the stored shards, report failures to the topology, and return the failed indices."""
     failed = set()
     for index, outcome in results.items():
         drive = seats[index]
@@ -79,7 +81,7 @@ def _note(
 
 
 class _Shards:
-    """The blob's fragments, and messages of some of them."""
+    """A small blob's encoded fragments, from which the messages to nodes are built."""
 
     def __init__(self, staged: StagedBytes, envelope: Callable[[int], bytes]) -> None:
         scheme = staged.plan.scheme
@@ -94,7 +96,9 @@ class _Shards:
             self._fragments = codec_for(scheme.k, scheme.m).encode(staged.data)
 
     def message(self, indices: Iterable[int], drives: Iterable[MapDrive]) -> "Message":
-        """What one node is sent. Copies travel once."""
+        """Build the message that stores these shards on one node. Identical copies are sent
+        once.
+        """
         blob, envelope, seats = self._blob, self._envelope, zip(indices, drives, strict=True)
         if self._copy is not None:
             length = sum(map(len, self._copy))
@@ -115,7 +119,7 @@ class _Shards:
 
 
 Message = tuple[list[PutShard], list[Buffer]]
-"""The shards, and the buffers they lie in."""
+"""A put request to one node: the shard descriptors and the buffers that hold their data."""
 
 
 async def _put(
@@ -124,7 +128,7 @@ async def _put(
     nodes: Mapping[str, NodeInterface],
     topology: Topology,
 ) -> dict[int, Outcome]:
-    """One message a node, all at once."""
+    """Send the shards concurrently, in one message per node, and return the outcomes by index."""
     by_node: dict[str, list[int]] = {}
     for index, drive in seats.items():
         by_node.setdefault(drive.node, []).append(index)
@@ -139,14 +143,14 @@ async def _put(
     async with asyncio.TaskGroup() as group:
         for name, indices in others:
             group.create_task(on_node(name, indices))
-        await on_node(own_name, own_indices)  # needs no task
+        await on_node(own_name, own_indices)  # saves creating a task
     return results
 
 
 async def _send(
     name: str, message: Message, nodes: Mapping[str, NodeInterface], topology: Topology
 ) -> Sequence[Outcome]:
-    """A node that does not answer fails its shards."""
+    """Send one message to a node. If the node is unreachable, all its shards count as failed."""
     puts, payload = message
     node = nodes.get(name)
     if node is not None:

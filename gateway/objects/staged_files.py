@@ -24,7 +24,7 @@ from storage_node.interface import (
 
 
 class FileWrites:
-    """Speaks to the nodes about shards that are files of their own."""
+    """Opens, writes, commits and aborts the shard files of large blobs on the nodes."""
 
     def __init__(
         self, nodes: Mapping[str, NodeInterface], topology: Topology, threads: Threads
@@ -34,7 +34,10 @@ class FileWrites:
         self._threads = threads
 
     async def open(self, ref: BlobRef, plan: WritePlan) -> tuple[StagedShard, ...] | None:
-        """A staged file for every seat; None when a drive would not: it was noted, plan anew."""
+        """Open a staged file on every target drive.
+
+        Return None if a drive fails. The failure is recorded, so the caller can make a new plan.
+        """
         blob = BlobId(ref.blob)
         opened: list[StagedShard | Outcome] = [Outcome.DRIVE_FAILED] * len(plan.seats)
 
@@ -65,7 +68,7 @@ class FileWrites:
         *,
         may_end_early: bool = False,
     ) -> None:
-        """Read the whole body into the files; they are aborted when that does not end well."""
+        """Write the entire body into the staged files, and abort them on any failure."""
         writer = LargeWriter(
             staged,
             digests,
@@ -78,7 +81,7 @@ class FileWrites:
         try:
             await writer.receive(body, self._appender(staged))
             if staged.failed:
-                # No commit will name them, and a full drive needs their space.
+                # These files will never be committed, and a full drive needs the space.
                 left_out = [shard for shard in staged.shards if shard.shard.index in staged.failed]
                 await self._drop(staged.plan, left_out)
             whole = True
@@ -90,7 +93,9 @@ class FileWrites:
                 await asyncio.shield(self.abort(staged))
 
     async def commit(self, staged: StagedFiles, envelope: Callable[[int], bytes]) -> set[int]:
-        """Make the shards durable under their names; the indices for which that went well."""
+        """Make the shard files durable under their final names, and return the successful
+        indices.
+        """
         length = geometry_of(staged.ref).shard_size_bytes
         plan = staged.plan
         outcomes = dict.fromkeys(range(len(plan.seats)), Outcome.DRIVE_FAILED)
@@ -114,7 +119,7 @@ class FileWrites:
         return set(staged.stored)
 
     async def abort(self, staged: StagedFiles) -> None:
-        """Drop the files that were not committed."""
+        """Delete the staged files that were not committed."""
         left = [s for s in staged.shards if s.shard.index not in staged.stored]
         staged.failed.update(shard.shard.index for shard in left)
         await self._drop(staged.plan, left)
@@ -148,7 +153,7 @@ class FileWrites:
         by_node: Mapping[str, Sequence[int]],
         on_node: Callable[[str, Sequence[int]], Coroutine[object, object, None]],
     ) -> None:
-        """Call every node at once; one that is unreachable is noted and its part left undone."""
+        """Call `on_node` for all nodes concurrently. Unreachable nodes are recorded and skipped."""
 
         async def guarded(name: str, indices: Sequence[int]) -> None:
             try:

@@ -1,5 +1,4 @@
-"""Received but uncommitted bytes of a blob: small ones in memory, large ones in files on the
-drives."""
+"""Blobs that are received but not committed: small ones in memory, large ones in staged files."""
 
 from dataclasses import dataclass, field
 
@@ -13,50 +12,52 @@ from placement.schemes import Scheme
 from storage_node.interface import StagedShard
 
 MEMORY_SIZE_BYTES_MAX = 512 << 10
-"""Bodies above this go through files even if their shards would fit into segments."""
+"""Larger bodies are staged in files, even if their shards would fit into segments."""
 
 
 @dataclass(slots=True, eq=False)
 class StagedBytes:
-    """A blob in memory. Nothing of it is on a drive before `commit`."""
+    """A blob staged in memory. Nothing is written to a drive until `commit`."""
 
     ref: BlobRef
     group: GroupId
     plan: WritePlan
     placed: Compare
-    """The map that the plan was made by."""
+    """The compare for the cluster map that `plan` is based on."""
     data: bytes
     wanted: Scheme | None = None
-    """The scheme that was named; None is the default one."""
+    """The requested scheme, or None for the default."""
     stored: dict[int, MapDrive] = field(default_factory=dict)
-    """Where `commit` stored each index (a drive may have been replaced by another meanwhile)."""
+    """The drive on which `commit` stored each shard. It differs from the plan after a failure."""
     displaced: tuple[Slot, ...] = ()
-    """Drives of the plan that failed, whether or not another took the shard: to be marked."""
+    """The planned drives that failed. They get damage marks even if another drive took the
+    shard.
+    """
     window: Compare | None = None
-    """The write window in which its shards began to be stored."""
+    """The write window that was open when storing began."""
 
 
 @dataclass(slots=True, eq=False)
 class StagedFiles:
-    """A blob in staged files of the drives. `failed` indices will not be committed."""
+    """A blob staged in files on the drives. The shards in `failed` will not be committed."""
 
     ref: BlobRef
     group: GroupId
     plan: WritePlan
     placed: Compare
-    """The map that the plan was made by."""
+    """The compare for the cluster map that `plan` is based on."""
     shards: tuple[StagedShard, ...]
     wanted: Scheme | None = None
     failed: set[int] = field(default_factory=set)
     stored: dict[int, MapDrive] = field(default_factory=dict)
-    """Where each index was committed."""
+    """The drive on which each shard was committed."""
     window: Compare | None = None
-    """The write window in which its shards began to be stored."""
+    """The write window that was open when storing began."""
 
 
 StagedBlob = StagedBytes | StagedFiles
 
 
 def geometry_of(ref: BlobRef) -> Geometry:
-    """How a stored blob is cut."""
+    """Return how a stored blob is divided into stripes and fragments."""
     return Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)

@@ -56,19 +56,20 @@ from storage_node.rpc.put_and_commit import PutAndCommitClient
 
 BUFFERS_DEFAULT = 12
 THREADS = 4
-"""For what takes the processor: hashing and coding."""
+"""Number of threads for CPU-bound work: hashing and encoding."""
 DISK_THREADS = 64
-"""For what waits for drives. Made as they are needed; the bound leaves room for those that a stuck
-drive holds."""
+"""Maximum number of disk I/O threads. They start on demand, and the limit allows for threads that
+hang on a stuck drive.
+"""
 _BLOB_ID_SIZE_BYTES = 16
 _IDS_AT_ONCE = 32
 
 
 class ObjectStore:
-    """Implements `gateway.objects.interface.Objects`. One per process.
+    """The implementation of `gateway.objects.interface.Objects`. One per process.
 
-    Memory of bodies: for large writes what `WritingMemory` says of `buffers`, one body of at most
-    512 KiB a small write, two read steps of 2 MiB a read.
+    Large writes share the pools of `WriteBuffers`, sized by `buffers`. Each small write holds at
+    most 512 KiB, and each read holds two steps of 2 MiB.
     """
 
     def __init__(
@@ -103,14 +104,14 @@ class ObjectStore:
         self._remote_reads = RemoteSmallReader(nodes, topology, latency)
 
     async def close(self) -> None:
-        """Wait for threads and reports; nodes and topology belong to the caller."""
+        """Wait for threads and damage reports. The caller closes the nodes and the topology."""
         await self._damage.close()
         await asyncio.to_thread(self._threads.shutdown)
         self._disk_threads.shutdown(wait=False)
 
     @property
     def schemes(self) -> Schemes:
-        """Of the newest map."""
+        """The schemes of the newest cluster map."""
         return self._topology.map.schemes
 
     # Writing
@@ -124,14 +125,13 @@ class ObjectStore:
         group: GroupId | None = None,
         scheme: Scheme | None = None,
     ) -> Staged:
-        """Receive `size_bytes` from the body, hashed on the way. Raises what the body raises, and
-        `NotEnoughDrives`."""
+        """Receive and hash `size_bytes` from the body. Raises its errors and `NotEnoughDrives`."""
         blob, plan, placed = self._plan(size_bytes, scheme)
         ref = _ref(blob, plan, size_bytes)
         if not _fits_memory(ref):
             return await self._stage_files(body, size_bytes, digests, group, scheme)
         data = await body.read_all(size_bytes)
-        assert len(data) == size_bytes, "a body shorter than it said raises by itself"
+        assert len(data) == size_bytes, "a body shorter than its declared size must raise"
         await hash_whole(digests, data, self._threads)
         return StagedBytes(ref, group or GroupId(blob), plan, placed, data, scheme)
 
@@ -143,7 +143,7 @@ class ObjectStore:
         *,
         scheme: Scheme | None = None,
     ) -> Staged:
-        """Receive a body that ends after at most `size_bytes_max`. Raises as `stage` does."""
+        """Receive a body of unknown size, up to `size_bytes_max`. Raises the errors of `stage`."""
         start = bytearray(min(size_bytes_max, MEMORY_SIZE_BYTES_MAX) + 1)
         count = await body.read_into(memoryview(start))
         if count == len(start):
@@ -158,7 +158,7 @@ class ObjectStore:
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
     ) -> Staged:
-        """A blob from memory."""
+        """Stage a blob whose data is in memory."""
         blob, plan, placed = self._plan(len(data), scheme, group)
         ref = _ref(blob, plan, len(data))
         if _fits_memory(ref):
@@ -168,8 +168,10 @@ class ObjectStore:
         )
 
     async def restage(self, staged: Staged) -> Staged:
-        """The same bytes as a new blob on the drives that are left, after `WriteFellShort` or
-        `PlacementChanged`. The old blob is discarded. Raises `NotEnoughDrives`."""
+        """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
+
+        Raises `NotEnoughDrives`.
+        """
         blob = _own(staged)
         if isinstance(blob, StagedBytes):
             fresh = await self.stage_bytes(blob.data, group=_group_of(blob), scheme=blob.wanted)
@@ -186,8 +188,11 @@ class ObjectStore:
         return fresh
 
     async def commit(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored:
-        """Make all shards durable, marks first. Raises `WriteFellShort` when the blob can be
-        restaged, `NotEnoughDrives` when it is lost, `MetastoreUnavailable`."""
+        """Make all shards durable, and write damage marks for any drives that were skipped.
+
+        Raises `WriteFellShort` if the blob can be restaged, `NotEnoughDrives` if it is lost, or
+        `MetastoreUnavailable`.
+        """
         blob = _own(staged)
         blob.window = blob.window or self._topology.window_compare
         envelope = self._envelopes(blob, owner_key, record)
@@ -198,7 +203,9 @@ class ObjectStore:
         return await self._judged(blob, stored)
 
     def commit_along(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored | None:
-        """See `Objects`."""
+        """Defer storing a small blob's shards to its transaction, or return None if not
+        possible.
+        """
         blob, joint = _own(staged), self._joint
         if joint is None or not isinstance(blob, StagedBytes):
             return None
@@ -212,11 +219,13 @@ class ObjectStore:
         return Stored(blob.ref, (blob.placed, blob.window), (), plan.narrow, carrier)
 
     async def renew(self, staged: Staged) -> Stored:
-        """After a commit found that what it relied on changed (map epoch, damage marks): the same
-        shards judged again under the present map. Raises `PlacementChanged` when the blob's
-        partition has another order now, or too few shards are where readers will look: a shard must
-        never be acknowledged on a drive that is being emptied, or was. So too when the blob's write
-        window has closed: its shards may have been swept."""
+        """Re-evaluate stored shards under the current map, after a commit's compares failed.
+
+        Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
+        readers will look, because a shard must never be acknowledged on a draining or drained
+        drive. Also raises it if the write window has closed, because the shards may have been
+        swept.
+        """
         blob = _own(staged)
         self._topology.forget_marks(
             [
@@ -230,9 +239,9 @@ class ObjectStore:
         homes = [drive.drive_id for drive in blob.plan.homes]
         order = self._topology.write_order(BlobId(blob.ref.blob), len(homes))
         if [drive.drive_id for drive in order[: len(homes)]] != homes:
-            raise PlacementChanged("the cluster map places the blob elsewhere now")
+            raise PlacementChanged("the cluster map has moved the blob to other drives")
         blob.placed = self._topology.map_compare
-        # Not on one that is draining: the moves may have looked there already, and not seen it.
+        # Ignore shards on draining drives: the rebalance may already have scanned them.
         takers = {drive.drive_id for drive in order}
         stored = {i for i, drive in blob.stored.items() if drive.drive_id in takers}
         try:
@@ -241,7 +250,7 @@ class ObjectStore:
             raise PlacementChanged("the cluster map changed during the write") from error
 
     async def discard(self, staged: Staged) -> None:
-        """Forget a blob that no transaction refers to. What cannot be reached is left to the sweep."""
+        """Delete a blob that no transaction refers to. Unreachable shards are left to the sweep."""
         blob = _own(staged)
         if isinstance(blob, StagedFiles):
             await self._files.abort(blob)
@@ -259,7 +268,7 @@ class ObjectStore:
     # Reading
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
-        """A whole small blob, verified. Raises `BlobDamaged`."""
+        """Read and verify an entire small blob. Raises `BlobDamaged`."""
         found = self.read_now(ref)
         if found is None:
             found = await self.read_small(ref)
@@ -271,20 +280,22 @@ class ObjectStore:
         return b"".join(parts)
 
     def read_now(self, ref: BlobRef) -> bytes | None:
-        """A blob of one stripe, if it can be had without waiting and is whole; None otherwise."""
+        """Read a single-stripe blob synchronously, or return None if that is not possible."""
         return self._local_reads.read(ref)
 
     async def read_small(self, ref: BlobRef) -> bytes | None:
-        """A whole blob that is kept as copies, if the first one asked is good; None otherwise."""
+        """Read a replicated blob from one copy, or return None if that copy is not good."""
         return await self._remote_reads.read(ref)
 
     async def demand_shards(self, refs: Sequence[BlobRef]) -> None:
-        """See `Objects`."""
+        """Raise `BlobDamaged` if any of the blobs has too few shards left."""
         await demand_shards(refs, self._nodes, self._topology)
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
-        """Stream the pieces; the first step has been read and verified when this returns. Raises
-        `BlobDamaged`: then read the record again, once."""
+        """Stream the (blob, offset, length) ranges, with the first step already read and verified.
+
+        Raises `BlobDamaged`, after which the caller should read the record once more.
+        """
         total = sum(length for _, _, length in pieces)
         if total == 0:
             return BlobStream.of(b"")
@@ -292,7 +303,7 @@ class ObjectStore:
         try:
             return BlobStream(total, await anext(groups), groups)
         except BlobDamaged:
-            # Before saying that shards are missing, look at the map again.
+            # Refresh the map before reporting that shards are missing.
             known = self._topology.map_revision
             await self._topology.refresh()
             if self._topology.map_revision == known:
@@ -300,13 +311,16 @@ class ObjectStore:
         groups = groups_of(pieces, self._around)
         return BlobStream(total, await anext(groups), groups)
 
-    # Inside
+    # Internals
 
     def _plan(
         self, size_bytes: int, scheme: Scheme | None = None, group: GroupId | None = None
     ) -> tuple[BlobId, WritePlan, Compare]:
-        """A new blob, where its shards go, and the map that says so: a commit compares that one, also
-        if another is known by then. Those of a copy of the metadata bear the mark of its group."""
+        """Return a new blob id, its write plan, and the compare for the map that the plan used.
+
+        The commit must use that compare even if a newer map is known by then. Blobs of metadata
+        snapshots get ids that end in `SNAPSHOT_MARK`.
+        """
         if not self._ids:
             # One system call for many ids.
             self._ids = self._randomness.token(_BLOB_ID_SIZE_BYTES * _IDS_AT_ONCE)
@@ -329,7 +343,9 @@ class ObjectStore:
         *,
         may_end_early: bool = False,
     ) -> StagedFiles:
-        """Open the shards' files, again under a new plan while drives turn out to have failed."""
+        """Stage a large body in shard files, making a new plan whenever a drive fails to open
+        one.
+        """
         for _ in range(len(self._topology.map.drives) + 1):
             blob, plan, placed = self._plan(size_bytes, scheme, group)
             ref = _ref(blob, plan, size_bytes)
@@ -346,7 +362,7 @@ class ObjectStore:
     def _envelopes(
         self, blob: StagedBlob, owner_key: bytes, record: bytes
     ) -> Callable[[int], bytes]:
-        """The envelope of each of the blob's shards."""
+        """Return a function that gives the encoded envelope for each shard index."""
         ref = blob.ref
         envelope = ShardEnvelope(
             blob.group,
@@ -365,10 +381,13 @@ class ObjectStore:
     async def _judged(
         self, blob: StagedBlob, stored: Collection[int], *, marks_in_commit: bool = False
     ) -> Stored:
-        """Apply the rule to what was stored. The marks are put first, so that commits need only
-        compare them; or, where the keeper keeps taking them away, by the commit itself."""
+        """Check that enough shards were stored, and return the requirements for the commit.
+
+        Damage marks are normally written here, so that the commit only compares them. With
+        `marks_in_commit` the commit writes them, because the keeper keeps removing them.
+        """
         plan = blob.plan
-        assert blob.window is not None, "shards are stored in a window"
+        assert blob.window is not None, "commit() sets the write window first"
         displaced = blob.displaced if isinstance(blob, StagedBytes) else ()
         if len(stored) == plan.scheme.width and not plan.left_out and not displaced:
             if plan.narrow:
@@ -384,7 +403,8 @@ class ObjectStore:
             raise NotEnoughDrives(text)
         compares = [blob.placed, blob.window]
         puts: list[Put] = []
-        # Also of a drive whose shard another took: it is to come home, and may be there twice.
+        # Also mark a drive whose shard went elsewhere: the shard must move back, and may exist on
+        # both.
         slots = tuple(dict.fromkeys((*verdict.marks, *displaced)))
         if slots and self._marks_damage:
             partition = self._topology.partition(BlobId(blob.ref.blob))
@@ -396,8 +416,11 @@ class ObjectStore:
         return Stored(blob.ref, tuple(compares), tuple(puts), plan.narrow)
 
     def _writing_memory(self, scheme: Scheme) -> WritingMemory:
-        """What large writes use, made when the first one comes; anew, with more room, when one of a
-        scheme comes that does not fit. Those under way keep theirs."""
+        """Return the pools for large writes, creating them on first use or if `scheme` needs more
+        room.
+
+        Writes in progress keep their old pools.
+        """
         if self._memory is None or not self._memory.suits(scheme):
             self._memory = WritingMemory(scheme, self._buffers, self._memory)
         return self._memory
@@ -409,7 +432,7 @@ def _own(staged: Staged) -> StagedBlob:
 
 
 def _group_of(blob: StagedBlob) -> GroupId | None:
-    """The group to keep when a blob is staged anew: a plain blob is its own group."""
+    """Return the group that a restaged blob must keep, or None if the blob is its own group."""
     return None if blob.group == blob.ref.blob else blob.group
 
 
@@ -427,11 +450,11 @@ def _ref(blob: BlobId, plan: WritePlan, size_bytes: int) -> BlobRef:
 def _fits_memory(ref: BlobRef) -> bool:
     if ref.size_bytes > min(MEMORY_SIZE_BYTES_MAX, ref.stripe_size_bytes):
         return False
-    # One stripe: of it and its checksum a shard is made.
+    # The blob has one stripe, so a shard is one fragment and its checksum.
     return CHECKSUM_SIZE_BYTES + -(-ref.size_bytes // ref.k) <= SEGMENT_SHARD_SIZE_BYTES_MAX
 
 
 def _too_few(topology: Topology, scheme: Scheme | None) -> NotEnoughDrives:
     wanted = scheme or topology.map.scheme
     kind = StoreFull if topology.lacks_room else NotEnoughDrives
-    return kind(f"{len(topology.writable)} drives take writes: too few for {wanted}")
+    return kind(f"{len(topology.writable)} drives are writable, which is too few for {wanted}")

@@ -1,8 +1,8 @@
 """Follows the cluster map and the health of its drives, to decide where shards go.
 
-A gateway learns of a sick drive from the outcomes it sees, at once, and from the nodes' reports,
-once a second. A drive that failed an operation is avoided until a report asked for later says that
-it is up.
+A gateway learns of a failed drive immediately from its own operations, and once a second from the
+nodes' reports. A drive that failed an operation is avoided until a report requested after the
+failure shows that it is up.
 """
 
 import asyncio
@@ -45,17 +45,17 @@ _log = logging.getLogger("ostraka.topology")
 
 POLL_SECONDS = 1.0
 POLL_SECONDS_MAX = 3.0
-"""A node that takes longer to report counts as not answering."""
+"""A node that takes longer than this to report counts as offline."""
 RETRY_SECONDS = 0.5
 UPDATE_SECONDS = 60.0
-"""Between two reminders that this program is too old for the cluster map."""
+"""Interval between log messages saying that this program is too old for the cluster map."""
 PLANS_MAX = 1 << 14
 MARKS_MAX = 1 << 16
 SLOW_SECONDS = 5.0
-"""How long a drive that was late is read from last."""
+"""How long reads avoid a drive after it responded late."""
 
 MARK = b"\x01"
-"""Value of a damage mark; the key says everything."""
+"""The value of a damage mark. All information is in the key."""
 _MAPS = b"m/"
 _CURRENT = Range(keys.MAP_CURRENT)
 _WINDOWS = Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)
@@ -64,10 +64,10 @@ _WRITABLE = (DriveCondition.UP, DriveCondition.RECOVERING)
 
 
 class Topology:
-    """The map, its placement tables and the live view of drives of one gateway process.
+    """One gateway process's view of the cluster map, its placement tables and the drives' health.
 
-    With a `view` of the members, a drive is asked for at the node that serves it now, whatever the
-    map says, and takes writes only while that node's lease lives.
+    With a membership `view`, requests for a drive go to the node that currently serves it, whatever
+    the map says, and the drive is writable only while that node's lease is alive.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class Topology:
         self._by_epoch: dict[Epoch, ClusterMap] = {}
         self._map_revision = 0
         self._read_revision = 0
-        """Of the metadata, at which the map was read."""
+        """The metadata revision at which the map was read."""
         self._map_compare = absent(keys.MAP_CURRENT)
         self._windows: frozenset[int] = frozenset()
         self._window_compare = window_compare(())
@@ -97,30 +97,32 @@ class Topology:
         self._full_at: dict[DriveId, float] = {}
         self._slow_until: dict[DriveId, float] = {}
         self.loads = DriveLoads()
-        """Told by whoever reads, and by the nodes' reports."""
+        """Updated by readers and from the nodes' reports."""
         self._writable: frozenset[Slot] = frozenset()
         self._recovering: frozenset[DriveId] = frozenset()
         self._lost: frozenset[DriveId] = frozenset()
         self._takers = 0
-        """Drives of the newest map's orders that take writes now."""
+        """The number of writable drives that the newest map places shards on."""
         self._unwell: frozenset[Slot] = frozenset()
         self._plans: dict[tuple[Partition, bool, Scheme | None], WritePlan] = {}
         self._marks: set[bytes] = set()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
-        """Read the map and the drives' state, then follow both. Raises `MetastoreUnavailable`."""
+        """Load the map and the drives' state, then keep both current. Raises
+        `MetastoreUnavailable`.
+        """
         await self._load()
         await self.poll()
         if self._view is not None:
             self._view.changed.append(self._members_changed)
         self._tasks = [
             start_supervised(self._follow, self._clock, "following the cluster map"),
-            start_supervised(self._poll_forever, self._clock, "asking the drives"),
+            start_supervised(self._poll_forever, self._clock, "polling the drives"),
         ]
 
     async def close(self) -> None:
-        """Stop following."""
+        """Stop watching the map and polling the drives."""
         if self._view is not None:
             with contextlib.suppress(ValueError):
                 self._view.changed.remove(self._members_changed)
@@ -128,7 +130,7 @@ class Topology:
             await cancel_and_wait(task)
         self._tasks = []
 
-    # What others ask
+    # Queries
 
     @property
     def map(self) -> ClusterMap:
@@ -142,36 +144,36 @@ class Topology:
 
     @property
     def map_revision(self) -> int:
-        """mod_revision of `m/current`: what a commit compares."""
+        """The mod_revision of `m/current`, which commits compare."""
         return self._map_revision
 
     @property
     def map_compare(self) -> Compare:
-        """The compare of a commit that relied on the newest map."""
+        """The compare for a commit whose shards were placed by the newest map."""
         return self._map_compare
 
     @property
     def window_compare(self) -> Compare:
-        """The write window of shards that begin to be stored now."""
+        """The compare for the write window in which new shards are stored."""
         return self._window_compare
 
     def is_open(self, window: Compare) -> bool:
-        """Whether a commit in that write window may still come, as far as is known."""
+        """Return whether a write window was still open when the map was last read."""
         return is_open(window, self._windows)
 
     @property
     def writable(self) -> frozenset[Slot]:
-        """Slots whose drives take writes now."""
+        """The slots of the drives that currently accept writes."""
         return self._writable
 
     @property
     def unwell(self) -> frozenset[Slot]:
-        """Slots whose drives are better not read from now."""
+        """The slots of the drives that reads should avoid: failed, unreadable or slow ones."""
         return self._unwell
 
     @property
     def away(self) -> frozenset[DriveId]:
-        """Drives of the map that cannot be read from, or not wholly, as far as is known."""
+        """The drives in the map that are known to be partly or completely unreadable."""
         return frozenset(
             drive.drive_id
             for drive in self._current.map.drives
@@ -181,29 +183,29 @@ class Topology:
 
     @property
     def recovering(self) -> frozenset[DriveId]:
-        """Drives of the map that are there and do not know yet all that they hold."""
+        """The online drives that are still rebuilding their index of shards."""
         return self._recovering
 
     @property
     def lost(self) -> frozenset[DriveId]:
-        """Drives of the map that their own nodes cannot use."""
+        """The drives that their own nodes report as unusable."""
         return self._lost
 
     def partition(self, blob: BlobId) -> Partition:
-        """The blob's partition under the newest map."""
+        """Return the blob's partition under the newest map."""
         return partition_of(blob, self._current.map.partition_count)
 
     @property
     def placement(self) -> Placement:
-        """The tables of the newest map."""
+        """The placement tables of the newest map."""
         return self._current
 
     def write_order(self, blob: BlobId, width: int = 0) -> tuple[MapDrive, ...]:
-        """Drives in the order in which a new blob's shards, `width` of them, prefer them."""
+        """Return the drives for a new blob of `width` shards, in order of preference."""
         return self._current.write_order(blob, width)
 
     def read_orders(self, blob: BlobId, width: int = 0) -> list[tuple[MapDrive, ...]]:
-        """Drives that may hold the blob's shards, for each open epoch, newest first."""
+        """Return the drives that may hold the blob's shards, for each open epoch, newest first."""
         orders = [self._current.read_order(blob, width)]
         for placement in self._earlier:
             order = placement.read_order(blob, width)
@@ -214,8 +216,10 @@ class Topology:
     def plan_write(
         self, blob: BlobId, size_bytes: int, scheme: Scheme | None = None
     ) -> WritePlan | None:
-        """Seats for a new blob, under the map's scheme unless another is named; None when fewer than
-        m + 1 drives take writes."""
+        """Choose the drives for a new blob, using the map's scheme unless `scheme` is given.
+
+        Return None if fewer than m + 1 drives are writable.
+        """
         key = (self.partition(blob), size_bytes <= COPIES_SIZE_BYTES_MAX, scheme)
         plan = self._plans.get(key)
         if plan is not None:
@@ -232,7 +236,7 @@ class Topology:
 
     @property
     def lacks_room(self) -> bool:
-        """Whether writes would find enough drives if none were full."""
+        """Whether some drives are full, and writes would have enough drives if they were not."""
         full = [
             drive
             for drive in self._current.map.drives
@@ -241,10 +245,10 @@ class Topology:
         ]
         return bool(full) and len(full) + len(self._writable) > self._current.map.scheme.m
 
-    # What others saw
+    # Observations from reads and writes
 
     def note(self, drive: DriveId, outcome: Outcome) -> None:
-        """An operation's outcome on a drive: failed and full ones are avoided from now on."""
+        """Record an operation's outcome on a drive, so that failed and full drives are avoided."""
         if outcome is Outcome.DRIVE_FAILED:
             self._failed_at[drive] = self._clock.monotonic()
         elif outcome is Outcome.DRIVE_FULL:
@@ -254,7 +258,9 @@ class Topology:
         self._recount()
 
     def note_node(self, node: str) -> None:
-        """A node did not answer: avoid all its drives until it reports again."""
+        """Record that a node is unreachable, so that its drives are avoided until it reports
+        again.
+        """
         now = self._clock.monotonic()
         for drive in self._current.map.drives:
             if drive.node == node:
@@ -262,15 +268,18 @@ class Topology:
         self._recount()
 
     def note_slow(self, drive: DriveId) -> None:
-        """A read was later than usual: read from others first for a while."""
+        """Record a slow read, so that reads prefer other drives for `SLOW_SECONDS`."""
         self._slow_until[drive] = self._clock.monotonic() + SLOW_SECONDS
         self._recount()
 
     # Damage marks
 
     async def ensure_marks(self, partition: Partition, slots: Sequence[Slot]) -> list[bytes]:
-        """Keys of the marks saying that these drives were left out of the partition; each exists
-        (or did when this process last knew) when this returns. Raises `MetastoreUnavailable`."""
+        """Write the marks that say a write skipped these drives of a partition, and return the
+        keys.
+
+        Marks that this process wrote earlier are assumed to exist. Raises `MetastoreUnavailable`.
+        """
         marks = [keys.damage(partition, slot) for slot in slots]
         for mark in marks:
             if mark not in self._marks:
@@ -281,15 +290,15 @@ class Topology:
         return marks
 
     def forget_marks(self, marks: Sequence[bytes]) -> None:
-        """A commit found that marks are gone: put them again the next time."""
+        """Drop damage marks from the cache, so that `ensure_marks` writes them again."""
         self._marks.difference_update(marks)
 
     async def refresh(self) -> None:
-        """Read the map again now. Raises `MetastoreUnavailable`."""
+        """Reload the cluster map immediately. Raises `MetastoreUnavailable`."""
         await self._load()
 
     async def poll(self) -> None:
-        """Ask every node for its drives' state, all at once."""
+        """Fetch the state of every node's drives concurrently."""
         nodes = list(self._nodes.items())
         if len(nodes) == 1:
             await self._poll_node(*nodes[0])
@@ -321,23 +330,23 @@ class Topology:
                 del self._full_at[report.drive]
 
     def _served_elsewhere(self, node: str, drive: DriveId) -> bool:
-        """Whether another node is registered for the drive: a copy, or where it was before."""
+        """Return whether another node is registered for the drive, so this one has a stale copy."""
         record = None if self._view is None else self._view.drives.get(drive)
         return record is not None and record.node != node
 
     def _is_registered(self, drive: DriveId) -> bool:
-        """Whether the lease of a node that serves it lives."""
+        """Return whether a node with a live lease serves the drive."""
         return self._view is None or drive in self._view.drives
 
-    # Inside
+    # Internals
 
     @property
     def _current(self) -> Placement:
-        assert self._placement is not None, "start() comes first"
+        assert self._placement is not None, "start() must be called first"
         return self._placement
 
     async def _load(self) -> int:
-        """Read the newest map and the open ones; the revision from which to watch."""
+        """Load the newest map and those of open epochs. Return the revision to watch from."""
         known = self._read_revision
         for _ in range(8):
             found_current, found_windows = await self._metastore.read([_CURRENT, _WINDOWS])
@@ -349,11 +358,11 @@ class Topology:
             epoch = Epoch(decode(MapCurrent, current.value).epoch)
             (found,) = await self._metastore.get_many([keys.map_epoch(epoch)])
             if found is None:
-                continue  # another epoch came meanwhile
+                continue  # a newer epoch was published between the reads
             newest = ClusterMap.decode(found.value)
             by_epoch = await self._maps_of(newest)
             if found_current.revision < self._read_revision != known:
-                return found_current.revision  # another call was quicker, and saw more
+                return found_current.revision  # a concurrent call loaded a newer state
             earlier = [by_epoch[e] for e in newest.open_epochs if e in by_epoch]
             self._adopt(newest, earlier, by_epoch)
             self._read_revision = found_current.revision
@@ -365,7 +374,9 @@ class Topology:
         raise MetastoreUnavailable("the cluster map changes faster than it can be read")
 
     async def _maps_of(self, newest: ClusterMap) -> dict[Epoch, ClusterMap]:
-        """The maps that a map builds on: of its open epochs, and all their lineages."""
+        """Load the maps that a map depends on: those of its open epochs and of all their
+        lineages.
+        """
         known = {epoch: stored for epoch, stored in self._by_epoch.items() if epoch < newest.epoch}
         wanted = {*newest.open_epochs, *newest.lineage}
         while True:
@@ -376,7 +387,9 @@ class Topology:
                 return {epoch: known[epoch] for epoch in wanted}
             for kv in await self._metastore.get_many([keys.map_epoch(e) for e in missing]):
                 if kv is None:
-                    raise MetastoreUnavailable("a cluster map that others build on is not there")
+                    raise MetastoreUnavailable(
+                        "an earlier cluster map that the current one depends on is missing"
+                    )
                 stored = ClusterMap.decode(kv.value)
                 known[stored.epoch] = stored
 
@@ -392,8 +405,9 @@ class Topology:
         self._recount(changed=True)
 
     def _place(self) -> None:
-        """Placement tables of the stored maps, as drives are served now; kept where nothing
-        changed."""
+        """Rebuild the placement tables for the nodes that now serve the drives, reusing unchanged
+        ones.
+        """
         newest, *earlier = [self._as_served(stored) for stored in self._stored]
         known = (
             list(self._earlier) if self._placement is None else [self._placement, *self._earlier]
@@ -426,7 +440,7 @@ class Topology:
         self._recount(changed=before is not self._current)
 
     def _recount(self, *, changed: bool = False) -> None:
-        """Work out the sets anew; forget the plans made with others."""
+        """Recompute the sets of drives by health, and drop cached write plans if they are stale."""
         now = self._clock.monotonic()
         writable = set()
         unwell = set()
@@ -455,7 +469,7 @@ class Topology:
         self._recovering, self._lost = frozenset(recovering), frozenset(lost)
 
     async def _follow(self) -> None:
-        """Read the map and watch it from there; after a lost watch again."""
+        """Load the map and watch it for changes, starting again whenever the watch fails."""
         while True:
             try:
                 revision = await self._load()

@@ -14,11 +14,11 @@ from gateway.domain.policy.errors import LEGACY, MalformedPolicy
 from gateway.domain.policy.principals import refuse_nobody
 
 ACCESS_KEYS_MAX: Final = 2
-"""Of one user, or of an account's root: enough to exchange one for another."""
+"""Maximum number of access keys per user or account root. Two allow rotation."""
 GROUPS_OF_USER_MAX: Final = 10
 ATTACHED_MAX: Final = 10
 MANAGED_POLICY_SIZE_MAX: Final = 6144
-"""Characters, blanks not counted, as for all sizes of policies."""
+"""Like all policy size limits, this counts characters without whitespace."""
 TRUST_POLICY_SIZE_MAX: Final = 2048
 SESSION_POLICY_SIZE_MAX: Final = 2048
 SESSION_SECONDS_MIN: Final = 900
@@ -37,7 +37,7 @@ _SID: Final = re.compile(r"[0-9A-Za-z]*")
 
 
 class Refusal(Enum):
-    """Why IAM refuses: its code and HTTP status."""
+    """IAM's error codes, each with its HTTP status."""
 
     NO_SUCH_ENTITY = ("NoSuchEntity", 404)
     ENTITY_ALREADY_EXISTS = ("EntityAlreadyExists", 409)
@@ -58,7 +58,7 @@ class Refusal(Enum):
 
 
 class IamRefused(Exception):
-    """Nothing was changed. `refusal` is why; the text is for the client."""
+    """An IAM request was rejected and changed nothing. `message` is sent to the client."""
 
     def __init__(self, refusal: Refusal, message: str) -> None:
         super().__init__(message)
@@ -68,8 +68,11 @@ class IamRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """What IAM keeps. `letter` stands for it in keys and records, `word` in ARNs, `title` in names
-    of actions and elements."""
+    """A type of IAM entity, such as user or role, and its limits.
+
+    `letter` identifies the type in keys and records, `word` in ARNs, and `title` in the names of
+    actions and XML elements.
+    """
 
     letter: str
     word: str
@@ -77,9 +80,9 @@ class Kind:
     id_prefix: str
     name_length_max: int
     inline_size_max: int
-    """Of all inline policies together; 0 where there are none."""
+    """Maximum total size of an entity's inline policies, or 0 if it cannot have any."""
     quota: int
-    """How many an account has at most."""
+    """Maximum number of entities of this type per account."""
 
 
 USER: Final = Kind("u", "user", "User", "AIDA", 64, 2048, 5000)
@@ -89,17 +92,17 @@ POLICY: Final = Kind("p", "policy", "Policy", "ANPA", 128, 0, 1500)
 PROVIDER: Final = Kind("o", "oidc-provider", "OpenIDConnectProvider", "OIDC", 255, 0, 100)
 KINDS: Final = {kind.letter: kind for kind in (USER, GROUP, ROLE, POLICY, PROVIDER)}
 CLIENTS_MAX: Final = 100
-"""Client ids of one provider."""
+"""Maximum number of client ids per provider."""
 THUMBPRINTS_MAX: Final = 5
 
 
 def arn(account_id: str, kind: Kind, path: str, name: str) -> str:
-    """The ARN of one of an account's entities."""
+    """Return the ARN of an IAM entity."""
     return f"arn:aws:iam::{account_id}:{kind.word}{path}{name}"
 
 
 def session_arn(account_id: str, role_name: str, session_name: str) -> str:
-    """The ARN of whoever assumed a role."""
+    """Return the ARN of an assumed-role session."""
     return f"arn:aws:sts::{account_id}:assumed-role/{role_name}/{session_name}"
 
 
@@ -107,8 +110,10 @@ PROVIDER_URL: Final = re.compile(r"https?://[A-Za-z0-9][A-Za-z0-9.:-]*(?:/[A-Za-
 
 
 def provider_name(url: str) -> str:
-    """What a provider is called after its URL: host and path, with the slash at the end if it has one,
-    as every tenant of Auth0 does."""
+    """Return an OIDC provider's name: its URL without the scheme.
+
+    A trailing slash, which every Auth0 tenant has, is kept.
+    """
     return url.partition("://")[2]
 
 
@@ -116,37 +121,37 @@ _ROLE_ARN: Final = re.compile(r"arn:aws:iam::([0-9]{12}):role/(?:[\x21-\x7e]*/)?
 
 
 def role_in_arn(text: str) -> tuple[str, str] | None:
-    """(account id, role's name); None for what is no role's ARN."""
+    """Return the account id and role name in a role's ARN, or None if `text` is not one."""
     found = _ROLE_ARN.fullmatch(text)
     return None if found is None else (found[1], found[2])
 
 
 def provider_in_arn(text: str, account_id: str) -> str | None:
-    """The name of a provider in an ARN of that account; None for any other text."""
+    """Return the provider name in an ARN, or None if it is not a provider ARN of this account."""
     head = f"arn:aws:iam::{account_id}:{PROVIDER.word}/"
     return text.removeprefix(head) if text.startswith(head) else None
 
 
 def name_in_arn(text: str, account_id: str, kind: Kind) -> str | None:
-    """The entity's name in an ARN of that account and kind; None for any other text."""
+    """Return the entity name in an ARN, or None if the ARN is not of this account and kind."""
     head = f"arn:aws:iam::{account_id}:{kind.word}/"
     return text.rpartition("/")[2] if text.startswith(head) else None
 
 
 def missing(kind: Kind, name: str) -> IamRefused:
-    """NoSuchEntity in AWS's words."""
+    """Return the NoSuchEntity error for an entity, with AWS's message."""
     return IamRefused(Refusal.NO_SUCH_ENTITY, f"The {kind.word} with name {name} cannot be found.")
 
 
 def exists_already(kind: Kind, name: str) -> IamRefused:
-    """EntityAlreadyExists in AWS's words."""
+    """Return the EntityAlreadyExists error for an entity, with AWS's message."""
     return IamRefused(
         Refusal.ENTITY_ALREADY_EXISTS, f"{kind.title} with name {name} already exists."
     )
 
 
 def not_authorized(caller_arn: str, permission: str, resource: str) -> IamRefused:
-    """AccessDenied in AWS's words."""
+    """Return the AccessDenied error for an IAM action, with AWS's message."""
     return IamRefused(
         Refusal.ACCESS_DENIED,
         f"User: {caller_arn} is not authorized to perform: {permission} on resource: {resource}",
@@ -154,7 +159,7 @@ def not_authorized(caller_arn: str, permission: str, resource: str) -> IamRefuse
 
 
 def over_quota(what: str, quota: int) -> IamRefused:
-    """LimitExceeded in AWS's words."""
+    """Return the LimitExceeded error for an IAM quota, with AWS's message."""
     return IamRefused(Refusal.LIMIT_EXCEEDED, f"Cannot exceed quota for {what}: {quota}")
 
 
@@ -168,7 +173,7 @@ def demand_removable(
     members: int,
     other_versions: int,
 ) -> None:
-    """DeleteConflict while something still hangs on the entity, which AWS never takes along."""
+    """Raise DeleteConflict if an entity still has dependents. AWS never deletes them implicitly."""
     for count, what in (
         (access_keys, "must delete access keys first"),
         (inline, "must delete policies first"),
@@ -193,12 +198,12 @@ _OF_MEMBERS: Final = {
 
 
 def policy_size(document: str) -> int:
-    """The size that limits speak of: without blanks."""
+    """Return a policy's size as IAM's limits count it: characters other than whitespace."""
     return len("".join(document.split()))
 
 
 def check_inline(kind: Kind, sizes: int) -> None:
-    """LimitExceeded when an entity's inline policies are too long together."""
+    """Raise LimitExceeded if the total size of an entity's inline policies is over the limit."""
     if sizes > kind.inline_size_max:
         raise IamRefused(
             Refusal.LIMIT_EXCEEDED,
@@ -207,7 +212,10 @@ def check_inline(kind: Kind, sizes: int) -> None:
 
 
 def read_identity_policy(document: str) -> Policy:
-    """A policy of a user, group, role or session. Raises IamRefused (MalformedPolicyDocument)."""
+    """Parse the policy of a user, group, role or session.
+
+    Raises IamError (MalformedPolicyDocument).
+    """
     try:
         policy = read_policy(document.encode(), with_principals=False)
     except MalformedPolicy as error:
@@ -226,7 +234,7 @@ def read_identity_policy(document: str) -> Policy:
 
 
 def read_trust_policy(document: str) -> Policy:
-    """Who may assume a role. Raises IamRefused (MalformedPolicyDocument)."""
+    """Parse a role's trust policy. Raises IamError (MalformedPolicyDocument)."""
     if policy_size(document) > TRUST_POLICY_SIZE_MAX:
         raise over_quota("ACLSizePerRole", TRUST_POLICY_SIZE_MAX)
     try:

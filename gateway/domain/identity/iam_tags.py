@@ -1,7 +1,7 @@
-"""Tags of IAM users, roles, policies and providers: validation and changes.
+"""Validates and updates the tags of IAM users, roles, policies and providers.
 
-Source: IAM User Guide, "Tags for IAM resources": keys of users' and roles' tags are the same whatever
-their case, which is kept; those of others are not.
+Tag keys of users and roles are case-insensitive but keep their case. Other tag keys are
+case-sensitive. Source: IAM User Guide, "Tags for IAM resources".
 """
 
 import re
@@ -16,12 +16,14 @@ TAGS_MAX: Final = 50
 TAG_KEY_LENGTH_MAX: Final = 128
 TAG_VALUE_LENGTH_MAX: Final = 256
 TAG_PATTERN: Final = re.compile(r"(?:[\w.:/=+@-]|(?![\t-\r\x1c-\x1f\x85])\s)*")
-"""Letters, numbers, separators (of which control characters are none) and a little punctuation."""
+"""Letters, numbers, whitespace other than control characters, and some punctuation."""
 _RESERVED_PREFIX: Final = "aws:"
 
 
 def checked(kind: Kind, tags: Sequence[tuple[str, str]]) -> Tags:
-    """Tags that one request sets. Raises IamRefused (InvalidInput)."""
+    """Return a request's tags, rejecting duplicate and reserved keys with IamError
+    (InvalidInput).
+    """
     if len({_folded(kind, key) for key, _ in tags}) < len(tags):
         raise IamRefused(
             Refusal.INVALID_INPUT,
@@ -38,8 +40,10 @@ def checked(kind: Kind, tags: Sequence[tuple[str, str]]) -> Tags:
 
 
 def merged(kind: Kind, present: Tags, new: Tags) -> Tags:
-    """The set with further tags, which take the place of those of the same keys; in order of key.
-    Raises IamRefused (LimitExceeded)."""
+    """Return `present` with the `new` tags added or replaced, sorted by key.
+
+    Raises IamError (LimitExceeded).
+    """
     tags = (*without(kind, present, (key for key, _ in new)), *new)
     if len(tags) > TAGS_MAX:
         raise iam.over_quota(f"TagsPer{kind.title}", TAGS_MAX)
@@ -47,14 +51,15 @@ def merged(kind: Kind, present: Tags, new: Tags) -> Tags:
 
 
 def without(kind: Kind, present: Tags, keys: Iterable[str]) -> Tags:
-    """The set without tags of these keys, which need not be there."""
+    """Return `present` without the tags that have these keys. Unknown keys are ignored."""
     gone = {_folded(kind, key) for key in keys}
     return tuple(tag for tag in present if _folded(kind, tag[0]) not in gone)
 
 
 def of_key(tags: Tags, key: str) -> tuple[str, ...] | None:
-    """What a condition finds that asks for the tag `key`, whose case does not matter there; None when
-    there is no such tag."""
+    """Return the values of the tag `key` for a policy condition, ignoring case, or None if
+    absent.
+    """
     return tuple(value for each, value in tags if each.lower() == key.lower()) or None
 
 

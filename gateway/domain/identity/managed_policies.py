@@ -1,6 +1,6 @@
-"""Managed policies that come with the store, under their AWS ARNs.
+"""The built-in managed policies, under their AWS ARNs.
 
-They say what AWS's of that name say, as far as there is something here for them to speak of.
+Each grants what AWS's policy of the same name grants, limited to the services that Ostraka has.
 """
 
 import json
@@ -14,7 +14,7 @@ PREFIX: Final = "arn:aws:iam::aws:policy/"
 
 @dataclass(frozen=True, slots=True)
 class ManagedPolicy:
-    """One of them. `document` is its JSON."""
+    """A built-in managed policy. `document` is its JSON text."""
 
     name: str
     description: str
@@ -23,12 +23,12 @@ class ManagedPolicy:
 
     @property
     def arn(self) -> str:
-        """As AWS's."""
+        """The policy's ARN, which is the same as at AWS."""
         return PREFIX + self.name
 
     @property
     def policy_id(self) -> str:
-        """A stable id of the form that AWS's have."""
+        """A stable policy id in AWS's format."""
         return "ANPA" + self.name.upper()[:17].ljust(17, "0")
 
 
@@ -61,5 +61,5 @@ _BY_ARN: Final = {each.arn: each for each in ALL}
 
 
 def managed_policy(arn: str) -> ManagedPolicy | None:
-    """The one with that ARN; None for all others."""
+    """Return the built-in policy with this ARN, or None."""
     return _BY_ARN.get(arn)

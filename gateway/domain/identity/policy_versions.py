@@ -12,12 +12,12 @@ from gateway.domain.identity.iam import IamRefused, Refusal
 
 VERSIONS_MAX: Final = 5
 VERSION_ID: Final = re.compile(r"v[1-9][0-9]*(\.[A-Za-z0-9-]*)?")
-"""What may be asked for; those that are given have no dot."""
+"""The version ids that requests may use. Ids that the store assigns never contain a dot."""
 _NUMBERED: Final = re.compile(r"v([1-9][0-9]{0,17})")
 
 
 class PolicyVersion(NamedTuple):
-    """One version. `document` is in its stored form."""
+    """One version of a managed policy. `document` is compressed."""
 
     number: int
     created_ms: int
@@ -25,19 +25,19 @@ class PolicyVersion(NamedTuple):
 
     @property
     def version_id(self) -> str:
-        """As clients name it."""
+        """The version's id as clients see it, such as "v2"."""
         return f"v{self.number}"
 
 
 def number_of(version_id: str) -> int:
-    """The number in a version's id; 0, which no version has, for other texts."""
+    """Return the number in a policy version id, or 0 (which no version has) if it is malformed."""
     found = _NUMBERED.fullmatch(version_id)
     return 0 if found is None else int(found[1])
 
 
 @dataclass(frozen=True, slots=True)
 class PolicyVersions:
-    """All that a policy has. `default` is the one that counts; `made` the highest number ever given."""
+    """All versions of a managed policy. `highest_number` is the highest number ever assigned."""
 
     default: PolicyVersion
     others: tuple[PolicyVersion, ...] = ()
@@ -45,15 +45,17 @@ class PolicyVersions:
 
     @property
     def newest_first(self) -> tuple[PolicyVersion, ...]:
-        """All of them."""
+        """All versions including the default, newest first."""
         return tuple(sorted((self.default, *self.others), reverse=True))
 
     def find(self, number: int) -> PolicyVersion | None:
-        """The version of that number; None when there is none."""
+        """Return the version with this number, or None."""
         return next((each for each in self.newest_first if each.number == number), None)
 
     def with_new(self, document: bytes, now_ms: int, *, as_default: bool) -> "PolicyVersions":
-        """With one more, of the next number. Raises IamRefused (LimitExceeded)."""
+        """Return a copy with a new version that has the next number. Raises IamError
+        (LimitExceeded).
+        """
         if 1 + len(self.others) >= VERSIONS_MAX:
             raise IamRefused(
                 Refusal.LIMIT_EXCEEDED,
@@ -66,14 +68,16 @@ class PolicyVersions:
         return replace(self, others=(*self.others, new), made=new.number)
 
     def with_default(self, chosen: PolicyVersion) -> "PolicyVersions":
-        """With another one of them counting."""
+        """Return a copy in which `chosen` is the default version."""
         if chosen == self.default:
             return self
         left = tuple(each for each in self.others if each != chosen)
         return replace(self, default=chosen, others=(*left, self.default))
 
     def without(self, version: PolicyVersion) -> "PolicyVersions":
-        """With one less. Raises IamRefused (DeleteConflict) for the one that counts."""
+        """Return a copy without `version`. Raises IamError (DeleteConflict) if it is the
+        default.
+        """
         if version == self.default:
             raise IamRefused(
                 Refusal.DELETE_CONFLICT, "Cannot delete the default version of a policy."

@@ -1,1 +1,1 @@
-"""Access policies: documents read, checked and judged. Pure rules, no I/O."""
+"""Parsing, validation and evaluation of access policies, without I/O."""

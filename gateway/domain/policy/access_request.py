@@ -7,10 +7,13 @@ from typing import Protocol
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who asks. The root of an account has `arn` "arn:aws:iam::<account>:root"; whoever did not sign
-    has no account at all. `role_arn` is that of the role that a session plays: policies may mean
-    either. `federated` is the provider of who comes with nothing but a provider's token,
-    `service` a service that writes for itself."""
+    """The sender of a request, as policies see it.
+
+    An account's root has the `arn` "arn:aws:iam::<account>:root", and an anonymous caller has no
+    account. `role_arn` is a session's role; policies may name the session or the role. `federated`
+    is the provider of a caller that has only a web identity token. `service` is a service that
+    writes on its own behalf.
+    """
 
     account_id: str
     arn: str
@@ -20,41 +23,44 @@ class Caller:
     federated: str = ""
     service: str = ""
     written_arn: str | None = None
-    """By which a policy means a user or role that has its ARN, not its id. None: its present one; "":
-    such policies are older than it."""
+    """The ARN under which old policies, saved without unique ids, refer to this user or role. None
+    means its current ARN, and "" means that it is newer than all such policies.
+    """
 
     @property
     def is_anonymous(self) -> bool:
-        """Nobody signed."""
+        """Whether the request was unsigned."""
         return not self.account_id
 
     @property
     def is_root(self) -> bool:
-        """The account itself, not one of its users."""
+        """Whether the caller is an account's root user."""
         return self.arn.endswith(":root")
 
 
 def root_arn(account_id: str) -> str:
-    """The ARN of an account's root."""
+    """Return the ARN of an account's root user."""
     return f"arn:aws:iam::{account_id}:root"
 
 
 ANYBODY = Caller("", "")
-"""Whoever did not sign."""
+"""The caller of unsigned requests."""
 
 
 class Facts(Protocol):
-    """The condition keys of a request."""
+    """Supplies the values of a request's condition keys."""
 
     def values(self, key: str) -> Sequence[str] | None:
-        """The values of a condition key (lower case; the part after "/" as written); None when the
-        request has no such key."""
+        """Return the values of a condition key, or None if the request does not have it.
+
+        `key` is in lower case, except for the part after "/".
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class AccessRequest:
-    """May this caller do this? `action` as "s3:GetObject", `resource` as an ARN."""
+    """A request to authorize. `action` has the form "s3:GetObject", and `resource` is an ARN."""
 
     caller: Caller
     action: str
@@ -62,6 +68,6 @@ class AccessRequest:
     facts: Facts
 
     def variable(self, name: str) -> str | None:
-        """The value of a policy variable: a key with exactly one value."""
+        """Return the value of a policy variable, or None unless its key has exactly one value."""
         found = self.facts.values(name)
         return found[0] if found is not None and len(found) == 1 else None

@@ -1,7 +1,7 @@
 """The names of S3 actions. Bucket policies that name others are rejected.
 
-A misspelt action would otherwise be kept, and a Deny that was meant would never deny.
-Source: Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3".
+Otherwise a misspelled action would be accepted, and a Deny with it would have no effect. Source:
+Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3".
 """
 
 from typing import Final
@@ -9,7 +9,7 @@ from typing import Final
 from gateway.domain.policy.document import Policy
 from gateway.domain.policy.errors import MalformedPolicy
 
-# By what comes first in the name, for instance Get: BucketAcl is s3:GetBucketAcl.
+# Grouped by verb: BucketAcl under Get is s3:GetBucketAcl.
 _NAMES: Final = {
     "": """AbortMultipartUpload AssociateAccessGrantsIdentityCenter BypassGovernanceRetention
         DescribeJob DescribeMultiRegionAccessPointOperation
@@ -71,9 +71,9 @@ S3_ACTIONS: Final = frozenset(
 
 
 def refuse_unknown_actions(policy: Policy) -> None:
-    """Raises MalformedPolicy for a pattern that fits no action of S3.
+    """Raise MalformedPolicy if an action pattern matches no S3 action.
 
-    Only for documents that come from a client: those stored already keep their meaning.
+    Use this only on new policies. Stored policies must keep their meaning.
     """
     for statement in policy.statements:
         for pattern in statement.actions:
@@ -84,4 +84,4 @@ def refuse_unknown_actions(policy: Policy) -> None:
 
 
 def _no_variables(name: str) -> None:
-    """Actions have no variables."""
+    """Resolve no policy variables, since actions cannot contain any."""

@@ -29,11 +29,11 @@ _OF_NEITHER: Final = re.compile(
     r"s3:\w*(?:AccessGrant|AccessPoint|AccountPublicAccessBlock|AllMyBuckets|DataAccess|Job"
     r"|StorageLens)\w*"
 )
-"""Actions on what is neither a bucket nor in one."""
+"""Matches actions whose resource is neither a bucket nor an object."""
 
 _COLONS_OF_ARN: Final = 5
 _OF_A_REGION: Final = re.compile(r"arn:[^:]+:s3:(?!\*?:\*?:)")
-"""ARNs of buckets and objects have neither region nor account."""
+"""Matches S3 ARNs with a region or account, which bucket and object ARNs never have."""
 
 _WRITES: Final = frozenset({"BypassGovernanceRetention", "PutObject"})
 _LISTINGS: Final = frozenset({"ListBucket", "ListBucketVersions"})
@@ -97,14 +97,15 @@ _ACTIONS_OF_KEYS: Final[dict[str, frozenset[str]]] = {
         }
     ),
 }
-"""The actions that know a key of S3; the keys that are missing here go with every action."""
+"""The actions that support each S3 condition key. Unlisted keys work with every action."""
 
 
 def refuse_mismatches(policy: Policy) -> None:
-    """Raises MalformedPolicy for a statement in which an action applies to none of the resources, or
-    a condition to one of the actions, or that is about nobody or nothing that there can be.
+    """Raise MalformedPolicy if a statement can never apply.
 
-    Only for documents that come from a client: those stored already keep their meaning.
+    That is the case if an action fits none of the resources, a condition key does not fit an
+    action, or a principal or resource cannot exist. Use this only on new policies. Stored policies
+    must keep their meaning.
     """
     for statement in policy.statements:
         if statement.principals is not None:
@@ -128,8 +129,10 @@ def _check_resources(statement: Statement) -> None:
 
 
 def _reach(resource: Pattern) -> tuple[bool, bool]:
-    """Whether it may be the bucket, and whether it may be an object. What a wildcard or a variable
-    stands for is known with the request: both may be."""
+    """Return whether a resource pattern can match the bucket, and whether it can match an object.
+
+    A wildcard or variable in the bucket name can match either.
+    """
     name = resource.text.split(":", _COLONS_OF_ARN)[-1]
     if "/" in name:
         return False, True
@@ -154,7 +157,7 @@ def _check_conditions(statement: Statement) -> None:
 
 
 def _meant(pattern: Pattern) -> Iterator[str]:
-    """The actions that a pattern stands for."""
+    """Yield the S3 actions that a pattern matches."""
     if pattern.text in S3_ACTIONS:
         yield pattern.text
         return

@@ -15,9 +15,9 @@ from gateway.domain.policy.wildcards import folded_key
 
 _INVALID_KEY: Final = "Policy has an invalid condition key"
 WITHOUT_VENDOR: Final = "Actions/Conditions must be prefaced by a vendor, e.g., iam, sdb, ec2, etc."
-"""What IAM says of an action or a condition key that names no service."""
+"""IAM's message for an action or condition key without a service prefix."""
 VALUES_MAX = 1000
-"""Values of one condition: more do not fit into a document anyway."""
+"""Maximum number of values in one condition. More would not fit into a document anyway."""
 
 S3_KEYS: Final = frozenset(
     {
@@ -46,8 +46,10 @@ S3_KEYS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One operator on one key. `presence` for Null; `every` and `some` are ForAllValues and
-    ForAnyValue."""
+    """One condition operator applied to one key.
+
+    `presence` is the operand of Null. `every` is ForAllValues, and `some` is ForAnyValue.
+    """
 
     operator: str
     key: str
@@ -60,7 +62,7 @@ class Condition:
     presence: bool | None = None
 
     def holds(self, question: AccessRequest) -> bool:
-        """Whether the request satisfies it."""
+        """Return whether the request satisfies this condition."""
         found = question.facts.values(self.key)
         if self.presence is not None:
             return (not found) is self.presence
@@ -80,8 +82,10 @@ class Condition:
 def read_conditions(
     block: object, *, variables: bool, foreign: bool = False
 ) -> tuple[Condition, ...]:
-    """The conditions of a statement, all of which must hold. `foreign`: keys of other services and
-    of identity providers are taken as well. Raises MalformedPolicy."""
+    """Parse a statement's Condition block. Raises MalformedPolicy.
+
+    With `foreign`, keys of other services and of identity providers are accepted too.
+    """
     if not isinstance(block, dict):
         raise MalformedPolicy("Invalid policy syntax.")
     conditions: list[Condition] = []
@@ -96,7 +100,7 @@ def read_conditions(
 
 
 def texts(values: object) -> tuple[str, ...]:
-    """One or several scalars as text. Raises MalformedPolicy."""
+    """Convert a JSON scalar or list of scalars to strings. Raises MalformedPolicy."""
     listed: Sequence[object] = values if isinstance(values, list) else (values,)
     if len(listed) > VALUES_MAX:
         raise MalformedPolicy("Policy has too many condition values")
@@ -153,7 +157,7 @@ _OPERATORS: Final[Mapping[str, Operator]] = {name.lower(): rule for name, rule i
 
 
 def condition_key(key: str) -> str:
-    """The key as requests know it. Raises MalformedPolicy."""
+    """Validate and normalize a condition key of any service. Raises MalformedPolicy."""
     name, slash, _ = key.partition("/")
     service, colon, plain = key.rpartition(":") if slash else name.partition(":")
     if not colon or not plain or not service:

@@ -36,29 +36,31 @@ _S3_ARN: Final = re.compile(r"arn:[a-z*?-]{1,16}:s3:[^:]{0,64}:[^:]{0,64}:(.{1,2
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One rule. `principals` None in policies of identities, where it is whom they are attached to."""
+    """One statement of a policy. `principals` is None in an identity policy."""
 
     sid: str
     allows: bool
     principals: Principals | None
     actions: tuple[Pattern, ...]
     other_actions: bool
-    """NotAction: all but these."""
+    """Whether `actions` came from NotAction, so that the statement covers all other actions."""
     resources: tuple[Pattern, ...]
     other_resources: bool
-    """NotResource: all but these."""
+    """Whether `resources` came from NotResource, so that the statement covers all other
+    resources.
+    """
     conditions: tuple[Condition, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A valid document."""
+    """A parsed and validated policy document."""
 
     statements: tuple[Statement, ...]
 
 
 def read_bucket_policy(text: bytes, bucket: str) -> Policy:
-    """The policy of that bucket. Raises MalformedPolicy."""
+    """Parse a bucket policy, whose resources must be in `bucket`. Raises MalformedPolicy."""
     if len(text) > BUCKET_POLICY_SIZE_BYTES_MAX:
         raise MalformedPolicy("Policy exceeds the maximum allowed document size.")
     policy = read_policy(text, with_principals=True)
@@ -70,7 +72,7 @@ def read_bucket_policy(text: bytes, bucket: str) -> Policy:
 
 
 def _is_of_bucket(resource: str, bucket: str) -> bool:
-    """A bucket's policy speaks of that bucket and of what is in it."""
+    """Return whether a resource pattern can refer to this bucket or its objects."""
     if resource == "*":
         return True
     found = _S3_ARN.fullmatch(resource)
@@ -81,11 +83,10 @@ def _is_of_bucket(resource: str, bucket: str) -> bool:
 
 
 def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = True) -> Policy:
-    """A document's statements. Raises MalformedPolicy.
+    """Parse a policy document. Raises MalformedPolicy.
 
-    `with_principals`: the policy of a resource, where every statement names whom it is about; in an
-    identity's policy none may. Without `with_resources`: a role's trust policy, which is about that
-    role and may name no resource.
+    With `with_principals` (resource policies), every statement must name principals; otherwise none
+    may. Without `with_resources` (trust policies), no statement may name a resource.
     """
     document = _parse(text)
     unknown = document.keys() - _FIELDS
@@ -119,7 +120,7 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
 
 
 def bound_to(policy: Policy, ids: Mapping[str, str]) -> Policy:
-    """The policy of a resource that means users and roles by their unique ids; `ids` by what it says."""
+    """Return the policy with the ARNs of users and roles replaced by their unique `ids`."""
     if not ids:
         return policy
     return Policy(
@@ -219,8 +220,10 @@ def _statement(
 def _which(
     given: dict[str, object], name: str, negation: str, of_identity: str, *, more: str = ""
 ) -> bool:
-    """Exactly one of the two; whether it is the negation. `of_identity` is what IAM says of neither,
-    `more` what S3 adds."""
+    """Require exactly one of `name` and `negation`, and return whether it is the negation.
+
+    If both are missing, `identity_message` is IAM's error and `more` is appended to S3's.
+    """
     if name in given and negation in given:
         raise MalformedPolicy(f"Statement has both {name} and {negation}")
     if name not in given and negation not in given:
@@ -260,7 +263,7 @@ def _actions(value: object) -> tuple[Pattern, ...]:
 
 
 def _fault_of_action(action: str) -> str:
-    """What IAM says of an action that is none."""
+    """Return IAM's error message for a malformed action."""
     if ":" not in action:
         return WITHOUT_VENDOR
     if action.count(":") > 1:
@@ -272,7 +275,10 @@ def _fault_of_action(action: str) -> str:
 def _resources_of(
     given: dict[str, object], expected: bool, *, variables: bool
 ) -> tuple[tuple[Pattern, ...], bool]:
-    """The patterns, and whether all but these are meant: without any, everything is."""
+    """Return a statement's resource patterns and whether they are negated.
+
+    A trust policy gets an empty negated list, which matches everything.
+    """
     if not expected:
         if "Resource" in given or "NotResource" in given:
             raise MalformedPolicy("Has prohibited field Resource")
@@ -298,9 +304,9 @@ DENY_ALL: Final = read_policy(
     b'"Resource":"*"}]}',
     with_principals=True,
 )
-"""What stands for a policy that cannot be read."""
+"""The policy that is used in place of an unreadable resource policy."""
 DENY_ALL_OF_IDENTITY: Final = read_policy(
     b'{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}',
     with_principals=False,
 )
-"""The same for a policy of an identity."""
+"""The policy that is used in place of an unreadable identity policy."""

@@ -7,10 +7,9 @@ LEGACY: Final = "The policy failed legacy parsing"
 
 
 class MalformedPolicy(ValueError):
-    """The document breaks a rule; the message is for the client, worded as S3 words it.
+    """A policy document is invalid. The message is S3's, and is sent to the client.
 
-    `of_identity` is what IAM says of the same fault in the policy of a user, group or role; IAM has
-    one sentence for most of them.
+    `identity_message` is IAM's message for the same fault in the policy of a user, group or role.
     """
 
     def __init__(self, message: str, of_identity: str = SYNTAX) -> None:

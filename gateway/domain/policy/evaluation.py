@@ -14,8 +14,11 @@ from gateway.domain.policy.wildcards import Lookup, Pattern
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """What one or several policies say. `allowed` tells how the caller was meant: an account that
-    is meant as a whole must itself let its users (Match.ACCOUNT)."""
+    """The result of evaluating policies.
+
+    `allowed` says how an Allow matched the caller. With `Match.ACCOUNT`, the caller's own account
+    must allow the request too.
+    """
 
     denied: bool
     allowed: Match
@@ -26,7 +29,7 @@ DENIED = Evaluation(True, Match.NONE)
 
 
 def evaluate(policies: Iterable[Policy], question: AccessRequest) -> Evaluation:
-    """The joint opinion of policies of one kind."""
+    """Evaluate several policies of the same type together. Any matching Deny wins."""
     allowed = Match.NONE
     enough = Match.SESSION if question.caller.role_arn else Match.DIRECT
     for policy in policies:

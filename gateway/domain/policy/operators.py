@@ -17,15 +17,15 @@ from gateway.domain.policy.wildcards import Lookup, Pattern
 
 
 class Wanted(Protocol):
-    """One value of a policy's condition, ready to compare."""
+    """A parsed value from a policy's condition."""
 
     def matches(self, text: str, lookup: Lookup) -> bool:
-        """Whether the request's value agrees with it."""
+        """Return whether the request's value `text` matches this condition value."""
         ...
 
 
 class _Fixed:
-    """Compares parsed values; what cannot be parsed agrees with nothing."""
+    """A condition value that is parsed once. Unparsable request values never match it."""
 
     __slots__ = ("_compare", "_parse", "_value")
 
@@ -39,7 +39,7 @@ class _Fixed:
         self._value = parse(text)
 
     def matches(self, text: str, lookup: Lookup) -> bool:
-        """Whether the request's value stands in the relation."""
+        """Parse the request's value and compare it with the policy's."""
         try:
             return self._compare(self._parse(text), self._value)
         except (ValueError, OverflowError):
@@ -47,7 +47,7 @@ class _Fixed:
 
 
 TEXT_LENGTH_MAX = 64
-"""Longest number, date or network that is read: what is kept of them stays small."""
+"""Maximum length of a number, date or network, which keeps the parse caches small."""
 
 
 def _bounded(text: str) -> str:
@@ -57,7 +57,7 @@ def _bounded(text: str) -> str:
 
 
 def number(text: str) -> float:
-    """A finite number. Raises ValueError."""
+    """Parse a finite number. Raises ValueError."""
     return _number(_bounded(text))
 
 
@@ -70,7 +70,7 @@ def _number(text: str) -> float:
 
 
 def moment(text: str) -> float:
-    """Seconds since the epoch of an ISO 8601 date, or of such a number. Raises ValueError."""
+    """Parse an ISO 8601 date or a Unix timestamp into Unix seconds. Raises ValueError."""
     return _moment(_bounded(text))
 
 
@@ -86,7 +86,7 @@ def _moment(text: str) -> float:
 
 
 def boolean(text: str) -> bool:
-    """True or false. Raises ValueError."""
+    """Parse "true" or "false", ignoring case. Raises ValueError."""
     lowered = text.lower()
     if lowered not in ("true", "false"):
         raise ValueError(f"not a boolean: {text}")
@@ -104,7 +104,7 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 def network(text: str) -> Network:
-    """An address or a range of them; IPv4 in IPv6 clothes is IPv4. Raises ValueError."""
+    """Parse an IP address or CIDR range. IPv4-mapped addresses become IPv4. Raises ValueError."""
     return _network(_bounded(text))
 
 
@@ -127,11 +127,13 @@ def _within(given: object, wanted: object) -> bool:
 
 
 _BETWEEN_PARTS: Final = re.compile(r":(?![^${}]{0,256}\})")
-"""A colon that is not in the name of a variable, such as `${aws:PrincipalAccount}`."""
+"""Matches a colon outside a policy variable such as `${aws:PrincipalAccount}`."""
 
 
 class _Arn:
-    """An ARN pattern, compared part by part: a wildcard does not reach over a colon, but in the last."""
+    """An ARN pattern that is matched field by field. Wildcards span colons only in the last
+    field.
+    """
 
     __slots__ = ("_parts",)
 
@@ -144,7 +146,7 @@ class _Arn:
         self._parts = tuple(Pattern(part, variables=variables) for part in parts)
 
     def matches(self, text: str, lookup: Lookup) -> bool:
-        """Whether the request's ARN fits."""
+        """Return whether the request's ARN matches the pattern."""
         parts = text.split(":", 5)
         return len(parts) == len(self._parts) and all(
             pattern.matches(part, lookup) for pattern, part in zip(self._parts, parts, strict=True)
@@ -153,10 +155,10 @@ class _Arn:
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """How one operator reads the policy's values; `negated` ones hold when no value matches."""
+    """A condition operator. A `negated` operator holds when no value matches."""
 
     read: Callable[[str, bool], Wanted]
-    """From text and whether variables count. Raises ValueError."""
+    """Parses a policy's value, given whether variables are enabled. Raises ValueError."""
     negated: bool = False
 
 
@@ -214,4 +216,4 @@ OPERATORS: Final[dict[str, Operator]] = {
     "ArnNotEquals": Operator(_read_arn, True),
     "ArnNotLike": Operator(_read_arn, True),
 }
-"""All but Null, which asks whether there is a value at all."""
+"""All condition operators except Null, which tests whether a key is present."""

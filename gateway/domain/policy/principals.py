@@ -32,8 +32,11 @@ _CANONICAL: Final = re.compile(r"[0-9a-fA-F]{32,64}")
 
 
 class Match(IntEnum):
-    """How a caller is meant: not at all, as one of an account's, in person (or as anybody), or as this
-    one session of a role."""
+    """How a statement matches a caller.
+
+    ACCOUNT: through the caller's account. DIRECT: by name or by "*". SESSION: by naming this
+    particular role session.
+    """
 
     NONE = 0
     ACCOUNT = 1
@@ -43,8 +46,10 @@ class Match(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Principals:
-    """A set of principals. `negated` (NotPrincipal): everybody else. `services` sign nothing here:
-    what they write is asked about when it is configured."""
+    """The principals of a statement. If `negated` (NotPrincipal), it covers everybody else.
+
+    `services` never sign requests here: their writes are authorized when they are configured.
+    """
 
     anybody: bool
     arns: frozenset[str]
@@ -53,10 +58,10 @@ class Principals:
     federated: frozenset[str] = frozenset()
     services: frozenset[str] = frozenset()
     ids: frozenset[str] = frozenset()
-    """Unique ids of users and roles, and of sessions with their names."""
+    """Unique ids of users and roles. A session's id is followed by its name."""
 
     def bound_to(self, ids: Mapping[str, str]) -> "Principals":
-        """The same, meaning those by their ids whose ARNs are given."""
+        """Return a copy in which each ARN that `ids` maps is replaced by its unique id."""
         return replace(
             self,
             arns=self.arns - ids.keys(),
@@ -64,7 +69,10 @@ class Principals:
         )
 
     def match(self, caller: Caller) -> Match:
-        """How the caller is meant. An account among those excepted excepts its root only."""
+        """Return how these principals match the caller.
+
+        An account in NotPrincipal excludes only its root user.
+        """
         found = self._match(caller)
         if not self.negated:
             return found
@@ -75,11 +83,11 @@ class Principals:
             is_meant = self.anybody or caller.service in self.services
             return Match.DIRECT if is_meant else Match.NONE
         if caller.federated:
-            # Names with and without a slash at the end are one; trust policies may tell the host alone.
+            # A trailing slash is ignored, and trust policies may give only the host.
             arn = caller.federated.rstrip("/")
             if not self.federated.isdisjoint((arn, arn.partition(_OIDC)[2])):
                 return Match.DIRECT
-            # "*" keeps them out with everybody else, but lets nobody in by a token alone.
+            # "*" in a Deny covers federated callers, but "*" in an Allow does not admit them.
             return Match.ACCOUNT if self.anybody else Match.NONE
         is_written = caller.written_arn is None
         if caller.role_arn and (
@@ -100,7 +108,7 @@ class Principals:
 
 
 def read_principals(value: object, *, negated: bool) -> Principals:
-    """Raises MalformedPolicy."""
+    """Parse a Principal or NotPrincipal element. Raises MalformedPolicy."""
     if value == "*":
         return Principals(True, frozenset(), frozenset(), negated)
     if not isinstance(value, dict) or not value:
@@ -142,9 +150,9 @@ def read_principals(value: object, *, negated: bool) -> Principals:
 
 
 def refuse_nobody(principals: Principals) -> None:
-    """Raises MalformedPolicy for a service or provider whose name cannot be one.
+    """Raise MalformedPolicy if the name of a service or identity provider is malformed.
 
-    Only for documents that come from a client: those stored already keep their meaning.
+    Use this only on new policies. Stored policies must keep their meaning.
     """
     if not all(map(_SERVICE.fullmatch, principals.services)):
         raise MalformedPolicy(INVALID)

@@ -1,4 +1,4 @@
-"""Tells whether a bucket policy grants public access.
+"""Determines whether a bucket policy grants public access.
 
 Source: S3 User Guide, "Blocking public access", "The meaning of public".
 """
@@ -31,7 +31,7 @@ _PREFIX_IPV6_MIN: Final = 32
 
 
 def is_public(policy: Policy) -> bool:
-    """Whether it lets in people it does not name."""
+    """Return whether a policy allows access to callers that it does not specifically identify."""
     return any(_is_public(statement) for statement in policy.statements)
 
 
@@ -45,7 +45,7 @@ def _is_public(statement: Statement) -> bool:
 
 
 def _narrows(condition: Condition) -> bool:
-    """Whether the condition lets in a fixed set only."""
+    """Return whether a condition restricts access to a fixed set of callers."""
     if condition.every or condition.if_exists or not condition.values:
         return False
     operator = condition.operator.rpartition(":")[2].lower()

@@ -9,22 +9,24 @@ from dataclasses import dataclass
 from typing import Final
 
 Lookup = Callable[[str], str | None]
-"""The single value of a variable (its name as `folded_key` makes it), None when the request has none."""
+"""Returns the single value of a policy variable, given its normalized name, or None."""
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]{1,256})\}")
 _LITERALS: Final = frozenset({"*", "?", "$"})
 
 
 def folded_key(name: str) -> str:
-    """The name of a condition key as requests know it: in lower case but for what follows a slash, which
-    is the key of a tag or the path of a provider."""
+    """Normalize a condition key to lower case, except for a tag key or provider path after "/"."""
     service, slash, rest = name.partition("/")
     return service.lower() + slash + rest
 
 
 class Glob:
-    """One pattern without variables. Segments between stars are found from left to right, which
-    never goes back: a pattern cannot be made to take long."""
+    """A wildcard pattern without variables.
+
+    The segments between stars are matched from left to right without backtracking, so no pattern
+    can make matching slow.
+    """
 
     __slots__ = ("_first", "_last", "_middle", "_only")
 
@@ -41,7 +43,7 @@ class Glob:
         self._middle = tuple(each for each in compiled[1:-1] if each[1])
 
     def matches(self, text: str) -> bool:
-        """Whether the whole text fits."""
+        """Return whether the entire text matches the pattern."""
         if self._only is not None:
             return self._only[0].fullmatch(text) is not None
         start = self._first[0].match(text)
@@ -59,14 +61,14 @@ class Glob:
 
 @dataclass(frozen=True, slots=True)
 class Variable:
-    """A `${name}`, with what stands for it when the request has no such value."""
+    """A `${name}` policy variable, with the default to use if the request has no value for it."""
 
     name: str
     default: str | None
 
 
 class _Mark:
-    """`*` or `?` of a pattern, told apart from the same characters as literals."""
+    """A `*` or `?` wildcard token, as distinct from the same character as a literal."""
 
 
 ANY: Final = _Mark()
@@ -75,7 +77,7 @@ Token = str | Variable | _Mark
 
 
 def _segment(tokens: list[Token]) -> tuple[re.Pattern[str], int]:
-    """A piece without stars as a pattern of fixed length."""
+    """Compile a segment without stars into a regular expression, and return it with its length."""
     text, length = "", 0
     for token in tokens:
         if isinstance(token, str):
@@ -88,7 +90,7 @@ def _segment(tokens: list[Token]) -> tuple[re.Pattern[str], int]:
 
 
 class Pattern:
-    """A pattern as written. `ignore_case` folds both sides."""
+    """A policy string that may contain wildcards and variables. `text` is the original string."""
 
     __slots__ = ("_glob", "_ignore_case", "_tokens", "text")
 
@@ -102,7 +104,7 @@ class Pattern:
         self._glob = Glob(self._tokens) if fixed else None
 
     def matches(self, text: str, lookup: Lookup) -> bool:
-        """Whether the text fits; a variable without a value fits nothing."""
+        """Return whether the text matches. A variable without a value or default never matches."""
         if self._ignore_case:
             text = text.lower()
         if self._glob is not None:
@@ -121,7 +123,7 @@ class Pattern:
 
     @property
     def is_fixed(self) -> bool:
-        """Neither wildcards nor variables."""
+        """Whether the pattern has no wildcards and no variables."""
         return all(isinstance(token, str) for token in self._tokens)
 
 

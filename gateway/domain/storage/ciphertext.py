@@ -1,7 +1,7 @@
-"""Layout of encrypted bytes: blocks of a fixed size, each followed by its tag. Pure.
+"""The layout of encrypted data: fixed-size blocks, each followed by its authentication tag.
 
-A block with its tag is 64 KiB, so that a stripe of whole 64 KiB holds whole blocks and a range reads
-only the stripes that it touches. The format is version 1 of `EncryptionEnvelope.cipher`.
+A block with its tag is 64 KiB, so stripes hold whole blocks and a range read needs only the stripes
+that it overlaps. This is version 1 of `EncryptionEnvelope.cipher`.
 """
 
 from collections.abc import Iterator
@@ -13,8 +13,9 @@ BLOCK_PLAIN_SIZE_BYTES: Final = BLOCK_STORED_SIZE_BYTES - TAG_SIZE_BYTES
 
 
 class Block(NamedTuple):
-    """One block as a range needs it: its number, its stored length, and of its plain bytes those
-    from `skip`, `take` of them."""
+    """An encrypted block within a range read, which needs `take` plaintext bytes from offset
+    `skip`.
+    """
 
     number: int
     stored_size_bytes: int
@@ -23,20 +24,19 @@ class Block(NamedTuple):
 
 
 def stored_size(plain_size_bytes: int) -> int:
-    """Bytes that so many plain ones become."""
+    """Return the size of the ciphertext for a plaintext of the given size."""
     blocks = -(-plain_size_bytes // BLOCK_PLAIN_SIZE_BYTES)
     return plain_size_bytes + blocks * TAG_SIZE_BYTES
 
 
 def plain_size(stored_size_bytes: int) -> int:
-    """The inverse of `stored_size`."""
+    """Return the size of the plaintext for a ciphertext of the given size."""
     blocks = -(-stored_size_bytes // BLOCK_STORED_SIZE_BYTES)
     return stored_size_bytes - blocks * TAG_SIZE_BYTES
 
 
 def stored_range(offset: int, length: int, stored_size_bytes: int) -> tuple[int, int]:
-    """Offset and length of the stored bytes that hold [offset, offset + length) of the plain ones;
-    `length` > 0."""
+    """Return the offset and length of the ciphertext that covers a non-empty plaintext range."""
     first = offset // BLOCK_PLAIN_SIZE_BYTES
     last = (offset + length - 1) // BLOCK_PLAIN_SIZE_BYTES
     start = first * BLOCK_STORED_SIZE_BYTES
@@ -45,7 +45,7 @@ def stored_range(offset: int, length: int, stored_size_bytes: int) -> tuple[int,
 
 
 def blocks_of(offset: int, length: int, stored_size_bytes: int) -> Iterator[Block]:
-    """The blocks of that range in order."""
+    """Yield the encrypted blocks that cover a plaintext range, in order."""
     end = offset + length
     while offset < end:
         number, skip = divmod(offset, BLOCK_PLAIN_SIZE_BYTES)

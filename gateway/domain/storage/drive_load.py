@@ -1,10 +1,10 @@
-"""Estimates the load of drives, to choose which to read from. Pure.
+"""Estimates the load on drives, to choose which ones to read from.
 
-A drive's *wait* is what the next read of it is expected to take: the usual time of its answers, for
-everything that is under way there, and time for the bytes. A drive is *loaded* when its wait stands out
-of what drives usually take; it must come well below that line to be asked like the others again, so
-that it does not swing. While no drive is loaded nothing changes: data shards are read first, for
-decoding costs CPU, and of copies the first, for it is the one that the caches hold.
+A drive's wait is the expected duration of its next read: its average latency for each operation in
+flight, plus transfer time. A drive is loaded when its wait is far above the average latency of all
+drives. The threshold for leaving that state is much lower, so that it does not flap. While no drive
+is loaded, reads prefer data shards, which need no decoding, and the first copy, which is the one in
+the caches.
 """
 
 from collections.abc import Iterable, Sequence
@@ -14,22 +14,27 @@ from placement.ids import DriveId
 
 LOADED_FACTOR = 6.0
 LOADED_SECONDS = 0.02
-"""A drive is loaded when its wait is beyond the usual one by this factor and this time."""
+"""A drive becomes loaded when its wait exceeds the average latency times the factor, plus this
+time.
+"""
 CALM_FACTOR = 2.5
 CALM_SECONDS = 0.008
-"""And is so no more when it is within these."""
+"""A drive stops being loaded when its wait is below the average latency times the factor, plus this
+time.
+"""
 COPY_FACTOR = 2.0
 COPY_SECONDS = 0.002
-"""The second choice of a copy is taken when its wait is better by this much."""
+"""Another copy is read if the first copy's wait exceeds its wait times the factor, plus this
+time.
+"""
 BYTES_PER_SECOND = 100e6
-"""What bytes under way are reckoned at: a slow disk's rate."""
+"""The assumed transfer rate for bytes in flight, which is that of a slow disk."""
 FADING = 0.8
-"""What is left, after a second, of the time that a drive which nobody asked is thought to take: so it
-is tried again."""
+"""An idle drive's latency estimate is multiplied by this each second, so that it is tried again."""
 _OF_DRIVE, _OF_ALL = 1 / 8, 1 / 64
-"""Weight of one answer in the moving averages."""
+"""The weight of one sample in the moving averages of one drive and of all drives."""
 _OUTLIER_FACTOR = 4.0
-"""An answer counts for at most so many times what is usual, in the average of all drives."""
+"""In the average of all drives, a sample is capped at this multiple of that average."""
 
 
 @dataclass(slots=True)
@@ -39,21 +44,21 @@ class _Drive:
     seconds: float = 0.0
     busy: float = 0.0
     answers: int = 0
-    """Since it was last looked at by `settle`."""
+    """Number of latency samples since the last call of `decay`."""
 
 
 class DriveLoads:
-    """Told of every read; says which drives are loaded."""
+    """Tracks the latency and outstanding reads of each drive, and which drives are loaded."""
 
     def __init__(self) -> None:
         self._drives: dict[DriveId, _Drive] = {}
         self._usual_seconds = CALM_SECONDS / CALM_FACTOR
         self._turn = 0
         self.loaded: frozenset[DriveId] = frozenset()
-        """Better not asked while others can serve."""
+        """The drives that reads should avoid while others can serve them."""
 
     def begun(self, drive: DriveId, size_bytes: int) -> None:
-        """A read was sent."""
+        """Record that a read was sent to a drive."""
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _Drive()
@@ -63,15 +68,16 @@ class DriveLoads:
     def ended(
         self, drive: DriveId, size_bytes: int, seconds: float, *, answered: bool = True
     ) -> None:
-        """It was answered after so long, or is not waited for any longer than that."""
+        """Record that a read finished after `seconds`, or was abandoned if `completed` is false."""
         state = self._drives.get(drive)
         if state is None or not state.outstanding:
-            return  # forgotten meanwhile
+            return  # the drive was removed during the read
         if answered or seconds > state.seconds:
             state.answers += 1
             state.seconds += (seconds - state.seconds) * _OF_DRIVE
             if drive not in self.loaded:
-                # Cut off, lest one drive's trouble become what is usual before it is known as such.
+                # Cap the sample, so that a slow drive does not raise the average before it is
+                # detected.
                 seconds = min(seconds, _OUTLIER_FACTOR * self._usual_seconds)
                 self._usual_seconds += (seconds - self._usual_seconds) * _OF_ALL
             self._judge(drive, state)
@@ -79,15 +85,16 @@ class DriveLoads:
         state.outstanding_bytes -= size_bytes
 
     def told(self, drive: DriveId, busy: float) -> None:
-        """The drive's node says how many operations were under way there, on the average."""
+        """Record a drive's average number of operations in flight, as reported by its node."""
         state = self._drives.get(drive)
         if state is None:
             state = self._drives[drive] = _Drive()
         state.busy = busy
 
     def settle(self, known: Iterable[DriveId]) -> None:
-        """Once a second: what drives took that nobody asked is forgotten little by little; drives
-        that are gone at once."""
+        """Reduce the latency estimates of idle drives and forget unknown drives. Call once a
+        second.
+        """
         for drive in self._drives.keys() - set(known):
             del self._drives[drive]
             self.loaded -= {drive}
@@ -98,13 +105,15 @@ class DriveLoads:
             self._judge(drive, state)
 
     def wait_seconds(self, drive: DriveId) -> float:
-        """What the next read is expected to take."""
+        """Return the expected duration of the next read from a drive."""
         state = self._drives.get(drive)
         return 0.0 if state is None else _wait_seconds(state)
 
     def choose(self, drives: Sequence[DriveId]) -> int:
-        """Which of the drives that hold the same bytes to ask: the first, unless one of the others,
-        each of which has its turn, would clearly be sooner."""
+        """Return the index of the drive to read from, among drives that hold identical copies.
+
+        The first is used unless another, tried round-robin, is clearly faster.
+        """
         if len(drives) < 2:
             return 0
         first = self.wait_seconds(drives[0])

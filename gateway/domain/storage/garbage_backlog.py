@@ -1,20 +1,21 @@
-"""Limits on uncollected garbage, and how writes slow down near them. Pure.
+"""Limits on uncollected garbage, and how writes slow down near them.
 
-What ends a version (an overwrite, a delete, a part that is replaced) queues an entry of garbage. While
-clients end more than the keeper collects, or no keeper collects, those waiting grow in number, and with
-them the metadata and the space that is not free again.
+Every overwrite, delete and replaced part queues a garbage entry. If clients do this faster than the
+keeper collects, or no keeper runs, the metadata grows and drive space is not freed.
 """
 
 ENTRIES_SLOWED = 1_000_000
-"""From so many on, what would queue more is slowed down: longer, the more there are."""
+"""Above this many garbage entries, writes that add more are delayed in proportion."""
 ENTRIES_MAX = 2_000_000
-"""More are refused. About 250 bytes of metadata each."""
+"""Above this many garbage entries, writes that add more are rejected. Each takes about 250 bytes of
+metadata.
+"""
 DELAY_SECONDS_MAX = 1.0
-"""Short against the time that a write has for its commit."""
+"""The longest delay, which is short compared with a write's time limit for committing."""
 
 
 def delay_seconds(waiting: int, slowed: int, most: int) -> float | None:
-    """How long a commit is to wait that makes so many wait; None: it is to be refused."""
+    """Return the delay for a commit that brings the backlog to `waiting`, or None to reject it."""
     if waiting > most:
         return None
     return DELAY_SECONDS_MAX * max(waiting - slowed, 0) / (most - slowed)

@@ -1,16 +1,18 @@
-"""Maps a byte range of a blob to stripes, fragments and shard offsets. Pure."""
+"""Maps a byte range of a blob to stripes, fragments and shard offsets."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 CHECKSUM_SIZE_BYTES = 8
-"""In front of every fragment in a shard (`storage_node.interface`, shard layout)."""
+"""Size of the checksum before each fragment in a shard (see `storage_node.interface`)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Geometry:
-    """How a blob is cut: k data fragments a stripe, full stripes of `stripe_size_bytes`, the last
-    one shorter. `size_bytes` is the plain size."""
+    """How a blob of `size_bytes` is divided into stripes of k data fragments each.
+
+    All stripes have `stripe_size_bytes`, except that the last may be shorter.
+    """
 
     k: int
     stripe_size_bytes: int
@@ -18,34 +20,36 @@ class Geometry:
 
     @property
     def stripes(self) -> int:
-        """Number of stripes; 0 for an empty blob."""
+        """The number of stripes, which is 0 for an empty blob."""
         return -(-self.size_bytes // self.stripe_size_bytes)
 
     @property
     def fragment_size_bytes(self) -> int:
-        """Bytes of a full stripe's fragment."""
+        """The size of each fragment of a full stripe."""
         return -(-self.stripe_size_bytes // self.k)
 
     @property
     def shard_stride_bytes(self) -> int:
-        """Distance of two stripes' fragments in a shard."""
+        """The distance between consecutive fragments in a shard, including the checksum."""
         return self.fragment_size_bytes + CHECKSUM_SIZE_BYTES
 
     @property
     def shard_size_bytes(self) -> int:
-        """Bytes of each shard, checksums included."""
+        """The size of each shard, including checksums."""
         return self.shard_offset(self.stripes)
 
     def stripe_bytes(self, stripe: int) -> int:
-        """Plain bytes of that stripe."""
+        """Return the number of data bytes in a stripe."""
         return min(self.stripe_size_bytes, self.size_bytes - stripe * self.stripe_size_bytes)
 
     def fragment_bytes(self, stripe: int) -> int:
-        """Bytes of each fragment of that stripe, without the checksum."""
+        """Return the size of each fragment of a stripe, without its checksum."""
         return -(-self.stripe_bytes(stripe) // self.k)
 
     def shard_offset(self, stripe: int) -> int:
-        """Where that stripe's checksum stands in a shard; the shard's end for `stripes`."""
+        """Return the offset of a stripe's checksum in a shard, or the shard's size for
+        `stripes`.
+        """
         full = self.size_bytes // self.stripe_size_bytes
         if stripe <= full:
             return stripe * self.shard_stride_bytes
@@ -54,8 +58,11 @@ class Geometry:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A run of stripes [first, last) read at once, and the plain bytes wanted of it: from `skip`
-    bytes into stripe `first`, `take` bytes. `indices` are the data fragments that hold them."""
+    """One step of a blob read: the stripes [first, last), which are fetched together.
+
+    The read needs `take` bytes, starting `skip` bytes into the first stripe. `indices` are the data
+    shards that hold them.
+    """
 
     first: int
     last: int
@@ -65,7 +72,7 @@ class Step:
 
 
 def steps_of(geometry: Geometry, offset: int, length: int, step_size_bytes: int) -> Iterator[Step]:
-    """Cut [offset, offset + length) of the blob into steps of about `step_size_bytes`."""
+    """Split [offset, offset + length) of a blob into read steps of about `step_size_bytes`."""
     assert offset >= 0
     assert 0 < length <= geometry.size_bytes - offset
     size = geometry.stripe_size_bytes
@@ -87,7 +94,9 @@ def steps_of(geometry: Geometry, offset: int, length: int, step_size_bytes: int)
 
 
 def pieces_of(sizes: Sequence[int], offset: int, length: int) -> Iterator[tuple[int, int, int]]:
-    """Which parts of a concatenation a range touches: (part number from 0, offset, length)."""
+    """Yield (part index, offset, length) for each of the concatenated parts that a range
+    overlaps.
+    """
     start = 0
     end = offset + length
     for number, size in enumerate(sizes):

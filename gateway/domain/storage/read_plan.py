@@ -1,10 +1,9 @@
-"""Decides which shards of a blob to read next, and when there are enough. Pure.
+"""Decides which shards of a blob to read next, and when there are enough.
 
-The plan lives as long as one blob is read, step by step: what failed once is not asked again, unless a
-later step runs out of places and its search finds it there.
-Data shards are asked first on the drives where the map expects them, avoiding drives that are loaded
-and, more so, those known to be unwell; each failure brings in the next spare; when all expected places
-are used up, the plan wants the nodes to be searched (`wants_search`), and takes what they found.
+A plan lasts for all steps of one blob read. It starts with the data shards on the drives where the
+map expects them, avoiding loaded drives and, more strongly, unhealthy ones. Each failure brings in
+the next spare. When all expected locations are exhausted, the plan calls for a search of the nodes
+(`needs_search`). A location that failed is retried only if a later step's search finds it.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -17,7 +16,7 @@ from placement.ids import DriveId, Slot
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """Read shard `index` from that drive, served by that node."""
+    """A shard's index, and the drive and node from which to read it."""
 
     index: int
     drive: DriveId
@@ -25,7 +24,9 @@ class Ask:
 
 
 class ReadPlan:
-    """One blob under k + m. Feed it outcomes, ask what `next_asks` says."""
+    """Chooses the shards to read for one blob. Read what `next_reads` returns and report the
+    results.
+    """
 
     def __init__(
         self,
@@ -36,12 +37,14 @@ class ReadPlan:
         loaded: Collection[DriveId] = (),
         first: int = 0,
     ) -> None:
-        """`orders`: the partition's drives in every open epoch, newest first. `avoid` and `loaded`
-        are asked when the others do not suffice, loaded ones first. `first`: of copies, the index
-        to begin with."""
+        """`orders` lists the partition's drives in every open epoch, newest first.
+
+        Drives in `loaded`, and then those in `avoid`, are used only if the others are not enough.
+        For a replicated blob, `first` is the copy to start with.
+        """
         self._k = k
         self._width = k + m
-        # Copies are all alike: any index serves for index 0.
+        # For a replicated blob, any index can stand in for index 0.
         self._candidates: list[list[Ask]] = [[] for _ in range(self._width)]
         busy: list[list[Ask]] = [[] for _ in range(self._width)]
         unwell: list[list[Ask]] = [[] for _ in range(self._width)]
@@ -58,7 +61,7 @@ class ReadPlan:
         self._reserves = [tier for tier in (busy, unwell) if any(tier)]
         self._first = first if k == 1 else 0
         self._doubtful: set[int] = set()
-        """Indices that only a drive of the reserves may give."""
+        """The shard indices that are available only from loaded or unhealthy drives."""
         self._searched = False
         self._wanted: tuple[int, ...] = tuple(range(k))
         self._good: set[int] = set()
@@ -66,7 +69,7 @@ class ReadPlan:
         self._late: set[Ask] = set()
 
     def begin(self, wanted: Sequence[int]) -> None:
-        """A new step that needs these data indices (or any k of all)."""
+        """Start a read step that needs these data shards, or else any k shards."""
         self._wanted = tuple(wanted)
         self._searched = False
         self._good = set()
@@ -75,28 +78,30 @@ class ReadPlan:
 
     @property
     def done(self) -> bool:
-        """The fragments at hand suffice."""
+        """Whether enough shards have been read for the current step."""
         if self._k == 1:
             return bool(self._good)
         return len(self._good) >= self._k or all(i in self._good for i in self._wanted)
 
     @property
     def good_count(self) -> int:
-        """Shards whose fragments of this step are at hand."""
+        """The number of shards that have been read and verified in the current step."""
         return len(self._good)
 
     @property
     def wants_search(self) -> bool:
-        """Every expected place is used up: look for the shards on all drives of all nodes."""
+        """Whether all known locations are exhausted, so that all nodes must be searched for
+        shards.
+        """
         return not self.done and not self._outstanding and not self._searched
 
     @property
     def outstanding(self) -> tuple[Ask, ...]:
-        """What was asked and not answered."""
+        """The shard reads that were issued and have not finished."""
         return tuple(self._outstanding)
 
     def next_asks(self) -> tuple[Ask, ...]:
-        """Asks to send now; they are outstanding from here on."""
+        """Return the shard locations to read now, and mark them as outstanding."""
         if self.done:
             return ()
         pending = {ask.index for ask in self._outstanding if ask not in self._late}
@@ -121,7 +126,7 @@ class ReadPlan:
         return asks
 
     def succeeded(self, ask: Ask) -> None:
-        """The fragments came and were verified. The source serves later steps, too."""
+        """Record a verified shard read. Later steps use the same location."""
         self._outstanding.pop(ask, None)
         self._good.add(ask.index)
         self._doubtful.discard(ask.index)
@@ -132,24 +137,26 @@ class ReadPlan:
             self._candidates[ask.index].insert(0, ask)
 
     def failed(self, ask: Ask) -> None:
-        """Missing, damaged, failed or unreachable: never asked again by this plan."""
+        """Record a failed shard read, so that its location is not tried again."""
         self._outstanding.pop(ask, None)
         self._late.discard(ask)
 
     def overdue(self, ask: Ask) -> None:
-        """Later than usual: a spare is asked beside it, and it goes last in later steps."""
+        """Record a slow shard read, so that a spare is read too and later steps try it last."""
         if ask in self._outstanding:
             self._late.add(ask)
 
     def abandon(self) -> None:
-        """The step ends with asks unanswered: keep their drives as the last to be asked."""
+        """End the step, and make the locations of unfinished reads the last choices for later
+        steps.
+        """
         for ask in self._outstanding:
             self._candidates[ask.index].append(ask)
         self._outstanding = {}
         self._late = set()
 
     def found(self, places: Iterable[Ask], failed: Collection[Ask]) -> None:
-        """What the search of all nodes found; `failed` ones are left out."""
+        """Add the shard locations that a search of all nodes found, except those in `failed`."""
         self._searched = True
         for ask in places:
             known = self._candidates[ask.index] if 0 <= ask.index < self._width else None
@@ -157,8 +164,9 @@ class ReadPlan:
                 known.append(ask)
 
     def _promote(self) -> bool:
-        """Let the drives that are loaded, then those that are known to be unwell, have a try before
-        giving up on them."""
+        """Add the next tier of fallback drives (loaded, then unhealthy). Return False if none is
+        left.
+        """
         if not self._reserves:
             return False
         for index, asks in enumerate(self._reserves.pop(0)):
@@ -171,8 +179,7 @@ class ReadPlan:
 def copy_to_ask(
     order: Sequence[MapDrive], avoid: Collection[Slot], loads: DriveLoads
 ) -> int | None:
-    """Which of the drives that hold whole copies to ask, by its place in the order; None when all
-    are unwell or loaded."""
+    """Return the index in `order` of the copy to read, or None if all are unhealthy or loaded."""
     able = [
         index
         for index, drive in enumerate(order)

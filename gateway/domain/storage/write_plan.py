@@ -1,8 +1,9 @@
-"""Decides which drives store a blob's shards, and whether a set of results is enough. Pure.
+"""Decides which drives store a blob's shards, and whether enough shards were stored.
 
-A write that starts while drives are missing takes the next live ones of the order (handoff), or a
-narrower scheme with the same m where there are not enough. Once it runs, all k + m shards commit it,
-or, after failures, at least k + 1 (2 copies), with the left-out drives marked as damaged.
+A write that starts while drives are offline uses the next writable drives in the order (handoff).
+If there are too few, it uses a reduced width with the same m. A write normally commits with all k +
+m shards. After failures it needs at least k + 1 (or 2 copies), and the skipped drives get damage
+marks.
 """
 
 from collections.abc import Collection, Sequence
@@ -13,48 +14,53 @@ from placement.ids import DriveId, Slot
 from placement.schemes import Scheme
 
 COPIES_SIZE_BYTES_MAX = 16 << 10
-"""Blobs up to this size are stored as m + 1 whole copies: half the messages, one read."""
+"""Blobs up to this size are stored as m + 1 full copies, which halves the messages and needs only
+one read.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class WritePlan:
-    """Drive of each index, in index order."""
+    """The scheme for a blob and the target drive for each of its shards, in index order."""
 
     scheme: Scheme
     seats: tuple[MapDrive, ...]
     left_out: tuple[Slot, ...]
-    """Drives that should hold a shard by the order but take none: to be marked as damaged."""
+    """The preferred drives that are not writable. They need damage marks."""
     narrow: bool
-    """Fewer data shards than the scheme asks for: to be re-encoded when drives return."""
+    """Whether k is lower than requested, so that the blob must be re-encoded when drives return."""
     node: str = ""
-    """The node of all seats, "" when there are several."""
+    """The node that has all the target drives, or "" if they are on several nodes."""
     homes: tuple[MapDrive, ...] = ()
-    """The drives that the order prefers, whether or not they take writes now."""
+    """The drives that the partition's order prefers, whether or not they are writable."""
 
     @property
     def least(self) -> int:
-        """Shards that must be durable before the commit when drives fail meanwhile."""
+        """The minimum number of durable shards needed to commit if drives fail during the write."""
         return min(self.scheme.width, self.scheme.k + 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """Whether the stored shards suffice, and the drives to mark before the commit if they do."""
+    """Whether enough shards were stored to commit, and which drives need damage marks first."""
 
     commits: bool
     marks: tuple[Slot, ...]
 
 
 def scheme_for(wanted: Scheme, size_bytes: int) -> Scheme:
-    """Small blobs are copies, others take the wanted scheme."""
+    """Return the scheme for a blob of this size: full copies if it is small, otherwise `wanted`."""
     return wanted.copies if size_bytes <= COPIES_SIZE_BYTES_MAX else wanted
 
 
 def plan_write(
     target: Scheme, scheme: Scheme, order: tuple[MapDrive, ...], writable: Collection[Slot]
 ) -> WritePlan:
-    """Seats for a blob that should be stored under `target`. `scheme` is what fits of that, and the
-    order of the blob's partition holds at least so many drives that take writes."""
+    """Choose the drives for a blob that should be stored under `target`.
+
+    `scheme` is the widest form of `target` that fits. `order` must contain at least that many
+    writable drives.
+    """
     homes = order[: scheme.width]
     spare = (drive for drive in order[scheme.width :] if drive.slot in writable)
     seats = tuple([drive if drive.slot in writable else next(spare) for drive in homes])
@@ -71,10 +77,10 @@ def replacements(
     writable: Collection[Slot],
     tried: Collection[DriveId],
 ) -> dict[int, MapDrive]:
-    """Other live drives for indices whose drive failed during the write, as far as there are any.
+    """Return unused writable drives for the shards whose drives failed, as far as there are any.
 
-    `order` may be of a newer map than the plan: a drive that was taken out and came back has another
-    slot there, and is the same drive. Two shards of a blob on it would be lost together.
+    Drives are compared by id, because `order` may come from a newer map in which a re-added drive
+    has another slot. Two shards of a blob on one drive would be lost together.
     """
     taken = {drive.drive_id for drive in plan.seats} | set(tried)
     spare = (d for d in order if d.slot in writable and d.drive_id not in taken)
@@ -82,8 +88,10 @@ def replacements(
 
 
 def judge(plan: WritePlan, stored: Collection[int]) -> Verdict:
-    """What the indices that are on stable storage allow. The marks also name drives of the order
-    that had to be left out from the start."""
+    """Decide whether the `stored` shard indices are enough to commit, and which drives to mark.
+
+    The marks include preferred drives that were skipped from the start.
+    """
     assert all(0 <= index < plan.scheme.width for index in stored)
     marks = dict.fromkeys(plan.left_out)
     for index, drive in enumerate(plan.seats):

@@ -1,1 +1,1 @@
-"""Buckets and their settings as stored."""
+"""Stored buckets and their settings."""

@@ -55,17 +55,21 @@ from placement.runtime.clock import Clock, Randomness
 
 BUCKETS_CACHED_MAX = 10_000
 BUCKETS_OWNED_MAX = 10_000
-"""Buckets an account may own. Source: S3 User Guide, "Bucket quotas" (the default quota)."""
+"""Maximum number of buckets per account. Source: S3 User Guide, "Bucket quotas" (the default
+quota).
+"""
 BUCKET_ID_SIZE_BYTES = 8
 _UPLOADS_A_STEP = 50
 _CREATE_TRIES = 8
-"""A write window was closed meanwhile, or a bucket of that name made and deleted."""
+"""A create is retried if a write window closed, or a bucket of the same name was created and
+deleted, while it ran.
+"""
 _DELETE_TRIES = 8
 _CHANGE_TRIES = 20
 
 
 def entry_of(name: str, found: KeyValue) -> BucketEntry:
-    """A bucket's record as read."""
+    """Decode a bucket's record, including its policy and rules."""
     record = decode(BucketRecord, found.value)
     policy = None
     if record.policy:
@@ -86,7 +90,7 @@ def entry_of(name: str, found: KeyValue) -> BucketEntry:
 
 @dataclass(frozen=True, slots=True)
 class OwnedBucket:
-    """One line of ListBuckets."""
+    """One bucket in a ListBuckets response."""
 
     name: str
     created_ms: int
@@ -95,18 +99,18 @@ class OwnedBucket:
 
 @dataclass(frozen=True, slots=True)
 class OwnedBuckets:
-    """A page of ListBuckets; `more` when there are buckets after the last."""
+    """A page of ListBuckets results. `more` is true if further buckets follow."""
 
     buckets: tuple[OwnedBucket, ...]
     more: bool
 
 
 class Buckets:
-    """Reads and writes of buckets.
+    """Reads, creates, updates and deletes buckets.
 
-    The cache serves only to guess a bucket's id before it is read: whoever uses an entry reads or
-    compares the bucket's key in the same snapshot or transaction as what he wants in it. So a stale
-    entry costs a second read and nothing else. What is absent is never cached.
+    The cache is used only to guess a bucket's id before reading it. Every user of a cached entry
+    also reads or compares the bucket's key in the same snapshot or transaction as the data it
+    wants, so a stale entry costs only a second read. Missing buckets are never cached.
     """
 
     def __init__(
@@ -124,15 +128,18 @@ class Buckets:
         self.cached: dict[str, BucketEntry] = {}
 
     def changed(self, key: bytes) -> None:
-        """A bucket's key changed."""
+        """Drop the cache entry for a bucket whose metadata key has changed."""
         self.cached.pop(key[len(keys.BUCKETS) :].decode(), None)
 
     def clear(self) -> None:
-        """Changes may have been missed."""
+        """Empty the cache, because the watch may have missed changes."""
         self.cached.clear()
 
     def remember(self, name: str, found: KeyValue | None) -> BucketEntry:
-        """Take in what was just read of a bucket's key. Raises NoSuchBucket."""
+        """Cache the result of reading a bucket's key and return the entry.
+
+        Raises NoSuchBucket if `found` is None.
+        """
         if found is None:
             self.cached.pop(name, None)
             raise NoSuchBucket(name)
@@ -146,26 +153,31 @@ class Buckets:
         return entry
 
     async def read(self, name: str, principal: Principal) -> BucketEntry:
-        """The bucket as it is now. Raises NoSuchBucket, NotBucketOwner."""
+        """Read a bucket's current state and check the principal's access to it.
+
+        Raises NoSuchBucket or NotBucketOwner.
+        """
         entry = await self.read_unasked(name)
         admit_to_bucket(entry, principal)
         return entry
 
     async def read_unasked(self, name: str) -> BucketEntry:
-        """The bucket as it is now, for what anybody may know of it. Raises NoSuchBucket."""
+        """Read a bucket's current state without checking access. Raises NoSuchBucket."""
         (found,) = await self._metastore.get_many([keys.bucket(name)])
         return self.remember(name, found)
 
     def same(self, entry: BucketEntry, found: KeyValue | None) -> BucketEntry:
-        """The bucket as it is now (read as `found`), if it is still the one that was looked up.
-        Raises NoSuchBucket."""
+        """Return the bucket that was just read as `found`, if it has the same id as `entry`.
+
+        Raises NoSuchBucket if the bucket was deleted or recreated since `entry` was read.
+        """
         current = self.remember(entry.name, found)
         if current.bucket_id != entry.bucket_id:
             raise NoSuchBucket(entry.name)
         return current
 
     async def guess(self, name: str) -> BucketEntry:
-        """The bucket as cached, else as read. Raises NoSuchBucket."""
+        """Return the cached bucket, which may be stale, or else read it. Raises NoSuchBucket."""
         return self.cached.get(name) or await self.read_unasked(name)
 
     async def create(
@@ -180,10 +192,10 @@ class Buckets:
         object_lock: bool = False,
         tags: tuple[tuple[str, str], ...] = (),
     ) -> BucketEntry:
-        """Make a bucket. The name was checked before. Object lock brings versioning.
+        """Create a bucket whose name has been validated. Object lock also enables versioning.
 
-        Raises BucketOwned, BucketTaken, TooManyBuckets, NoSuchAccount (deleted meanwhile),
-        BucketBusy.
+        Raises BucketOwned, BucketTaken, TooManyBuckets, BucketBusy, or NoSuchAccount if the account
+        was deleted concurrently.
         """
         key = keys.bucket(name)
         account_key = keys.account(principal.account_id)
@@ -194,7 +206,7 @@ class Buckets:
         if present.kvs:
             raise self._conflict(name, present.kvs[0], principal)
         if counted.count >= BUCKETS_OWNED_MAX:
-            raise TooManyBuckets(f"an account may own {BUCKETS_OWNED_MAX} buckets")
+            raise TooManyBuckets(f"an account can own at most {BUCKETS_OWNED_MAX} buckets")
         record = BucketRecord(
             bucket_id=self._randomness.token(BUCKET_ID_SIZE_BYTES),
             owner=principal.account_id,
@@ -217,12 +229,13 @@ class Buckets:
                 found, account = await self._metastore.get_many([key, account_key])
                 if found is not None:
                     entry = self.remember(name, found)
-                    # Ours, or (after a lost race) another's; also settles an unknown outcome.
+                    # The id shows whether this request or a competing one created the bucket. This
+                    # also resolves an unknown outcome.
                     if entry.record.bucket_id == record.bucket_id:
                         return entry
                     raise self._conflict(name, found, principal)
                 if account is None:
-                    raise NoSuchAccount(f"account {principal.account_id} does not exist any more")
+                    raise NoSuchAccount(f"account {principal.account_id} no longer exists")
                 if doubt.raised:
                     break
             raise BucketBusy(name)
@@ -236,18 +249,18 @@ class Buckets:
         return BucketTaken(name)
 
     async def delete(self, name: str, principal: Principal, *, is_counted: bool = False) -> None:
-        """Delete an empty bucket; multipart uploads in it are aborted, as S3 does. `is_counted`: there are
-        quotas, and all processes that wrote to it must hear that it holds nothing any more.
+        """Delete an empty bucket and abort its multipart uploads, as S3 does.
 
-        Raises NoSuchBucket, NotBucketOwner, BucketNotEmpty, BucketBusy.
+        Set `is_counted` if quotas are in use, so that every process that wrote to the bucket learns
+        that its usage is gone. Raises NoSuchBucket, NotBucketOwner, BucketNotEmpty or BucketBusy.
         """
         lost = 0
         while lost < _DELETE_TRIES:
             entry = await self.read(name, principal)
             objects = keys.objects_of(entry.bucket_id)
-            markers = keys.marker(objects)  # while a key has any version, one of them is current
+            markers = keys.marker(objects)  # a key with versions always has a current one
             uploads = keys.uploads_of(entry.bucket_id)
-            # A range compare over a full bucket would load it: look with limit 1 first.
+            # A range compare would load all of a non-empty bucket, so first read with limit 1.
             inside, marked, pending = await self._metastore.read(
                 [
                     Range(objects, prefix_end(objects), limit=1, keys_only=True),
@@ -267,7 +280,7 @@ class Buckets:
                 compares.append(unchanged(upload.key, upload.mod_revision))
                 operations.extend(self._end_upload(upload))
             if not pending.more:
-                # No upload was begun or changed since they were read.
+                # Require that no upload was created or changed since the read.
                 compares.append(none_put_since(uploads, pending.revision))
                 operations += (
                     DeleteRange(entry.key),
@@ -276,7 +289,8 @@ class Buckets:
                     blob_groups.end_told(entry.bucket_id, self._clock.now_ms()),
                 )
                 if is_counted:
-                    # The keeper may never have counted it. It takes this away, and that is heard.
+                    # The keeper may never have counted this bucket. It deletes this record, and
+                    # other processes see that deletion.
                     ended = UsageRecord(
                         bucket=name,
                         owner=entry.record.owner,
@@ -296,17 +310,17 @@ class Buckets:
     async def change(
         self, name: str, principal: Principal, change: Callable[[BucketRecord], BucketRecord]
     ) -> BucketEntry:
-        """Replace the bucket's settings by what `change` makes of them; the bucket as it is now.
+        """Apply `change` to the bucket's record and return the updated bucket.
 
-        A lost race is tried again on what is there then. Raises NoSuchBucket, NotBucketOwner,
-        BucketBusy, OutcomeUnknown.
+        After a lost race, `change` is applied again to the new record. Raises NoSuchBucket,
+        NotBucketOwner, BucketBusy or OutcomeUnknown.
         """
         return await self._change(name, lambda: self.read(name, principal), change)
 
     async def change_unasked(
         self, name: str, change: Callable[[BucketRecord], BucketRecord]
     ) -> BucketEntry:
-        """The same for the operator, whoever owns the bucket."""
+        """Apply `change` to a bucket's record for the operator, without checking access."""
         return await self._change(name, lambda: self.read_unasked(name), change)
 
     async def _change(
@@ -322,7 +336,7 @@ class Buckets:
             )
             assert record.bucket_id == entry.record.bucket_id
             value = encode(record)
-            # The index by owner serves ListBuckets, which shows no settings.
+            # The owner index only serves ListBuckets, which needs no settings.
             listed = encode(
                 msgspec.structs.replace(
                     record,
@@ -336,9 +350,9 @@ class Buckets:
             )
             puts = (Put(entry.key, value), Put(keys.owned_bucket(record.owner, name), listed))
             applied = await self._transactions.run(Txn((entry.unchanged,), puts))
-            # Read again also to fill the cache; and it settles an unknown outcome: an equal record
-            # is what was asked for, whoever wrote it. The change may have been the last thing that
-            # the caller was permitted.
+            # Reading again fills the cache and resolves an unknown outcome: an equal record counts
+            # as success, whoever wrote it. Access is not checked again, because the change may have
+            # revoked it.
             (found,) = await self._metastore.get_many([entry.key])
             current = self.remember(name, found)
             if applied.succeeded or (not applied.certain and current.record == record):
@@ -348,7 +362,7 @@ class Buckets:
 
     def _end_upload(self, upload: KeyValue) -> tuple[Operation, ...]:
         record = decode(UploadRecord, upload.value)
-        if record.state == "done":  # the object that it became has taken over its group
+        if record.state == "done":  # the completed object now owns the group
             return (DeleteRange(upload.key),)
         garbage = GarbageRecord(
             commit_id=b"",
@@ -369,9 +383,9 @@ class Buckets:
     async def owned(
         self, account_id: str, *, prefix: str, after: str, region: str | None, limit: int
     ) -> OwnedBuckets:
-        """A page of an account's buckets in order of name, after the given name.
+        """Return a page of an account's buckets in name order, starting after `after`.
 
-        `region` leaves out the others. `limit` from 1 to 10,000.
+        If `region` is given, only buckets in that region are returned. `limit` is 1 to 10,000.
         """
         index = keys.owned_buckets(account_id)
         start = index + max(prefix.encode(), after.encode() + b"\x00" if after else b"")
@@ -394,7 +408,9 @@ class Buckets:
 
 
 def _owned_bucket(name: str, value: bytes) -> OwnedBucket:
-    """As listings show it. One whose record is damaged must not hide the others."""
+    """Decode an index entry. A damaged record is listed by name only, so that listing still
+    works.
+    """
     try:
         record = decode(BucketRecord, value)
     except RecordError:

@@ -1,4 +1,4 @@
-"""Bucket settings as stored: packed and compressed inside the bucket's record."""
+"""Serialization of bucket settings, which are stored compressed inside the bucket's record."""
 
 import logging
 import zlib
@@ -12,7 +12,10 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class CompressedSetting(Generic[T]):
-    """Settings of one kind. `meaning` names them in the log; unpacked they have `size_bytes_max`."""
+    """Serializes one type of bucket setting.
+
+    `description` names the setting in log messages. `size_bytes_max` limits its uncompressed size.
+    """
 
     def __init__(self, kind: Any, meaning: str, size_bytes_max: int) -> None:
         self._decode = msgspec.msgpack.Decoder(kind).decode
@@ -20,12 +23,13 @@ class CompressedSetting(Generic[T]):
         self._size_bytes_max = size_bytes_max
 
     def pack(self, settings: T) -> bytes:
-        """The stored form."""
+        """Serialize and compress the settings."""
         return zlib.compress(_encode(settings), 6)
 
     def unpack(self, stored: bytes, bucket: str) -> T | None:
-        """The settings of a bucket; None when it has none, or, as the log then says, none that can be read
-        any more."""
+        """Decode a bucket's settings. Return None if they are unset or unreadable (which is
+        logged).
+        """
         if not stored:
             return None
         try:
@@ -33,6 +37,6 @@ class CompressedSetting(Generic[T]):
                 zlib.decompressobj().decompress(stored, self._size_bytes_max)
             )
         except (zlib.error, msgspec.MsgspecError):
-            _log.exception("the %s of bucket %s cannot be read", self._meaning, bucket)
+            _log.exception("cannot decode the %s of bucket %s", self._meaning, bucket)
             return None
         return settings

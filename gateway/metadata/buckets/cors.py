@@ -1,12 +1,12 @@
-"""CORS rules as stored."""
+"""Storage format of CORS rules."""
 
 from gateway.domain.cors import CorsRules
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
 
-_PACKED: CompressedSetting[CorsRules] = CompressedSetting(CorsRules, "cross-origin rules", 1 << 20)
+_PACKED: CompressedSetting[CorsRules] = CompressedSetting(CorsRules, "CORS rules", 1 << 20)
 pack_cors = _PACKED.pack
 
 
 def stored_cors(stored: bytes, bucket: str) -> CorsRules:
-    """The rules of a bucket. Ones that cannot be read any more allow nothing."""
+    """Decode a bucket's CORS rules. Unreadable rules allow no cross-origin requests."""
     return _PACKED.unpack(stored, bucket) or ()

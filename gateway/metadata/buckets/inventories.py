@@ -1,11 +1,11 @@
-"""S3 Inventory configurations as stored, and the progress of their reports."""
+"""Storage format of S3 Inventory configurations and of the progress of their reports."""
 
 from gateway.domain.bucket_inventory import InventoryRules
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
 from gateway.metadata.records import Record
 
 PACKED_SIZE_BYTES_MAX = 64 * 1024
-"""Bound of what a bucket's record carries: every read of the bucket reads it."""
+"""Limit on a bucket's compressed configurations, because every read of the bucket loads them."""
 _PACKED: CompressedSetting[InventoryRules] = CompressedSetting(
     InventoryRules, "inventory configurations", 4 << 20
 )
@@ -13,12 +13,12 @@ pack_inventories = _PACKED.pack
 
 
 def stored_inventories(stored: bytes, bucket: str) -> InventoryRules:
-    """The configurations of a bucket, by id. Ones that cannot be read any more report nothing."""
+    """Decode a bucket's inventory configurations, sorted by id. Unreadable data gives none."""
     return _PACKED.unpack(stored, bucket) or ()
 
 
 class ReportFile(Record, frozen=True, kw_only=True):
-    """One file of a report."""
+    """One data file of an S3 Inventory report."""
 
     key: str
     size_bytes: int
@@ -26,9 +26,12 @@ class ReportFile(Record, frozen=True, kw_only=True):
 
 
 class ReportRecord(Record, frozen=True, kw_only=True):
-    """The last report of a configuration: `rule` as it was when it began, packed. While it is being
-    written, `files` are those that lie in the bucket of id `target`, and `after` is the last record's
-    key in them."""
+    """The latest report of an S3 Inventory configuration.
+
+    `rule` is the packed configuration at the time the report started. While the report is being
+    written, `files` lists the files already stored in the bucket with id `target`, and `after` is
+    the key of the last record that they cover.
+    """
 
     started_ms: int
     rule: bytes = b""

@@ -1,4 +1,4 @@
-"""Lifecycle rules as stored."""
+"""Storage format of lifecycle rules."""
 
 from gateway.domain.lifecycle import LifecycleRules
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
@@ -10,5 +10,5 @@ pack_lifecycle = _PACKED.pack
 
 
 def stored_lifecycle(stored: bytes, bucket: str) -> LifecycleRules:
-    """The rules of a bucket. Ones that cannot be read any more end nothing."""
+    """Decode a bucket's lifecycle rules. Unreadable rules expire nothing."""
     return _PACKED.unpack(stored, bucket) or ()

@@ -1,4 +1,4 @@
-"""Event notification rules as stored."""
+"""Storage format of event notification rules."""
 
 from gateway.domain.notifications import NotificationRules
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
@@ -10,5 +10,5 @@ pack_notifications = _PACKED.pack
 
 
 def stored_notifications(stored: bytes, bucket: str) -> NotificationRules:
-    """The rules of a bucket. Ones that cannot be read any more tell nothing."""
+    """Decode a bucket's notification rules. Unreadable rules send no events."""
     return _PACKED.unpack(stored, bucket) or ()

@@ -1,8 +1,8 @@
-"""Replication configurations as stored, and the queue of versions to replicate.
+"""Storage format of replication configurations, and the queue of versions to replicate.
 
-A version is queued for each of its destinations by the transaction that makes it. So each one is
-replicated, whatever fails, and no other. The keeper sends it, and deletes it from the queue by the
-transaction that notes it in its record.
+The transaction that creates a version also queues it for each destination, so exactly the committed
+versions are replicated, whatever fails. The keeper sends a version, then removes it from the queue
+in the transaction that updates its replication status.
 """
 
 from collections.abc import Mapping
@@ -29,22 +29,27 @@ _PACKED: CompressedSetting[Replication] = CompressedSetting(Replication, "replic
 pack_replication = _PACKED.pack
 _BY_RULE = "LifecycleExpiration"
 _MADE_BY_RULE = (("made-by", "lifecycle"),)
-"""Headers in the record of a delete marker, which has no others: it stays in this store, also when what was
-there before is replicated."""
+"""Pseudo-header on delete markers created by lifecycle rules. Such markers are never replicated,
+not even with existing objects.
+"""
 _SENT_PLAIN = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
-"""Encryption under the store's own keys. What has another key is not sent: S3 User Guide, "Replicating
-encrypted objects"."""
+"""The encryption types that use the store's own keys. Objects under any other key are not
+replicated. Source: S3 User Guide, "Replicating encrypted objects".
+"""
 
 
 def stored_replication(stored: bytes, bucket: str) -> Replication | None:
-    """The configuration of a bucket. One that cannot be read any more replicates nothing."""
+    """Decode a bucket's replication configuration. Return None if it is unset or unreadable."""
     return _PACKED.unpack(stored, bucket)
 
 
 class ReplicationTask(Record, frozen=True, kw_only=True):
-    """A version, or a delete marker, that waits. `is_new`: it was not sent before; `is_amended`: what is
-    recorded of it has changed since it was made (only keepers of 0.1.0 ask for it). `upload_id` is that of
-    the upload by which the other store was getting it."""
+    """A version or delete marker that is queued for replication.
+
+    `is_new` means that it has not been sent before. `is_amended` means that its metadata changed
+    after it was created (only keepers of release 0.1.0 read this). `upload_id` identifies the
+    multipart upload in progress at the destination.
+    """
 
     bucket: str
     object_key: bytes
@@ -55,9 +60,10 @@ class ReplicationTask(Record, frozen=True, kw_only=True):
 
 
 class ExistingRecord(Record, frozen=True, kw_only=True):
-    """Versions of a bucket that were there before their replication to a destination was asked for are
-    being queued. `family` counts those of their records, `after` is the key of the last one that was
-    looked at."""
+    """Progress of queueing a bucket's existing versions for a newly added destination.
+
+    `family` is the index of the key family being scanned, and `after` is the last key scanned.
+    """
 
     bucket: str
     family: int = 0
@@ -65,8 +71,11 @@ class ExistingRecord(Record, frozen=True, kw_only=True):
 
 
 def is_unreplicated(entry: BucketEntry, record: ObjectRecord) -> bool:
-    """Whether a version has still to be replicated: no rule of lifecycle touches it before. Source: S3 User
-    Guide, "Getting replication status information"."""
+    """Return whether a version's replication is pending or failed.
+
+    Lifecycle rules skip such versions. Source: S3 User Guide, "Getting replication status
+    information".
+    """
     return entry.replication is not None and record.replication in (
         ReplicationStatus.PENDING,
         ReplicationStatus.FAILED,
@@ -74,8 +83,7 @@ def is_unreplicated(entry: BucketEntry, record: ObjectRecord) -> bool:
 
 
 def statuses_of(replication: Replication, record: ObjectRecord) -> dict[bytes, str]:
-    """How the replication of a version stands at the destinations that the bucket still has, by their
-    ids."""
+    """Return a version's replication status by destination id, for current destinations only."""
     named = dict(record.replicas)
     if record.replication and not named:
         named = {destination_id(replication.unnamed): record.replication}
@@ -86,8 +94,10 @@ def statuses_of(replication: Replication, record: ObjectRecord) -> dict[bytes, s
 def noted(
     entry: BucketEntry, record: ObjectRecord, destination: bytes, status: str
 ) -> ObjectRecord:
-    """The record of a version once it is known how it went with one destination; `status` is "" when
-    nobody asks for it there any more."""
+    """Return the record with its replication status for one destination set to `status`.
+
+    An empty `status` removes the destination from the record.
+    """
     statuses = {} if entry.replication is None else statuses_of(entry.replication, record)
     statuses[destination] = status
     return _noted(record, {each: told for each, told in statuses.items() if told})
@@ -96,8 +106,11 @@ def noted(
 def queued_late(
     entry: BucketEntry, destination: bytes, record_key: bytes, record: ObjectRecord
 ) -> tuple[Put, ...]:
-    """The write that queues for a destination a version which was there before, if a rule of the bucket
-    is for such, or it was queued once, and it was not replicated there yet."""
+    """Return the write that queues an existing version for a destination, if one is needed.
+
+    A version is queued if it has not been replicated there yet, and either the rule covers existing
+    objects or the version was queued before.
+    """
     assert entry.replication is not None
     if record.replication == ReplicationStatus.REPLICA:
         return ()
@@ -114,8 +127,10 @@ def queued_late(
 def queued(
     entry: BucketEntry, object_key: bytes, record: ObjectRecord, cause: Cause | None
 ) -> tuple[ObjectRecord, tuple[Put, ...]]:
-    """A new version as it is to be recorded, and the writes that queue it for the destinations that the
-    bucket's rules ask for: for the very transaction that makes it."""
+    """Return a new version's record with its replication status, and the writes that queue it.
+
+    The writes must go into the transaction that creates the version.
+    """
     if cause is not None and cause.replica is not None:
         return msgspec.structs.replace(
             record, replication=ReplicationStatus.REPLICA, replicas=()
@@ -133,11 +148,15 @@ def queued(
 def queued_again(
     entry: BucketEntry, object_key: bytes, record: ObjectRecord
 ) -> tuple[ObjectRecord, tuple[Put, ...]]:
-    """The same of a version whose record is amended. What never was replicated is not because of it;
-    what was refused may not be there yet."""
+    """Return an updated version's record and the writes that queue it for replication again.
+
+    A version that was never replicated is not queued. A version whose replication failed is queued
+    as new, because the destination may not have it.
+    """
     if record.replication in ("", ReplicationStatus.REPLICA):
         return record, ()
-    # Without rules it is not the same there any more, which one for what is there already will find.
+    # Without rules, clear the status: the replica is out of date, and a later rule for existing
+    # objects must send it again.
     statuses = {} if entry.replication is None else statuses_of(entry.replication, record)
     tasks = tuple(
         _task(
@@ -184,8 +203,7 @@ def _task(
 def rules_of_version(
     entry: BucketEntry, object_key: bytes, record: ObjectRecord
 ) -> dict[bytes, ReplicationRule]:
-    """The rules by which a version, or a delete marker, of a bucket with replication is sent, by the ids
-    of their destinations."""
+    """Return the rules that replicate a version or delete marker, by destination id."""
     assert entry.replication is not None
     if record.encryption:
         envelope = decode(EncryptionEnvelope, record.encryption)

@@ -1,4 +1,4 @@
-"""Website configurations as stored."""
+"""Storage format of website configurations."""
 
 from gateway.domain.website import Website
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
@@ -8,5 +8,5 @@ pack_website = _PACKED.pack
 
 
 def stored_website(stored: bytes, bucket: str) -> Website | None:
-    """The website of a bucket; None when it has none, or none that can be read any more."""
+    """Decode a bucket's website configuration. Return None if it is unset or unreadable."""
     return _PACKED.unpack(stored, bucket)

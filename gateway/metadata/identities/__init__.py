@@ -1,1 +1,1 @@
-"""Accounts, users, groups, roles and their policies as stored."""
+"""Stored accounts, users, groups, roles and their policies."""

@@ -1,4 +1,4 @@
-"""Accounts and root access keys: who signs requests and owns buckets."""
+"""Accounts and their root access keys, and the lookup of access keys to principals."""
 
 import re
 from collections.abc import Sequence
@@ -41,19 +41,22 @@ from placement.runtime.clock import Clock, Randomness
 
 IDENTITIES_CACHED_MAX = 10_000
 IDENTITY_AGE_SECONDS_MAX = 5.0
-"""How stale an identity may be: changes arrive by watch within milliseconds; when the watch is broken
-or late, a deleted account's requests are refused after this many seconds at the latest."""
+"""Maximum age of a cached identity.
+
+The watch normally reports changes within milliseconds. If it is broken or late, requests of a
+deleted account are rejected after this time at the latest.
+"""
 
 _NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 _EMAIL = re.compile(r"[^\s@\x00-\x1f]{1,64}@[^\s@\x00-\x1f]{1,189}")
 _OF_SESSIONS = "token:"
-"""Before a token that is a name in the cache; no access key has a colon."""
+"""Prefix of session tokens in the cache. It cannot clash, because access keys contain no colon."""
 _PAGE = 500
 _TRIES = 8
 
 
 class Identity(NamedTuple):
-    """Who an access key belongs to, and the secret it signs with."""
+    """The principal that an access key belongs to, and the key's secret."""
 
     principal: Principal
     secret: str
@@ -66,12 +69,12 @@ class _Cached(NamedTuple):
     identity: Identity
     read_at: float
     expires_ms: int = 0
-    """Of a key with an end."""
+    """When the access key expires, or 0 if it never does."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewAccount:
-    """An account just made. The secret is told this once."""
+    """A newly created account. This is the only time that its secret key is revealed."""
 
     record: AccountRecord
     access_key: str
@@ -82,7 +85,9 @@ class NewAccount:
 
 
 class Accounts:
-    """Reads and writes of accounts; a bounded, watch-fed cache of identities."""
+    """Reads and writes accounts, and keeps a bounded cache of identities that a watch
+    invalidates.
+    """
 
     def __init__(
         self,
@@ -103,12 +108,14 @@ class Accounts:
         self._generation = 0
 
     def clear(self) -> None:
-        """Identities changed, or changes may have been missed."""
+        """Empty the identity cache, because identities changed or the watch may have missed
+        changes.
+        """
         self._generation += 1
         self._cached.clear()
 
     def cached_identity(self, access_key: str) -> Identity | None:
-        """From the cache; None says nothing, then ask `identity`."""
+        """Return the cached identity of an access key. On None, call `identity` to look it up."""
         cached = self._cached.get(access_key)
         if cached is None:
             return None
@@ -123,7 +130,10 @@ class Accounts:
         return 0 < expires_ms <= self._credentials.now_ms()
 
     async def identity(self, access_key: str) -> Identity | None:
-        """Who signs with that key; None when nobody does. Raises SealBroken."""
+        """Return the identity of an access key, or None if it is unknown, inactive or expired.
+
+        Raises UnsealFailed.
+        """
         identity = self.cached_identity(access_key)
         if identity is not None or not ACCESS_KEY.fullmatch(access_key):
             return identity
@@ -149,13 +159,15 @@ class Accounts:
         return identity
 
     async def end_of_key(self, access_key: str) -> int:
-        """When an access key ends, in milliseconds since 1970; 0 for one that does not."""
+        """Return when an access key expires, in Unix milliseconds, or 0 if it never does."""
         (found,) = await self._metastore.get_many([keys.access_key(access_key)])
         return 0 if found is None else decode(AccessKeyRecord, found.value).expires_ms
 
     async def session_identity(self, access_key: str, token: str) -> Identity | None:
-        """Who signs with a session's credentials; None when they are none of ours, or who they stand
-        for is gone. Raises SessionExpired."""
+        """Return the identity for temporary credentials. Raises SessionExpired.
+
+        Return None if the token is invalid or its account, user or role has been deleted.
+        """
         name = _OF_SESSIONS + token
         identity = self.cached_identity(name)
         if identity is None:
@@ -178,39 +190,41 @@ class Accounts:
         return identity if principal.access_key == access_key else None
 
     def _remember(self, name: str, generation: int, found: _Cached) -> None:
-        """`name`: the access key, or what stands for a session's token."""
-        if generation != self._generation:  # what was read may be outdated
+        """Cache an identity under `name`, which is an access key or a prefixed session token."""
+        if generation != self._generation:  # the cache was cleared during the read
             return
         if len(self._cached) >= IDENTITIES_CACHED_MAX:
             del self._cached[next(iter(self._cached))]
         self._cached[name] = found
 
     async def account(self, account_id: str) -> AccountRecord | None:
-        """One account by id."""
+        """Return the account with this id, or None."""
         (found,) = await self._metastore.get_many([keys.account(account_id)])
         return None if found is None else decode(AccountRecord, found.value)
 
     async def named(self, name_or_id: str) -> AccountRecord:
-        """One account by name or id. Raises NoSuchAccount."""
+        """Return the account with this name or id. Raises NoSuchAccount."""
         record = await self.account(await self._find(name_or_id))
         if record is None:
             raise NoSuchAccount(f"no account {name_or_id}")
         return record
 
     async def many(self, account_ids: Sequence[str]) -> Sequence[AccountRecord | None]:
-        """Several accounts by id; None for each that is not there."""
+        """Return the accounts with these ids, with None for each id that does not exist."""
         if not account_ids:
             return ()
         found = await self._metastore.get_many([keys.account(each) for each in account_ids])
         return [None if kv is None else decode(AccountRecord, kv.value) for kv in found]
 
     async def by_canonical_id(self, canonical_id: str) -> str | None:
-        """The account's id."""
+        """Return the id of the account with this canonical id, or None."""
         (found,) = await self._metastore.get_many([keys.canonical(canonical_id)])
         return None if found is None else found.value.decode()
 
     async def by_email(self, email: str) -> str | None:
-        """The id of the one account with that address; None when there is none, or more."""
+        """Return the id of the account with this email address, or None unless exactly one has
+        it.
+        """
         wanted = email.lower()
         found = [
             record.account_id for record in await self.list() if record.email.lower() == wanted
@@ -218,7 +232,7 @@ class Accounts:
         return found[0] if wanted and len(found) == 1 else None
 
     async def list(self) -> tuple[AccountRecord, ...]:
-        """All accounts, in order of id (root first)."""
+        """Return all accounts in id order, which puts the root account first."""
         found = all_under(self._metastore, keys.ACCOUNTS, page_keys=_PAGE)
         return tuple([decode(AccountRecord, kv.value) async for kv in found])
 
@@ -230,12 +244,12 @@ class Accounts:
         access_key: str | None = None,
         secret_key: str | None = None,
     ) -> NewAccount:
-        """Make an account with one access key, random unless given.
+        """Create an account with one access key, which is random unless given.
 
-        Raises AccountInvalid, AccountExists (by name or access key).
+        Raises AccountInvalid, or AccountExists if the name or access key is taken.
         """
         if (access_key is None) != (secret_key is None):
-            raise AccountInvalid("an access key and its secret are given together or not at all")
+            raise AccountInvalid("give both an access key and a secret key, or neither")
         access_key = access_key or self._credentials.access_key()
         secret_key = secret_key or self._credentials.secret()
         _check(name, email, access_key, secret_key)
@@ -257,15 +271,15 @@ class Accounts:
             if mine is not None and decode(AccountRecord, mine.value) == record:
                 return NewAccount(record, access_key, secret_key)
             if not applied.certain:
-                raise OutcomeUnknown(f"account {name} may have been made, or may be yet")
+                raise OutcomeUnknown(f"it is unknown whether account {name} was or will be created")
             if by_name is not None:
-                raise AccountExists(f"an account named {name} exists")
+                raise AccountExists(f"an account named {name} already exists")
             if by_key is not None:
-                raise AccountExists(f"the access key {access_key} exists")
-        raise Contended("accounts keep changing")
+                raise AccountExists(f"the access key {access_key} already exists")
+        raise Contended("accounts are being changed by other requests; try again")
 
     async def delete(self, name_or_id: str) -> AccountRecord:
-        """Delete an account and its access keys. Raises NoSuchAccount, AccountInUse."""
+        """Delete an account and its access keys. Raises NoSuchAccount or AccountInUse."""
         for _ in range(_TRIES):
             account_id = await self._find(name_or_id)
             key = keys.account(account_id)
@@ -284,9 +298,11 @@ class Accounts:
             if record.is_root:
                 raise AccountInUse("the root account cannot be deleted")
             if buckets.kvs:
-                raise AccountInUse(f"account {record.name} owns buckets")
+                raise AccountInUse(f"account {record.name} owns buckets; delete them first")
             if identities.kvs:
-                raise AccountInUse(f"account {record.name} has users, groups, roles or policies")
+                raise AccountInUse(
+                    f"account {record.name} has users, groups, roles or policies; delete them first"
+                )
             compares = (
                 unchanged(key, account.kvs[0].mod_revision),
                 none_under(owned),
@@ -306,12 +322,12 @@ class Accounts:
                 return record
             if not applied.certain and await self.account(account_id) is None:
                 return record
-        raise Contended(f"account {name_or_id} keeps changing")
+        raise Contended(f"account {name_or_id} is being changed by other requests; try again")
 
     async def ensure_root(self, access_key: str, secret_key: str) -> AccountRecord:
-        """Make or update the root account so that exactly this key signs for it.
+        """Create or update the root account so that this is its only access key.
 
-        Raises AccountInvalid, and AccountExists when another account has that access key.
+        Raises AccountInvalid, or AccountExists if another account has the access key.
         """
         _check("root", "", access_key, secret_key)
         for _ in range(_TRIES):
@@ -321,7 +337,7 @@ class Accounts:
             if held is not None:
                 holder = decode(AccessKeyRecord, held.value)
                 if holder.account_id != keys.ROOT_ACCOUNT_ID:
-                    raise AccountExists(f"the access key {access_key} is another account's")
+                    raise AccountExists(f"the access key {access_key} belongs to another account")
             if account is None:
                 record = self._new_record(keys.ROOT_ACCOUNT_ID, "root", "", access_key)
                 txn = self._creation(record, secret_key)
@@ -341,7 +357,7 @@ class Accounts:
             self.clear()
             if applied.succeeded:
                 return record
-        raise Contended("the root account keeps changing")
+        raise Contended("the root account is being changed by other requests; try again")
 
     def _new_root_key(
         self, record: AccountRecord, mod_revision: int, access_key: str, secret_key: str
@@ -401,11 +417,14 @@ class Accounts:
 def _check(name: str, email: str, access_key: str, secret_key: str) -> None:
     if not _NAME.fullmatch(name) or re.fullmatch(r"[0-9]{12}", name):
         raise AccountInvalid(
-            "an account's name has 1 to 64 of A-Z a-z 0-9 + = , . @ _ - and is not an account id"
+            "an account name must have 1 to 64 characters from A-Z a-z 0-9 + = , . @ _ - and must "
+            "not be a 12-digit number"
         )
     if email and not _EMAIL.fullmatch(email):
-        raise AccountInvalid("that is not an e-mail address")
+        raise AccountInvalid("the e-mail address is not valid")
     if not ACCESS_KEY.fullmatch(access_key):
-        raise AccountInvalid("an access key has 3 to 128 of A-Z a-z 0-9 _")
+        raise AccountInvalid("an access key must have 3 to 128 characters from A-Z a-z 0-9 _")
     if not SECRET.fullmatch(secret_key):
-        raise AccountInvalid("a secret key has 8 to 128 printable ASCII characters, no spaces")
+        raise AccountInvalid(
+            "a secret key must have 8 to 128 printable ASCII characters and no spaces"
+        )

@@ -19,7 +19,7 @@ _FORBIDS_ALL: Final = (DENY_ALL_OF_IDENTITY,)
 
 
 def root_principal(account: AccountRecord, access_key: str) -> Principal:
-    """The root of an account."""
+    """Return the principal for an account's root user."""
     return Principal(
         account_id=account.account_id,
         canonical_id=account.canonical_id,
@@ -33,10 +33,10 @@ def root_principal(account: AccountRecord, access_key: str) -> Principal:
 async def entity_principal(
     metastore: Metastore, account: AccountRecord, access_key: str, unique_id: str
 ) -> Principal | None:
-    """A user of the account, or who plays one of its roles (then `session` is still to be said),
-    with all policies; None when it is not there any more.
+    """Load the principal for an IAM user or role with all its policies, or None if it was deleted.
 
-    The parts are read one after the other. What changes meanwhile clears the cache of identities.
+    For a role, the caller must still fill in `session`. The records are not read atomically, but
+    any concurrent change clears the identity cache.
     """
     (found,) = await metastore.get_many([keys.identity(account.account_id, unique_id)])
     if found is None:
@@ -53,7 +53,7 @@ async def entity_principal(
         user_id=unique_id,
         user_path=record.path,
         policies=await _policies(metastore, account.account_id, record),
-        # A role has no name of its own as a user: it is plain nowhere.
+        # A role has no user name. The placeholder session keeps it off the owner fast path.
         session=None if is_user else PrincipalSession(_arn(account.account_id, record), 0, "-"),
         tags=record.tags,
         written_arn=record.written_arn,
@@ -67,7 +67,7 @@ def _arn(account_id: str, record: IamRecord) -> str:
 async def session_principal(
     metastore: Metastore, account: AccountRecord, access_key: str, session: SessionRecord
 ) -> Principal | None:
-    """Who asks with a session's credentials; None when the user or role is not there any more."""
+    """Load the principal for a session, or None if its user or role was deleted."""
     expires_ms, times = session.expires_ms, (session.issued_ms, session.ends_ms)
     if not session.entity_id:
         root = root_principal(account, access_key)
@@ -91,7 +91,7 @@ async def session_principal(
 def _with_session(
     principal: Principal, session: PrincipalSession, *, user_id: str = ""
 ) -> Principal:
-    """Who asks by that session. What only the root itself may do, its sessions may not."""
+    """Return the principal acting through a session. Sessions never have root's privileges."""
     return msgspec.structs.replace(
         principal,
         session=session,
@@ -114,8 +114,8 @@ async def _policies(metastore: Metastore, account_id: str, record: IamRecord) ->
         *(stored_identity_policy(packed) for packed in documents),
         *(each.policy for each in comes_along if each is not None),
     )
-    # A group or policy that went while this was read may have forbidden something: nothing is
-    # permitted this once, and what made it go clears the cache.
+    # A group or policy that was deleted during this read may have denied something, so deny
+    # everything this once. The deletion clears the cache.
     lost = any(each is None for each in (*groups, *found))
     return _FORBIDS_ALL if lost else policies
 

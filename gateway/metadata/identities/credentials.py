@@ -14,11 +14,11 @@ SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01234567
 LASTING = "AKIA"
 ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_]{3,128}")
 SECRET: Final = re.compile(r"[\x21-\x7e]{8,128}")
-"""What those look like that somebody brings."""
+"""Valid forms of access keys and secrets that an operator supplies."""
 
 
 class Credentials:
-    """Makes and seals them; one a process."""
+    """Generates access keys and secrets, and encrypts secrets for storage. One per process."""
 
     def __init__(self, *, clock: Clock, randomness: Randomness, sealing_key: SealingKey) -> None:
         self._clock = clock
@@ -26,19 +26,22 @@ class Credentials:
         self._sealing_key = sealing_key
 
     def now_ms(self) -> int:
-        """Milliseconds since 1970."""
+        """Return the current Unix time in milliseconds."""
         return self._clock.now_ms()
 
     def access_key(self, prefix: str = LASTING) -> str:
-        """A new access key, which is an id of 20 characters."""
+        """Generate an access key id of 20 characters."""
         return prefix + self.text(ACCESS_KEY_ALPHABET, 16)
 
     def secret(self) -> str:
-        """A new secret: 240 bits."""
+        """Generate a secret key with 240 random bits."""
         return self.text(SECRET_ALPHABET, 40)
 
     def text(self, alphabet: bytes, length: int) -> str:
-        """Unbiased: bytes beyond the largest multiple of the alphabet's size are thrown away."""
+        """Generate a uniformly random string from the alphabet.
+
+        Random bytes above the largest multiple of the alphabet's size are discarded to avoid bias.
+        """
         limit = 256 - 256 % len(alphabet)
         text = bytearray()
         while len(text) < length:
@@ -57,7 +60,7 @@ class Credentials:
         user_id: str = "",
         expires_ms: int = 0,
     ) -> Put:
-        """The write that makes a key sign for an account's root, or for one of its users."""
+        """Return the write that stores an access key for an account's root or one of its users."""
         key = keys.access_key(access_key)
         record = AccessKeyRecord(
             access_key=access_key,
@@ -71,9 +74,9 @@ class Credentials:
         return Put(key, encode(record))
 
     def seal(self, plain: bytes, belongs_to: bytes) -> bytes:
-        """Sealed with the cluster's key; opens for the same `belongs_to` only."""
+        """Encrypt with the cluster key. Decryption requires the same `belongs_to`."""
         return self._sealing_key.seal(plain, belongs_to, self._randomness)
 
     def open(self, sealed: bytes, belongs_to: bytes) -> bytes:
-        """The inverse. Raises SealBroken."""
+        """Decrypt a value that `seal` encrypted. Raises UnsealFailed."""
         return self._sealing_key.open(sealed, belongs_to)

@@ -32,7 +32,7 @@ _TRIES: Final = 8
 async def put_inline(
     identities: Identities, account_id: str, kind: Kind, name: str, policy: str, document: str
 ) -> None:
-    """Add or replace one. The document is valid already. Raises IamRefused."""
+    """Add or replace an inline policy whose document has been validated. Raises IamError."""
 
     async def decide(entity: Entity) -> Change:
         others = {each: packed for each, packed in entity.record.inline if each != policy}
@@ -47,7 +47,7 @@ async def put_inline(
 async def delete_inline(
     identities: Identities, account_id: str, kind: Kind, name: str, policy: str
 ) -> None:
-    """Raises IamRefused."""
+    """Delete an inline policy. Raises IamError if it does not exist."""
 
     async def decide(entity: Entity) -> Change:
         inline_document(entity, policy)
@@ -62,7 +62,7 @@ async def delete_inline(
 
 
 def inline_document(entity: Entity, policy: str) -> str:
-    """What an inline policy says. Raises IamRefused (NoSuchEntity)."""
+    """Return the document of an inline policy. Raises IamError (NoSuchEntity)."""
     for name, packed in entity.record.inline:
         if name == policy:
             return unpack_policy(packed).decode()
@@ -80,7 +80,9 @@ def _with_inline(record: IamRecord, inline: dict[str, bytes]) -> IamRecord:
 
 
 async def find_policy(identities: Identities, account_id: str, arn: str) -> Entity:
-    """One of the account's own managed policies. Raises IamRefused (NoSuchEntity)."""
+    """Return the account's customer managed policy with this ARN. Raises IamError
+    (NoSuchEntity).
+    """
     found = await identities.at_arn(account_id, iam.POLICY, arn)
     if found is None:
         raise no_policy(arn)
@@ -88,14 +90,14 @@ async def find_policy(identities: Identities, account_id: str, arn: str) -> Enti
 
 
 def no_policy(arn: str) -> IamRefused:
-    """NoSuchEntity in AWS's words."""
+    """Return the NoSuchEntity error for a missing policy, with AWS's message."""
     return IamRefused(Refusal.NO_SUCH_ENTITY, f"Policy {arn} does not exist or is not attachable.")
 
 
 async def attach(
     identities: Identities, account_id: str, kind: Kind, name: str, policy_arn: str
 ) -> None:
-    """Attach a managed policy; that it is attached already is success. Raises IamRefused."""
+    """Attach a managed policy. Succeeds if it is already attached. Raises IamError."""
 
     async def decide(entity: Entity) -> Change | None:
         own, reference = await _attachable(identities, account_id, policy_arn)
@@ -115,7 +117,7 @@ async def attach(
 async def detach(
     identities: Identities, account_id: str, kind: Kind, name: str, policy_arn: str
 ) -> None:
-    """Raises IamRefused (NoSuchEntity) when it is not attached."""
+    """Detach a managed policy. Raises IamError (NoSuchEntity) if it is not attached."""
 
     async def decide(entity: Entity) -> Change:
         own, reference = await _attachable(identities, account_id, policy_arn)
@@ -136,8 +138,10 @@ async def detach(
 async def _attachable(
     identities: Identities, account_id: str, policy_arn: str
 ) -> tuple[Entity | None, str]:
-    """The policy where it is the account's own, and what `IamRecord.attached` names it by. Raises
-    IamRefused (NoSuchEntity)."""
+    """Return the policy's entity (None if built in) and its identifier in `IamRecord.attached`.
+
+    Raises IamError (NoSuchEntity).
+    """
     if managed_policy(policy_arn) is not None:
         return None, policy_arn
     own = await find_policy(identities, account_id, policy_arn)
@@ -145,7 +149,7 @@ async def _attachable(
 
 
 async def attached_policies(identities: Identities, entity: Entity) -> list[tuple[str, str]]:
-    """(name, ARN) of the managed policies attached, in order of name."""
+    """Return the name and ARN of each managed policy attached to the entity, sorted by name."""
     own = [each for each in entity.record.attached if managed_policy(each) is None]
     known = [managed_policy(each) for each in entity.record.attached]
     found = [(each.name, each.arn) for each in known if each is not None]
@@ -163,7 +167,7 @@ def _attachment(policy: Entity, entity: Entity) -> bytes:
 
 
 async def add_to_group(identities: Identities, account_id: str, group: str, user: str) -> None:
-    """That the user is in it already is success. Raises IamRefused."""
+    """Add a user to a group. Succeeds if the user is already a member. Raises IamError."""
 
     async def decide(entity: Entity) -> Change | None:
         into = await identities.find(account_id, iam.GROUP, group)
@@ -179,7 +183,7 @@ async def add_to_group(identities: Identities, account_id: str, group: str, user
 
 
 async def remove_from_group(identities: Identities, account_id: str, group: str, user: str) -> None:
-    """Raises IamRefused (NoSuchEntity) when the user is not in it."""
+    """Remove a user from a group. Raises IamError (NoSuchEntity) if the user is not a member."""
 
     async def decide(entity: Entity) -> Change:
         out_of = await identities.find(account_id, iam.GROUP, group)
@@ -205,7 +209,7 @@ def _membership(group: Entity, user: Entity) -> bytes:
 
 
 class Holder(NamedTuple):
-    """Who has access keys: a user, or an account's root."""
+    """An owner of access keys: an IAM user or an account's root user."""
 
     key: bytes
     record: IamRecord | AccountRecord
@@ -213,11 +217,11 @@ class Holder(NamedTuple):
     account_id: str
     user_id: str
     name: str
-    """For the answers; of the account for its root."""
+    """The user's name, or the account's name for a root user."""
 
 
 class GivenKey(NamedTuple):
-    """A key that an operator brings with its secret, because it is written down elsewhere."""
+    """An existing access key and secret that an operator supplies instead of generating one."""
 
     access_key: str
     secret: str
@@ -227,7 +231,7 @@ class GivenKey(NamedTuple):
 
 
 class NewAccessKey(NamedTuple):
-    """A key just made. The secret is told this once."""
+    """A newly created access key. This is the only time that its secret is revealed."""
 
     record: AccessKeyRecord
     secret: str
@@ -238,7 +242,7 @@ class NewAccessKey(NamedTuple):
 
 
 async def holder(identities: Identities, account_id: str, user: str | None) -> Holder:
-    """The user of that name, or the root. Raises IamRefused (NoSuchEntity)."""
+    """Return the named user, or the root user if `user` is None. Raises IamError (NoSuchEntity)."""
     if user is not None:
         entity = await identities.find(account_id, iam.USER, user)
         record = entity.record
@@ -254,7 +258,7 @@ async def holder(identities: Identities, account_id: str, user: str | None) -> H
 
 
 async def access_keys(identities: Identities, of: Holder) -> list[AccessKeyRecord]:
-    """The holder's keys, as they were made."""
+    """Return the holder's access keys in order of creation."""
     wanted = [keys.access_key(each) for each in of.record.access_keys]
     if not wanted:
         return []
@@ -269,8 +273,11 @@ async def create_access_key(
     given: GivenKey | None = None,
     expires_ms: int = 0,
 ) -> NewAccessKey:
-    """A further key, random unless given; given again it is the same one. `expires_ms` 0: it has no end.
-    Raises IamRefused."""
+    """Add an access key, which is random unless `given`. Raises IamError.
+
+    Repeating the call with the same `given` returns the same key. With `expires_ms` 0 the key never
+    expires.
+    """
     credentials = identities.credentials
     access_key, secret = given or (credentials.access_key(), credentials.secret())
     for _ in range(_TRIES):
@@ -281,7 +288,7 @@ async def create_access_key(
         write = credentials.sealed(access_key, account_id, secret, of.user_id, expires_ms)
         made = NewAccessKey(decode(AccessKeyRecord, write.value), secret, of.name)
         if given is None and access_key in of.record.access_keys:
-            return made  # an answer was lost
+            return made  # an earlier attempt succeeded, but its response was lost
         _demand_own_keys(of)
         if len(of.record.access_keys) >= iam.ACCESS_KEYS_MAX:
             raise iam.over_quota("AccessKeysPerUser", iam.ACCESS_KEYS_MAX)
@@ -292,11 +299,14 @@ async def create_access_key(
         )
         if (await identities.transactions.run(txn)).succeeded:
             return made
-    raise Contended("access keys keep changing")
+    raise Contended("the access keys are being changed by other requests; try again")
 
 
 async def _known(identities: Identities, of: Holder, given: GivenKey) -> NewAccessKey | None:
-    """The key where the holder has it with that secret; None when nobody has it. Raises IamRefused."""
+    """Return the given key if the holder already has it, or None if it does not exist.
+
+    Raises IamError if it exists for another user or with another secret.
+    """
     key = keys.access_key(given.access_key)
     (found,) = await identities.metastore.get_many([key])
     if found is None:
@@ -306,7 +316,8 @@ async def _known(identities: Identities, of: Holder, given: GivenKey) -> NewAcce
     if theirs or identities.credentials.open(record.sealed_secret, key) != given.secret.encode():
         raise IamRefused(
             Refusal.ENTITY_ALREADY_EXISTS,
-            f"The Access Key with id {given.access_key} exists, of another user or with another secret.",
+            f"The Access Key with id {given.access_key} already exists for another user or with "
+            "another secret.",
         )
     return NewAccessKey(record, given.secret, of.name)
 
@@ -314,13 +325,13 @@ async def _known(identities: Identities, of: Holder, given: GivenKey) -> NewAcce
 async def set_access_key_active(
     identities: Identities, account_id: str, user: str | None, access_key: str, active: bool
 ) -> None:
-    """Raises IamRefused."""
+    """Activate or deactivate an access key. Raises IamError."""
     for _ in range(_TRIES):
         of = await holder(identities, account_id, user)
         key = _key_of(of, access_key)
         (found,) = await identities.metastore.get_many([key])
         if found is None:
-            continue  # it goes just now
+            continue  # the key is being deleted
         record = decode(AccessKeyRecord, found.value)
         if record.active is active:
             return
@@ -331,13 +342,13 @@ async def set_access_key_active(
         )
         if (await identities.transactions.run(txn)).succeeded:
             return
-    raise Contended("access keys keep changing")
+    raise Contended("the access keys are being changed by other requests; try again")
 
 
 async def delete_access_key(
     identities: Identities, account_id: str, user: str | None, access_key: str
 ) -> None:
-    """Raises IamRefused."""
+    """Delete an access key of a user or of the account's root. Raises IamError."""
     unsure = False
     for _ in range(_TRIES):
         of = await holder(identities, account_id, user)
@@ -354,7 +365,7 @@ async def delete_access_key(
         if applied.succeeded:
             return
         unsure = unsure or not applied.certain
-    raise Contended("access keys keep changing")
+    raise Contended("the access keys are being changed by other requests; try again")
 
 
 def _key_of(of: Holder, access_key: str) -> bytes:
@@ -366,7 +377,9 @@ def _key_of(of: Holder, access_key: str) -> bytes:
 
 
 def _demand_own_keys(of: Holder) -> None:
-    """The one key of the store's first account comes from its configuration at each start."""
+    """Reject changes to the root account's key, which is set from the configuration at each
+    start.
+    """
     if isinstance(of.record, AccountRecord) and of.record.is_root:
         raise IamRefused(
             Refusal.NOT_POSSIBLE,

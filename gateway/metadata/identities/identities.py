@@ -36,7 +36,7 @@ _PAGE = 500
 
 
 class Entity(NamedTuple):
-    """A record as it was read."""
+    """An IAM user, group, role, policy or provider, as read at `mod_revision`."""
 
     account_id: str
     kind: Kind
@@ -45,22 +45,23 @@ class Entity(NamedTuple):
 
     @property
     def key(self) -> bytes:
-        """Of the record."""
+        """The metadata key of the entity's record."""
         return keys.identity(self.account_id, self.record.unique_id)
 
     @property
     def name_key(self) -> bytes:
-        """Of what finds it by name."""
+        """The metadata key that maps the entity's name to its id."""
         return keys.identity_name(self.account_id, self.kind.letter, self.record.name)
 
     @property
     def arn(self) -> str:
-        """Its ARN."""
         return iam.arn(self.account_id, self.kind, self.record.path, self.record.name)
 
 
 class Change(NamedTuple):
-    """What becomes of an entity, and what goes along. `record` None: it is deleted."""
+    """An entity's new record (None deletes it), with extra compares and writes for the
+    transaction.
+    """
 
     record: IamRecord | None
     compares: tuple[Compare, ...] = ()
@@ -68,18 +69,22 @@ class Change(NamedTuple):
 
 
 class EntityPage(NamedTuple):
-    """Entities in order of name; `marker` continues, None at the end."""
+    """A page of IAM entities in name order. `marker` starts the next page, or is None on the
+    last.
+    """
 
     entities: tuple[Entity, ...]
     marker: str | None
 
 
 Decide = Callable[[Entity], Awaitable[Change | None]]
-"""What to change, from what was read; None when it is so already. Called again after a lost race."""
+"""Computes the change to an entity, or None if none is needed. It runs again after a lost race."""
 
 
 class Identities:
-    """The repository of one process. Refusals are `gateway.domain.identity.iam.IamRefused`."""
+    """Reads and writes IAM entities. Invalid requests raise
+    `gateway.domain.identity.iam.IamError`.
+    """
 
     def __init__(
         self,
@@ -92,19 +97,21 @@ class Identities:
         self.credentials = credentials
 
     async def find(self, account_id: str, kind: Kind, name: str) -> Entity:
-        """By name, whatever its case. Raises IamRefused (NoSuchEntity)."""
+        """Return the entity with this name, ignoring case. Raises IamError (NoSuchEntity)."""
         name_key = keys.identity_name(account_id, kind.letter, name)
         (named,) = await self.metastore.get_many([name_key])
         if named is not None:
             (found,) = await self.by_ids(account_id, [named.value.decode()])
-            # Between the two reads it may have got another name.
+            # The entity may have been renamed between the two reads.
             if found is not None and found.record.name.lower() == name.lower():
                 return found
         raise iam.missing(kind, name)
 
     async def at_arn(self, account_id: str, kind: Kind, arn: str) -> Entity | None:
-        """The policy or provider whose ARN is exactly that, also in case, since policies are asked
-        about what was given; None when there is none."""
+        """Return the policy or provider with exactly this ARN, or None.
+
+        The match is case-sensitive, because access was checked against the ARN as given.
+        """
         if kind is iam.PROVIDER:
             name = iam.provider_in_arn(arn, account_id)
         else:
@@ -118,7 +125,7 @@ class Identities:
         return found if found.arn == arn else None
 
     async def by_ids(self, account_id: str, ids: Sequence[str]) -> list[Entity | None]:
-        """Several by id; None for each that is not there."""
+        """Return the entities with these ids, with None for each id that does not exist."""
         if not ids:
             return []
         found = await self.metastore.get_many([keys.identity(account_id, each) for each in ids])
@@ -140,8 +147,10 @@ class Identities:
         marker: str = "",
         path_prefix: str = "/",
     ) -> EntityPage:
-        """Entities whose path begins so, after the name `marker`. One more than asked is read, so
-        that the last page says that it is."""
+        """Return a page of the entities whose path starts with `path_prefix`, after name `marker`.
+
+        One extra entity is read, to detect the last page.
+        """
         prefix = keys.identity_names(account_id, kind.letter)
         start = prefix + marker.encode() + b"\x00" if marker else prefix
         chosen: list[Entity] = []
@@ -159,25 +168,28 @@ class Identities:
             start = names.kvs[-1].key + b"\x00"
 
     async def members(self, group: Entity) -> list[Entity]:
-        """The users in a group, in order of name."""
+        """Return the users in a group, sorted by name."""
         ids = await self.ids_under(keys.members_of(group.account_id, group.record.unique_id))
         users = [each for each in await self.by_ids(group.account_id, ids) if each is not None]
         return sorted(users, key=lambda user: user.record.name.lower())
 
     async def attachments(self, policy: Entity) -> int:
-        """How many users, groups and roles a managed policy is attached to."""
+        """Return the number of users, groups and roles that a managed policy is attached to."""
         prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
         return await self._count(prefix)
 
     async def counts(self, account_id: str) -> dict[str, int]:
-        """How many of each kind there are, by the kind's letter."""
+        """Return the number of an account's entities of each kind, by the kind's letter."""
         return {
             letter: await self._count(keys.identity_names(account_id, letter))
             for letter in iam.KINDS
         }
 
     async def create(self, account_id: str, kind: Kind, name: str, record: IamRecord) -> Entity:
-        """Make one; `record` has everything but its id and time. Raises IamRefused, Contended."""
+        """Create an entity from `record`, adding its id and creation time.
+
+        Raises IamError or Contended.
+        """
         if await self._count(keys.identity_names(account_id, kind.letter)) >= kind.quota:
             raise iam.over_quota(f"{kind.title}sPerAccount", kind.quota)
         record = msgspec.structs.replace(
@@ -203,18 +215,25 @@ class Identities:
             if mine is not None:
                 return entity
             if not applied.certain:
-                raise OutcomeUnknown(f"{kind.word} {name} may have been made, or may be yet")
+                raise OutcomeUnknown(
+                    f"it is unknown whether {kind.word} {name} was or will be created"
+                )
             if named is not None:
                 raise iam.exists_already(kind, name)
             if account is None:
                 raise IamRefused(
-                    Refusal.NO_SUCH_ENTITY, f"The account {account_id} does not exist any more."
+                    Refusal.NO_SUCH_ENTITY, f"The account {account_id} no longer exists."
                 )
-            # A write window was closed meanwhile, or one of that name made and deleted.
-        raise Contended(f"{kind.word} {name} cannot be made now")
+            # A write window closed, or an entity of the same name was created and deleted: retry.
+        raise Contended(
+            f"{kind.word} {name} could not be created because of other requests; try again"
+        )
 
     async def change(self, account_id: str, kind: Kind, name: str, decide: Decide) -> Entity:
-        """Change one, or delete it. Raises what `decide` raises, IamRefused, Contended."""
+        """Update or delete an entity as `decide` specifies, retrying after lost races.
+
+        Raises IamError, Contended or whatever `decide` raises.
+        """
         unsure = False
         for _ in range(_TRIES):
             try:
@@ -222,7 +241,7 @@ class Identities:
                 change = await decide(entity)
             except IamRefused as refused:
                 if unsure and refused.refusal is Refusal.NO_SUCH_ENTITY:
-                    return entity  # the answer was lost, not the change
+                    return entity  # an earlier attempt succeeded, but its response was lost
                 raise
             if change is None:
                 return entity
@@ -230,10 +249,12 @@ class Identities:
             if applied.succeeded:
                 return entity if change.record is None else entity._replace(record=change.record)
             unsure = unsure or not applied.certain
-        raise Contended(f"{kind.word} {name} keeps changing")
+        raise Contended(f"{kind.word} {name} is being changed by other requests; try again")
 
     async def delete(self, account_id: str, kind: Kind, name: str) -> None:
-        """Raises IamRefused: it is not there, or something hangs on it."""
+        """Delete an entity. Raises IamError if it is missing or still has keys, policies or
+        members.
+        """
 
         async def decide(entity: Entity) -> Change:
             record, below = entity.record, self._below(entity)
@@ -262,7 +283,7 @@ class Identities:
     async def rename(
         self, account_id: str, kind: Kind, name: str, *, new_name: str | None, new_path: str | None
     ) -> Entity:
-        """Another name, another path, or both; the id stays. Raises IamRefused."""
+        """Change an entity's name, path or both, keeping its id. Raises IamError."""
 
         async def decide(entity: Entity) -> Change | None:
             record = msgspec.structs.replace(
@@ -292,7 +313,7 @@ class Identities:
         return await self.change(account_id, kind, name, decide)
 
     async def ids_under(self, prefix: bytes) -> list[str]:
-        """What the keys that begin so end in."""
+        """Return the ids that follow `prefix` in the metadata keys that start with it."""
         found = all_under(self.metastore, prefix, page_keys=_PAGE, keys_only=True)
         return [kv.key[len(prefix) :].decode() async for kv in found]
 
@@ -301,7 +322,7 @@ class Identities:
         return found.count
 
     def _below(self, entity: Entity) -> bytes | None:
-        """Where it is said what hangs on a group or a managed policy."""
+        """Return the key prefix of a group's members or a policy's attachments, else None."""
         if entity.kind is iam.GROUP:
             return keys.members_of(entity.account_id, entity.record.unique_id)
         if entity.kind is iam.POLICY:

@@ -1,4 +1,4 @@
-"""Policies as stored: compressed inside the record that they belong to."""
+"""Storage format of policies, which are compressed inside their owner's record."""
 
 import logging
 import zlib
@@ -20,48 +20,48 @@ _log = logging.getLogger("ostraka.metadata")
 
 
 def pack_policy(text: bytes) -> bytes:
-    """The stored form."""
+    """Compress a policy document for storage."""
     return zlib.compress(text, 6)
 
 
 def unpack_policy(stored: bytes) -> bytes:
-    """The document as the client sent it. Raises ValueError."""
+    """Decompress a stored policy to the document that the client sent. Raises ValueError."""
     expander = zlib.decompressobj()
     try:
         text = expander.decompress(stored, _SIZE_BYTES_MAX)
     except zlib.error as error:
         raise ValueError(str(error)) from error
     if not expander.eof:
-        raise ValueError("a stored policy is cut off")
+        raise ValueError("a stored policy is truncated")
     return text
 
 
 def stored_policy(stored: bytes, bucket: str, principals: Sequence[PolicyPrincipal] = ()) -> Policy:
-    """The policy to judge by, which names these. One that cannot be read any more lets nobody in."""
+    """Decode a bucket policy and bind its principals. An unreadable policy denies all access."""
     try:
         return _bound(read_policy(unpack_policy(stored), with_principals=True), principals)
     except (MalformedPolicy, ValueError):
-        _log.exception("the policy of bucket %s cannot be read: all access is refused", bucket)
+        _log.exception("cannot decode the policy of bucket %s; all access to it is denied", bucket)
         return DENY_ALL
 
 
 @lru_cache(maxsize=1024)
 def stored_identity_policy(stored: bytes) -> Policy:
-    """A policy of a user, group or role to judge by. One that cannot be read any more forbids all."""
+    """Decode the policy of a user, group or role. An unreadable policy denies all access."""
     try:
         return read_policy(unpack_policy(stored), with_principals=False)
     except (MalformedPolicy, ValueError):
-        _log.exception("a policy of an identity cannot be read: all access is refused")
+        _log.exception("cannot decode an identity's policy; all its requests are denied")
         return DENY_ALL_OF_IDENTITY
 
 
 def stored_trust_policy(stored: bytes, principals: Sequence[PolicyPrincipal] = ()) -> Policy:
-    """Who may assume a role: a policy that names these. A trust policy that cannot be read any more lets nobody."""
+    """Decode a role's trust policy and bind its principals. An unreadable policy trusts nobody."""
     try:
         policy = read_policy(unpack_policy(stored), with_principals=True, with_resources=False)
         return _bound(policy, principals)
     except (MalformedPolicy, ValueError):
-        _log.exception("the trust policy of a role cannot be read: nobody may assume it")
+        _log.exception("cannot decode a role's trust policy; nobody can assume the role")
         return DENY_ALL
 
 

@@ -1,4 +1,4 @@
-"""Versions of managed policies in their records."""
+"""Creates, selects and deletes versions of managed policies."""
 
 from collections.abc import Callable
 
@@ -15,7 +15,7 @@ _Decide = Callable[[Entity, PolicyVersions], PolicyVersions]
 
 
 def versions_of(record: IamRecord) -> PolicyVersions:
-    """The versions of a managed policy. Records from before there were any have v1."""
+    """Return the versions of a managed policy. Records that predate versioning have only v1."""
     default = PolicyVersion(
         record.version, record.version_created_ms or record.created_ms, record.document
     )
@@ -26,7 +26,7 @@ def versions_of(record: IamRecord) -> PolicyVersions:
 
 
 def with_versions(record: IamRecord, versions: PolicyVersions) -> IamRecord:
-    """The record with these versions."""
+    """Return a copy of the policy's record that holds these versions."""
     default = versions.default
     return msgspec.structs.replace(
         record,
@@ -44,7 +44,7 @@ def with_versions(record: IamRecord, versions: PolicyVersions) -> IamRecord:
 
 
 def find_version(policy: Entity, version_id: str) -> PolicyVersion:
-    """The version of that id. Raises IamRefused (NoSuchEntity)."""
+    """Return the policy's version with this id. Raises IamError (NoSuchEntity)."""
     found = versions_of(policy.record).find(number_of(version_id))
     if found is None:
         raise no_version(policy.arn, version_id)
@@ -52,7 +52,7 @@ def find_version(policy: Entity, version_id: str) -> PolicyVersion:
 
 
 def no_version(arn: str, version_id: str) -> IamRefused:
-    """NoSuchEntity in AWS's words."""
+    """Return the NoSuchEntity error for a missing policy version, with AWS's message."""
     return IamRefused(
         Refusal.NO_SUCH_ENTITY,
         f"Policy {arn} version {version_id} does not exist or is not attachable.",
@@ -62,14 +62,14 @@ def no_version(arn: str, version_id: str) -> IamRefused:
 async def create_version(
     identities: Identities, account_id: str, arn: str, document: bytes, *, as_default: bool
 ) -> PolicyVersion:
-    """One more version. Raises IamRefused."""
+    """Add a version to a managed policy. Raises IamError."""
     now_ms = identities.credentials.now_ms()
     made: PolicyVersion | None = None
 
     def decide(_: Entity, versions: PolicyVersions) -> PolicyVersions:
         nonlocal made
         if made is not None and versions.find(made.number) == made:
-            return versions  # the answer was lost, not the change
+            return versions  # an earlier attempt succeeded, but its response was lost
         changed = versions.with_new(document, now_ms, as_default=as_default)
         made = changed.find(changed.made)
         return changed
@@ -82,7 +82,7 @@ async def create_version(
 async def choose_version(
     identities: Identities, account_id: str, arn: str, version_id: str
 ) -> None:
-    """Let another version count. Raises IamRefused."""
+    """Make a version the policy's default. Raises IamError."""
 
     def decide(policy: Entity, versions: PolicyVersions) -> PolicyVersions:
         return versions.with_default(find_version(policy, version_id))
@@ -93,7 +93,7 @@ async def choose_version(
 async def delete_version(
     identities: Identities, account_id: str, arn: str, version_id: str
 ) -> None:
-    """Delete one that does not count. Raises IamRefused."""
+    """Delete a policy version other than the default. Raises IamError."""
 
     def decide(policy: Entity, versions: PolicyVersions) -> PolicyVersions:
         return versions.without(find_version(policy, version_id))

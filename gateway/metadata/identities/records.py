@@ -4,7 +4,7 @@ from gateway.metadata.records import PolicyPrincipal, Record
 
 
 class PolicyVersionRecord(Record, frozen=True, kw_only=True):
-    """A version of a managed policy that does not count."""
+    """A version of a managed policy other than the default version."""
 
     number: int
     created_ms: int
@@ -12,16 +12,17 @@ class PolicyVersionRecord(Record, frozen=True, kw_only=True):
 
 
 class IamRecord(Record, frozen=True, kw_only=True):
-    """One of an account's users, groups, roles, managed policies or identity providers, as `kind`
-    says (`gateway.domain.identity.iam`). Policies are compressed, as in a bucket's record.
+    """A user, group, role, managed policy or identity provider, depending on `kind`.
 
-    `attached` are managed policies: ids of the account's own, ARNs of those that come with the
-    store. `groups` are ids. `document` is a role's trust policy, or what a managed policy says: its
-    version of the number `version`, made at `version_created_ms` (0: with the policy). `versions` are
-    its others, `versions_made` the highest number that any had.
+    Policy documents are compressed. `attached` lists managed policies: ids for the account's own,
+    ARNs for built-in ones. `groups` lists group ids.
 
-    `written_arn` is that by which policies mean a user or role that were put before policies kept unique
-    ids: None: its own; "": none does, for it is newer.
+    `document` is a role's trust policy or a managed policy's default version. That version has the
+    number `version` and was created at `version_created_ms` (0 means with the policy). `versions`
+    holds the other versions, and `versions_made` is the highest number ever used.
+
+    `written_arn` is the ARN under which old policies, saved without unique ids, refer to this user
+    or role. None means its current ARN, and "" means that it is newer than all such policies.
     """
 
     kind: str
@@ -29,7 +30,7 @@ class IamRecord(Record, frozen=True, kw_only=True):
     name: str
     path: str
     created_ms: int
-    inline: tuple[tuple[str, bytes], ...] = ()  # by name, in order
+    inline: tuple[tuple[str, bytes], ...] = ()  # sorted by name
     attached: tuple[str, ...] = ()
     groups: tuple[str, ...] = ()
     access_keys: tuple[str, ...] = ()
@@ -37,21 +38,24 @@ class IamRecord(Record, frozen=True, kw_only=True):
     description: str = ""
     session_seconds_max: int = 3600
     tags: tuple[tuple[str, str], ...] = ()
-    clients: tuple[str, ...] = ()  # of an OpenID Connect provider; its URL is the description
+    clients: tuple[str, ...] = ()  # an OIDC provider's client ids; `description` is its URL
     thumbprints: tuple[str, ...] = ()
     version: int = 1
     version_created_ms: int = 0
-    versions: tuple[PolicyVersionRecord, ...] = ()  # in order of number
+    versions: tuple[PolicyVersionRecord, ...] = ()  # sorted by number
     versions_made: int = 1
-    principals: tuple[PolicyPrincipal, ...] = ()  # whom a role's trust policy names
+    principals: tuple[PolicyPrincipal, ...] = ()  # the principals in a role's trust policy
     written_arn: str | None = None
 
 
 class SessionRecord(Record, frozen=True, kw_only=True):
-    """What a session token holds, sealed: nothing of it is stored. `entity_id` is that of the user or
-    role whose policies count, empty for an account's root; `name` names a role's session. `policy`
-    narrows it. `issued_ms` is 0 in tokens from before it was kept. `ends_ms` is the end of the access key
-    by which it was got, be it by way of other sessions; 0: that has none."""
+    """The contents of a session token. It is encrypted into the token and never stored.
+
+    `entity_id` is the user or role whose policies apply, or "" for an account's root. `name` is a
+    role session's name. `policy` further restricts the session. `issued_ms` is 0 in old tokens.
+    `ends_ms` is the expiry of the access key that the session derives from, directly or through
+    other sessions, or 0 if that key never expires.
+    """
 
     account_id: str
     entity_id: str

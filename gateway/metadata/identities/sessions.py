@@ -1,7 +1,7 @@
 """Session tokens: encrypted with the cluster key and self-contained, so nothing is stored.
 
-A token names its account and its user or role; their policies are read when it is used, so whatever
-is taken from a role, or the role itself, is gone from its sessions too.
+A token names its account and its user or role. Their policies are read when the token is used, so
+revoking a permission or deleting a role also affects existing sessions.
 """
 
 import binascii
@@ -18,7 +18,7 @@ TOKEN_LENGTH_MAX = 8192
 
 
 class NewSession(NamedTuple):
-    """Temporary credentials; told once."""
+    """Newly issued temporary credentials."""
 
     access_key: str
     secret: str
@@ -30,7 +30,7 @@ class NewSession(NamedTuple):
 
 
 class Sessions:
-    """Issues tokens and reads them."""
+    """Issues and decrypts session tokens."""
 
     def __init__(self, credentials: Credentials) -> None:
         self._credentials = credentials
@@ -45,8 +45,11 @@ class Sessions:
         policy: bytes = b"",
         ends_ms: int = 0,
     ) -> NewSession:
-        """Credentials for the root, a user or a role of an account. `policy` is packed; `ends_ms`, if not
-        0, is when they end at the latest, and all that is got by them."""
+        """Issue temporary credentials for an account's root, a user or a role.
+
+        `policy` is a compressed session policy. A nonzero `ends_ms` is the latest expiry of these
+        credentials and of any derived from them.
+        """
         access_key, secret = (
             self._credentials.access_key(TEMPORARY_KEY_PREFIX),
             self._credentials.secret(),
@@ -68,7 +71,9 @@ class Sessions:
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)
 
     def read(self, access_key: str, token: str) -> SessionRecord | None:
-        """What a token of that access key says; None when it is none of ours. It may be expired."""
+        """Decrypt a token, or return None if it is not valid for this key. Expiry is not
+        checked.
+        """
         if len(token) > TOKEN_LENGTH_MAX:
             return None
         try:

@@ -58,7 +58,7 @@ from placement.metastore.transactions import matches
 
 
 async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: UploadRecord) -> None:
-    """Begin an upload. Raises NoSuchBucket, Contended."""
+    """Create a multipart upload. Raises NoSuchBucket or Contended."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), UploadId(record.upload_id))
     places = (upload_key, keys.finished(upload_key), keys.garbage(record.upload_id))
     for race in range(RACES_MAX):
@@ -71,8 +71,8 @@ async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: Uplo
         await metadata.transactions.pause(race, first_seconds=0.001)
         bucket, found = await _read_again(metadata, bucket, places)
         if any(found):
-            return  # an earlier try, whose answer was lost; others may have ended the upload since
-    raise Contended("the bucket keeps changing")
+            return  # an earlier attempt succeeded, though the upload may have ended since
+    raise Contended("the bucket is being changed by other requests; try again")
 
 
 async def commit_part(
@@ -86,11 +86,10 @@ async def commit_part(
     stored: Stored,
     now_ms: int,
 ) -> None:
-    """Make the part (encoded: `value`) the upload's part of that number; the one it replaces is
-    queued as garbage.
+    """Commit a part, whose encoding is `value`, and queue any part it replaces as garbage.
 
-    Raises RelianceBroken (of `stored`; or of the upload's key when it is not open any more),
-    GroupReclaimed (the sweep took the new blob), NoSuchBucket, Contended, OutcomeUnknown.
+    Raises CommitPreconditionFailed (for `stored`, or for the upload's key if the upload is no
+    longer open), GroupReclaimed, NoSuchBucket, Contended or OutcomeUnknown.
     """
     part_key = keys.part(upload.upload_id, number)
     garbage_key = keys.garbage(part.data.blob)
@@ -117,7 +116,7 @@ async def commit_part(
             await metadata.transactions.pause(race, first_seconds=0.001)
             bucket, found = await _read_again(metadata, bucket, wanted)
             found_upload, previous, garbage, *relied = found
-            # A sending of an earlier try may have come meanwhile, though this one was refused for sure.
+            # Even if this attempt certainly failed, an earlier one may have arrived late.
             if doubt.raised and _part_was_applied(part, previous, garbage):
                 return
             current = upload_entry(found_upload)
@@ -130,14 +129,14 @@ async def commit_part(
             for compare, kv in zip(stored.compares, relied, strict=True):
                 if not matches(compare, kv):
                     if doubt.raised and compare == window_of(stored.compares):
-                        raise OutcomeUnknown("the part may have been committed, and replaced since")
+                        raise OutcomeUnknown("the part may have been committed and then replaced")
                     raise RelianceBroken(compare.key)
             upload = current
-        raise Contended("a part lost too many races")
+        raise Contended("a part upload conflicted with too many concurrent writes")
 
 
 def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValue | None) -> bool:
-    """After an unknown outcome: the part is there, or was and has been replaced since."""
+    """After an unknown outcome, return whether the part was committed, even if since replaced."""
     if found is not None and decode(PartRecord, found.value).commit_id == part.commit_id:
         return True
     if garbage is None:
@@ -146,7 +145,7 @@ def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValu
 
 
 def _growth_of_part(part: PartRecord, previous: KeyValue | None) -> Amount:
-    """What a part adds to its bucket, when it takes another's place."""
+    """Return how much a part adds to its bucket's usage, less the part that it replaces."""
     replaced = 0 if previous is None else decode(PartRecord, previous.value).size_bytes
     return Amount(part.size_bytes - replaced)
 
@@ -165,8 +164,11 @@ async def freeze(
     token: bytes,
     now_ms: int,
 ) -> UploadEntry | None:
-    """Set an upload `completing`, if its parts are as they were read. None when a race was lost:
-    read everything again. From another completion it takes over: that one's commit will fail."""
+    """Set an upload to `completing` if its parts are unchanged since they were read.
+
+    Return None after a lost race; the caller must then read everything again. This takes over from
+    any completion in progress, whose commit will fail.
+    """
     record = msgspec.structs.replace(
         upload.record, state=COMPLETING, token=token, completing_ms=now_ms
     )
@@ -183,8 +185,10 @@ async def freeze(
 
 
 async def reopen(metadata: Metadata, upload: UploadEntry) -> UploadEntry | None:
-    """End a completion that cannot succeed: parts may come again. None when something else changed
-    the upload first."""
+    """Set an upload back to `open` after a failed completion, so that it accepts parts again.
+
+    Return None if something else changed the upload first.
+    """
     record = reopened(upload.record)
     applied = await metadata.transactions.run(
         Txn((unchanged(upload.key, upload.mod_revision),), (Put(upload.key, encode(record)),))
@@ -208,11 +212,11 @@ async def finish(
     now_ms: int,
     cause: Cause | None = None,
 ) -> ObjectRecord:
-    """Commit the object of an upload that is `completing` and set it `done`, in one transaction:
-    the part records go, the blobs of `unused` parts are queued. `narrow`: some part is.
+    """Commit the object of a `completing` upload and set the upload to `done`, atomically.
 
-    Raises what `Commits.commit` raises; RelianceBroken of the upload's key when another
-    completion or an abort was first.
+    The part records are deleted and the `unused` parts are queued as garbage. `reduced_width` means
+    that some part is stored at reduced width. Raises the errors of `Commits.commit`, including
+    CommitPreconditionFailed for the upload's key if another completion or an abort came first.
     """
     assert upload.record.state == COMPLETING
     start = keys.parts_of(upload.upload_id)
@@ -245,12 +249,14 @@ async def finish(
             cause=cause,
         )
     except GroupReclaimed as error:
-        # The group was ended: the upload was aborted, or completed and the object replaced since.
+        # The group is garbage: the upload was aborted, or completed and then overwritten.
         raise RelianceBroken(upload.key) from error
 
 
 def _done(upload: UploadRecord, record: ObjectRecord, now_ms: int) -> UploadRecord:
-    """What is kept of a completed upload: enough to repeat the answer, and no blob's name."""
+    """Return the record kept for a completed upload: enough to repeat the response, but no
+    blobs.
+    """
     result = msgspec.structs.replace(
         record, data=None, parts=(), manifest=None, headers=(), metadata=()
     )
@@ -273,8 +279,10 @@ def _garbage_of_unused(
 async def abort(
     metadata: Metadata, bucket: BucketEntry, upload: UploadEntry, *, now_ms: int
 ) -> bool:
-    """End an upload that is not done; its parts are queued as one group (see `uploads`). False when
-    it changed first. Raises NoSuchBucket."""
+    """Abort an unfinished upload and queue its parts as one garbage group.
+
+    Return False if the upload changed first. Raises NoSuchBucket.
+    """
     assert upload.record.state != DONE
     entry = GarbageRecord(
         commit_id=b"", queued_ms=now_ms, group=upload.upload_id, owner_key=upload.key
@@ -292,7 +300,7 @@ async def abort(
 async def was_aborted(
     metadata: Metadata, bucket: BucketEntry, key: str, upload_id: UploadId
 ) -> bool:
-    """Whether the upload was aborted and its parts wait to be deleted. Raises NoSuchBucket."""
+    """Return whether the upload was aborted and its parts await deletion. Raises NoSuchBucket."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), upload_id)
     return await _is_queued(metadata, bucket, upload_key, upload_id)
 
@@ -307,6 +315,6 @@ async def _is_queued(
 async def _read_again(
     metadata: Metadata, bucket: BucketEntry, wanted: Sequence[bytes]
 ) -> tuple[BucketEntry, tuple[KeyValue | None, ...]]:
-    """The bucket as it is now, and some keys at the same instant. Raises NoSuchBucket."""
+    """Read the bucket and some other keys atomically. Raises NoSuchBucket."""
     found_bucket, *found = await metadata.metastore.get_many((bucket.key, *wanted))
     return metadata.buckets.same(bucket, found_bucket), tuple(found)

@@ -1,23 +1,21 @@
-"""Multipart uploads as stored: reads, and the queries of the keeper.
+"""Reads of stored multipart uploads, including the keeper's queries. Writes are in `upload_commits`.
 
-The changes of their state are in `upload_commits`. An upload `u/…` is `open`, `completing` (its parts
-stand still, a completion with `token` is under way or was cut off) or `done` (the object exists). A
-done one is `f/…` instead, kept for an hour so that a repeated completion gets the same answer: under
-`u/` listings would walk over it. (Stores older than 0.1.0 have some there, which are read too.) Its parts
-are `p/<upload id><number>`; the group of all their blobs is the upload's id, the owner key in their
-envelopes is the upload's.
+An upload at `u/…` is `open`, or `completing` (its parts are frozen, and a completion with `token` is
+running or was interrupted). When it is `done` it moves to `f/…`, out of the way of listings, and
+stays for an hour so that a repeated completion gets the same response. Stores older than 0.1.0 have
+some done uploads at `u/…`, which are read too. Parts are at `p/<upload id><number>`. Their blob
+group is the upload's id, and the owner key in their envelopes is the upload's key.
 
-Who deletes what:
+Blobs are deleted as follows:
 
 - A part that replaces another queues the old blob as `g/<blob>`.
-- A completion deletes the part records and queues the blobs it did not use as entries
-  `g/<upload id><number 2>`, each naming up to `BLOBS_A_GARBAGE_ENTRY` blobs and no group.
-- Aborting (or deleting the bucket) deletes the upload's record and queues `g/<upload id>` with the
-  group, owner key `u/…` and no blobs: the part records stay and *are* the list. Whoever carries out
-  such an entry claims it, deletes the blobs that `remaining_parts` yields, then calls
-  `forget_parts`, and only then drops the entry. No part can come any more: UploadPart compares the
-  upload's record.
-- A blob whose part record never came is found by the sweep: `blob_in_use`, `claim_blob`.
+- A completion deletes the part records and queues the unused blobs in entries `g/<upload id><number
+  2>`. Each lists up to `BLOBS_PER_GARBAGE_ENTRY` blobs and has no group.
+- Aborting the upload or deleting its bucket deletes the upload's record and queues `g/<upload id>`
+  with the group and owner key, but no blobs: the part records remain as the list. The collector
+  claims the entry, deletes the blobs from `remaining_parts`, calls `delete_part_records`, and only
+  then deletes the entry. No part can be added, because UploadPart compares the upload's record.
+- The sweep finds blobs whose part was never committed (`blob_in_use`, `claim_blob`).
 """
 
 import contextlib
@@ -80,11 +78,11 @@ _ID_SIZE_BYTES = 16
 _TIME_SIZE_BYTES = 6
 
 TableNames = Callable[[BlobRef, bytes], Awaitable[bool]]
-"""Whether the part table in that blob names this one, as far as can be told: else True."""
+"""Returns whether the part table in a blob lists another blob, or True if that is unknown."""
 
 
 class UploadEntry(NamedTuple):
-    """An upload's record as read at `mod_revision` of its key."""
+    """A multipart upload's record, as read at `mod_revision`."""
 
     key: bytes
     record: UploadRecord
@@ -92,12 +90,12 @@ class UploadEntry(NamedTuple):
 
     @property
     def upload_id(self) -> UploadId:
-        """Names the upload, and the group of its parts."""
+        """The upload's id, which is also the blob group of its parts."""
         return UploadId(self.record.upload_id)
 
 
 class PartEntry(NamedTuple):
-    """A part as read."""
+    """An uploaded part's number and record."""
 
     number: int
     record: PartRecord
@@ -105,7 +103,7 @@ class PartEntry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """Parts in order of their numbers. None changed after `revision` if `unchanged_parts` holds."""
+    """An upload's parts in number order, read starting at `revision`."""
 
     entries: tuple[PartEntry, ...]
     revision: int
@@ -113,13 +111,13 @@ class Parts:
 
 
 def new_upload_id(now_ms: int, randomness: Randomness) -> UploadId:
-    """Milliseconds since the epoch, then 10 random bytes: ids of a key sort by initiation."""
+    """Generate an upload id: Unix milliseconds, then 10 random bytes, so that ids sort by age."""
     time = now_ms.to_bytes(_TIME_SIZE_BYTES, "big")
     return UploadId(time + randomness.token(_ID_SIZE_BYTES - _TIME_SIZE_BYTES))
 
 
 def parse_upload_id(text: str) -> UploadId | None:
-    """The id in a request; None for text that never was one."""
+    """Parse the upload id in a request. Return None if it is malformed."""
     try:
         raw = bytes.fromhex(text)
     except ValueError:
@@ -128,19 +126,19 @@ def parse_upload_id(text: str) -> UploadId | None:
 
 
 def upload_entry(kv: KeyValue | None) -> UploadEntry | None:
-    """An upload's record as read."""
+    """Decode an upload's record. Return None if the key was not found."""
     if kv is None:
         return None
     return UploadEntry(kv.key, decode(UploadRecord, kv.value), kv.mod_revision)
 
 
 def part_entry(kv: KeyValue) -> PartEntry:
-    """A part as read."""
+    """Decode a part's number and record."""
     return PartEntry(int.from_bytes(kv.key[-2:], "big"), decode(PartRecord, kv.value))
 
 
 def unchanged_parts(upload_id: bytes, revision: int) -> Compare:
-    """No part of the upload was put after that revision."""
+    """Return a compare that holds if no part of the upload was written after `revision`."""
     return none_put_since(keys.parts_of(UploadId(upload_id)), revision)
 
 
@@ -150,7 +148,7 @@ def unchanged_parts(upload_id: bytes, revision: int) -> Compare:
 async def find(
     metadata: Metadata, bucket: BucketEntry, key: str, upload_id: UploadId
 ) -> tuple[UploadEntry | None, ObjectEntry | None]:
-    """The upload, and the object of its key, at one instant. Raises NoSuchBucket."""
+    """Read an upload and the current object at its key atomically. Raises NoSuchBucket."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), upload_id)
     record_key = bucket.object_key(key)
     upload, finished, current = await metadata.snapshot(
@@ -164,8 +162,11 @@ async def find(
 
 
 async def read_parts(metastore: Metastore, upload_id: bytes) -> Parts:
-    """All parts of an upload. The pages may be of different instants: `unchanged_parts` with the
-    revision given tells whether they were one."""
+    """Read all parts of an upload.
+
+    The pages are not read atomically. Compare `unchanged_parts` at the returned revision to confirm
+    that they are consistent.
+    """
     entries: list[PartEntry] = []
     revision = 0
     async for page in _part_pages(metastore, upload_id):
@@ -177,8 +178,10 @@ async def read_parts(metastore: Metastore, upload_id: bytes) -> Parts:
 async def page_of_parts(
     metadata: Metadata, bucket: BucketEntry, upload: UploadEntry, *, after: int, limit: int
 ) -> Parts | None:
-    """Up to `limit` parts with numbers above `after`; None when the upload has ended since it was
-    read. Raises NoSuchBucket."""
+    """Return up to `limit` parts with numbers above `after`, or None if the upload has ended.
+
+    Raises NoSuchBucket.
+    """
     after = min(after, 0xFFFE)
     start = keys.part(upload.upload_id, after + 1)
     end = prefix_end(keys.parts_of(upload.upload_id))
@@ -188,21 +191,24 @@ async def page_of_parts(
     current = upload_entry(found_upload.kvs[0] if found_upload.kvs else None)
     if current is None or current.record.state == DONE:
         return None
-    if not limit:  # to the port, no limit is none at all
+    if not limit:  # the metadata store would treat a limit of 0 as unlimited
         return Parts((), found.revision)
     return Parts(tuple(map(part_entry, found.kvs)), found.revision, found.more)
 
 
 class BucketUploads:
-    """A bucket's uploads for `domain.multipart_listing`. Those that are done lie elsewhere, but for
-    some in stores older than 0.1.0, which are not listed."""
+    """Supplies pages of a bucket's uploads to `domain.multipart_listing`.
+
+    Completed uploads are stored under another prefix. Stores older than 0.1.0 have some under this
+    one, and those are not listed.
+    """
 
     def __init__(self, metadata: Metadata, bucket: BucketEntry) -> None:
         self._metadata = metadata
         self._bucket = bucket
 
     async def page(self, prefix: bytes, after: Position | None, limit: int) -> Page[UploadRecord]:
-        """Raises NoSuchBucket."""
+        """Return a page of the uploads whose keys start with `prefix`. Raises NoSuchBucket."""
         uploads = keys.uploads_of(self._bucket.bucket_id)
         start = uploads + keys.escape(prefix)
         end = prefix_end(start)
@@ -230,7 +236,7 @@ def _item(kv: KeyValue) -> Item[UploadRecord]:
     return Item(key, record.upload_id, None if record.state == DONE else record)
 
 
-# For the keeper
+# Queries of the keeper
 
 
 async def blob_in_use(
@@ -241,13 +247,12 @@ async def blob_in_use(
     record: bytes = b"",
     table_names: TableNames | None = None,
 ) -> bool:
-    """Whether something uses a blob of an upload's group, or is queued that will delete it.
+    """Return whether a blob of an upload's group is in use or already queued for deletion.
 
-    In use is a blob that a part record of the unfinished upload names (or its manifest), that the
-    object the upload became names, or a further record that uses the group (a copy, a version). Of an
-    object with a long part table every blob of the group counts, unless `table_names` says better.
-    `record` is the record in the blob's envelope: it tells which part to look for, and spares a walk
-    over all of them.
+    A blob is in use if it is listed by a part or the manifest of the unfinished upload, by the
+    completed object, or by a copy or version that shares the group. If an object's part table is in
+    a manifest, every blob of the group counts unless `table_names` says otherwise. `record` is the
+    record from the blob's envelope; its part number avoids a scan of all parts.
     """
     return (await _usage(metastore, upload_key, blob, record, table_names)).used
 
@@ -261,13 +266,13 @@ async def claim_blob(
     record: bytes = b"",
     table_names: TableNames | None = None,
 ) -> bool:
-    """Put `g/<blob>`, claimed, so that nobody can come to use the blob; its shards may then be
-    deleted. False when something uses it or came in between.
+    """Claim an unused blob of an upload, so that its shards may be deleted.
 
-    An UploadPart that has yet to commit compares that entry absent; one that committed since the
-    parts were read is seen by the compare over them; a completion changes the upload's record (its
-    manifest's blob is compared as a part's is). A copy names what its source does, and no record
-    named the blob; one that came to another key while they were read has put a reference since.
+    Return False if the blob is in use or a concurrent change interfered. The claim is the entry
+    `g/<blob>`, which an uncommitted UploadPart requires to be absent. The compares catch a part
+    committed since the read, a completion (which changes the upload's record and checks its
+    manifest blob like a part) and a new copy (which adds a reference). A later copy lists only its
+    source's blobs, and no source lists this one.
     """
     usage = await _usage(metastore, upload_key, blob, record, table_names)
     if usage.used:
@@ -293,8 +298,10 @@ async def claim_blob(
 async def remaining_parts(
     metastore: Metastore, upload_id: bytes
 ) -> AsyncIterator[list[PartRecord]]:
-    """Pages of an ended upload's parts: their blobs are to be deleted. Those of parts whose record is
-    damaged are left to the sweep."""
+    """Yield pages of an aborted upload's parts, whose blobs are to be deleted.
+
+    Damaged part records are skipped, which leaves their blobs to the sweep.
+    """
     async for page in _part_pages(metastore, upload_id):
         parts: list[PartRecord] = []
         for kv in page.kvs:
@@ -304,14 +311,16 @@ async def remaining_parts(
 
 
 async def forget_parts(metastore: Metastore, upload_id: bytes) -> None:
-    """Delete the part records of an ended upload, once their blobs are gone."""
+    """Delete an aborted upload's part records. Call this after deleting their blobs."""
     start = keys.parts_of(UploadId(upload_id))
     await metastore.txn(Txn((), (DeleteRange(start, prefix_end(start)),)))
 
 
 async def tidy(metastore: Metastore, age_ms: Callable[[UploadEntry], int]) -> int:
-    """Delete records of uploads done an hour ago, reopen completions cut off an hour ago; how many.
-    `age_ms` tells for how long an upload has been as it is."""
+    """Delete uploads completed an hour ago, and reopen those stuck in `completing` for an hour.
+
+    Return the number changed. `age_ms` gives the time that an upload has been in its state.
+    """
     changed = 0
     for family in (keys.UPLOADS, keys.FINISHED):
         async for page in _upload_pages(metastore, family):
@@ -332,7 +341,7 @@ def _overdue(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
 
 
 def reopened(record: UploadRecord) -> UploadRecord:
-    """The upload as it was before its completion began."""
+    """Return an upload's record reset to the `open` state."""
     return msgspec.structs.replace(record, state=OPEN, token=b"", completing_ms=0)
 
 
@@ -387,7 +396,7 @@ async def _usage(
 
 
 def _number_in(record: bytes) -> int:
-    """The part number in an envelope's record; 0 when it is none of a part."""
+    """Return the part number in an envelope's record, or 0 if it is not a part's record."""
     if not record:
         return 0
     try:
@@ -429,8 +438,10 @@ async def _some_part_names(metastore: Metastore, upload_id: bytes, blob: bytes) 
 async def _some_copy_names(
     metastore: Metastore, upload_id: UploadId, blob: bytes, table_names: TableNames | None
 ) -> bool:
-    """Whether a further record that uses the group names the blob. Copies name all that their source
-    did: the first one tells of a blob that is in use."""
+    """Return whether a record that references the upload's group lists the blob.
+
+    Copies list all their source's blobs, so the first reference usually settles a blob in use.
+    """
     references = keys.references_of(upload_id)
     start, end = references, prefix_end(references)
     limit = 1
@@ -456,7 +467,7 @@ async def _upload_pages(metastore: Metastore, family: bytes) -> AsyncIterator[li
 
 
 def _readable_entries(kvs: Iterable[KeyValue]) -> Iterator[UploadEntry]:
-    """One damaged record must not hide the others."""
+    """Decode upload records, skipping damaged ones."""
     for kv in kvs:
         with contextlib.suppress(RecordError):
             yield UploadEntry(kv.key, decode(UploadRecord, kv.value), kv.mod_revision)

@@ -1,1 +1,1 @@
-"""Records of objects, versions and uploads, and the transactions that change them."""
+"""Records of objects and versions, and the transactions that change them."""

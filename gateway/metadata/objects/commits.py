@@ -1,4 +1,4 @@
-"""Commits of object records: the one point at which an object is created, changed or deleted."""
+"""Commits of object records: the single point at which an object is created, changed or deleted."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -50,7 +50,7 @@ class Deletion:
 
 
 class Commits:
-    """Builds and runs the transactions, reading again and retrying where only a race was lost."""
+    """Builds and runs transactions on objects. After a lost race it reads again and retries."""
 
     def __init__(
         self,
@@ -90,29 +90,30 @@ class Commits:
         presumed: bool = False,
         cause: Cause | None = None,
     ) -> ObjectRecord:
-        """Make `record` the object's record, in one transaction; the record as it was committed.
+        """Commit `record` as the object's record in one transaction, and return it as committed.
 
-        `entry` and `previous` are as `lookup` gave them (a stale `previous` costs a retry, nothing
-        else). `value` is the encoded record, when the caller has it. `stored` is what the blobs
-        demand; `new_group` says that the record's group is used for the first time though nothing
-        was `stored` with it (a completed upload). `source` is a copy's source; the record then has
-        `group_owner` by `blob_groups.group_owner_of_copy`. `compares` (of single keys) and `operations`
-        go into the same transaction; no operation may touch the record's, garbage's or reference's
-        keys. `telling` makes one more of the record as it is committed. Quotas know so many
-        `counted_bytes` of the object already: those of its parts. `cause` is what the bucket's
-        notifications tell; without one they tell nothing.
+        `entry` and `previous` come from `lookup`; a stale `previous` only costs a retry. `value` is
+        the encoded record, if the caller has it. `stored` holds the new blob's requirements.
+        `new_group` marks the first use of a group when nothing was `stored` (a completed upload).
+        `source` is a copy's source, and `group_owner` must then come from
+        `blob_groups.group_owner_of_copy`.
 
-        In a bucket with versioning the record becomes a version, stamped anew if need be, and what
-        it replaces stays one; of null versions there is one. `record_key` is the object's key all
-        the same.
+        `compares` (on single keys) and `operations` join the transaction. No operation may touch
+        the record's own, garbage or reference keys. `extra_write` builds one more operation from
+        the final record. `counted_bytes` are bytes that quotas already count, as upload parts.
+        `cause` describes the event for notifications; without it none is sent.
 
-        With `presumed`, `entry` is from `bucket_for_new`: if it is not the bucket as it is, or the
-        key not absent, PresumptionBroken is raised and nothing was committed.
+        In a versioned bucket the record becomes the current version, with a new stamp if needed.
+        The previous version is kept unless both are null versions. `record_key` is still the
+        object's key.
 
-        An overwrite that merely lost a race is tried again, `conditions` being judged anew.
-        Raises PreconditionFailed, NoSuchKey (If-Match, nothing there), NoSuchBucket (deleted
-        meanwhile), ConditionalConflict, Contended, GroupReclaimed, RelianceBroken (of `stored`,
-        `source` or `compares`), QuotaExceeded, OutcomeUnknown.
+        With `presumed`, `entry` comes from `bucket_for_new_key`. If that entry is stale or the key
+        exists, nothing is committed and NewKeyPredictionFailed is raised. Otherwise a lost race is
+        retried, and `conditions` are evaluated again.
+
+        Raises PreconditionFailed, NoSuchKey (If-Match on a missing object), NoSuchBucket,
+        ConditionalConflict, Contended, GroupReclaimed, CommitPreconditionFailed (for `stored`,
+        `source` or `compares`), QuotaExceeded or OutcomeUnknown.
         """
         assert (
             not record.group_owner
@@ -150,7 +151,7 @@ class Commits:
     async def _commit_optimistically(
         self, entry: BucketEntry, write: Write, previous: ObjectEntry | None, *, presumed: bool
     ) -> ObjectRecord:
-        """Try it on what was read; when a race was lost, read again and try it on that."""
+        """Commit against the state that was read. After a lost race, read again and retry."""
         new_group = write.record.group if write.is_new else None
         with Doubt() as doubt, self._transactions.turns.at(write.object_key) as turn:
             for race in range(RACES_MAX):
@@ -168,7 +169,8 @@ class Commits:
                         entry, write.object_key, new_group, write.relied
                     )
                 except (GroupReclaimed, RelianceBroken):
-                    # No sending can come any more; one may have since it was looked for.
+                    # No earlier attempt can succeed from here on, but one may have since the last
+                    # check.
                     if doubt.raised and await self._was_committed(write):
                         return write.record
                     raise
@@ -177,7 +179,7 @@ class Commits:
     async def _replace(
         self, entry: BucketEntry, write: Write, previous: ObjectEntry | None, doubt: Doubt
     ) -> ObjectRecord | None:
-        """One try in a bucket without versioning. None: a race was lost, nothing was committed."""
+        """Make one commit attempt in an unversioned bucket. Return None if it lost a race."""
         record, record_key = write.record, write.object_key
         if write.conditions is not None:
             demand_write(write.conditions, record_key, previous)
@@ -211,8 +213,10 @@ class Commits:
         )
 
     async def _is_narrow(self, source_key: bytes) -> bool:
-        """Whether what a copy shares with its source was stored on too few drives. It is told at
-        the record's key as long as the record is as it was read."""
+        """Return whether a copy's source is stored at reduced width.
+
+        The marker stays at the source's key for as long as the source record is unchanged.
+        """
         (narrow,) = await self._metastore.get_many([keys.narrow(source_key)])
         return narrow is not None
 
@@ -225,11 +229,11 @@ class Commits:
         conditions: DeleteConditions | None = None,
         cause: Cause | None = None,
     ) -> Deleted:
-        """End an object, or put a delete marker in front in a bucket with versioning. That nothing
-        was there is success, unless a condition asks for an object.
+        """Delete an object, or add a delete marker in a versioned bucket.
 
-        `previous` as `lookup` gave it. Raises PreconditionFailed, NoSuchKey, NoSuchBucket,
-        ConditionalConflict, Contended, OutcomeUnknown.
+        Deleting a missing object succeeds unless a condition requires one. `previous` comes from
+        `lookup`. Raises PreconditionFailed, NoSuchKey, NoSuchBucket, ConditionalConflict, Contended
+        or OutcomeUnknown.
         """
         for race in range(RACES_MAX):
             if entry.record.versioning:
@@ -265,7 +269,7 @@ class Commits:
     async def delete_many(
         self, entry: BucketEntry, deletions: Sequence[Deletion], cause: Cause | None = None
     ) -> tuple[MetadataError | None, ...]:
-        """End many objects, a hundred a transaction; for each None (gone) or why it is not."""
+        """Delete objects, up to 100 per transaction. Return None or the error for each deletion."""
         verdicts: dict[bytes, MetadataError | None] = {}
         asked = {deletion.record_key: deletion for deletion in deletions}
         record_keys = list(asked)
@@ -273,7 +277,7 @@ class Commits:
             step = record_keys[start : start + _KEYS_A_READ]
             bucket, *found = await self._metastore.get_many([entry.key, *step])
             entry = self._buckets.same(entry, bucket)
-            if entry.record.versioning:  # since a moment ago: markers, one by one
+            if entry.record.versioning:  # versioning was just enabled: add markers one by one
                 for record_key in step:
                     verdicts[record_key] = await self._delete_one(entry, asked[record_key], cause)
                 continue
@@ -302,7 +306,7 @@ class Commits:
         verdicts: dict[bytes, MetadataError | None],
         cause: Cause | None,
     ) -> None:
-        """One transaction; when it is refused, each key alone, so that none fails the others."""
+        """Delete a batch in one transaction. If that fails, delete each key separately."""
         endings = [Ending(each.record_key, each.record, each.mod_revision) for each in batch]
         applied = await self._transactions.run(self._deletion(entry, endings, cause))
         if applied.succeeded:
@@ -341,7 +345,7 @@ class Commits:
         new_group: bytes | None,
         relied: Sequence[Compare],
     ) -> tuple[BucketEntry, ObjectEntry | None]:
-        """Read what a refused transaction compared; raise for what cannot be retried."""
+        """Read the keys that a failed transaction compared, and raise if a retry cannot succeed."""
         wanted = [entry.key, record_key]
         if new_group is not None:
             wanted.append(keys.garbage(new_group))
@@ -357,19 +361,21 @@ class Commits:
         return entry, entry_in_place(record_key, found[1])
 
     async def _settle_delete(self, ending: Ending) -> bool:
-        """After an unknown outcome: was there nothing at some moment since the object was read? Then
-        that is when the delete took effect, whoever's it was.
+        """After an unknown outcome, return whether the key has been absent since it was read.
 
-        A key that was only ever overwritten keeps its create revision: then the delete was not
-        applied. It would be wrong to say that it came just before whatever replaced the object, for
-        that may have been a write on the condition that the object was there.
+        If so, the delete counts as having happened at that moment, whoever made it. A key that was
+        only overwritten keeps its create revision, and then the delete was not applied. The delete
+        cannot be ordered just before the overwrite, because that write may have required the object
+        to exist.
         """
         (found,) = await self._metastore.get_many([ending.record_key])
         return found is None or found.create_revision > ending.mod_revision
 
 
 def _of_distinct_groups(entries: Sequence[ObjectEntry]) -> list[list[ObjectEntry]]:
-    """Batches without two records of one group: each puts the group's one garbage key."""
+    """Split objects into batches that use each blob group once, as each delete puts its group's
+    key.
+    """
     batches: list[list[ObjectEntry]] = []
     seen: list[set[bytes]] = []
     for entry in entries:

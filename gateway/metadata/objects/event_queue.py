@@ -1,7 +1,7 @@
-"""The queue of events that wait for delivery.
+"""The queue of event notifications that await delivery.
 
-An event is put by the transaction that changes its object. So there is one for each change that took
-place and none for any other, whatever fails. The keeper delivers it, and deletes it then.
+The transaction that changes an object also queues its event, so exactly the committed changes have
+events, whatever fails. The keeper delivers each event and then deletes it.
 """
 
 import msgspec
@@ -16,13 +16,12 @@ from placement.metastore.interface import Put
 TEST_EVENT = "TestEvent"
 DELETED = "Delete"
 MARKED = "DeleteMarkerCreated"
-"""The two ways in which an object is removed."""
+"""The two event names for removing an object."""
 TRANSITION = "LifecycleTransition"
 
 
 class FailedReplication(Record, frozen=True, kw_only=True):
-    """What is told of a version that a destination refused: by which rule it was sent there, where that
-    is (an ARN), when the version was made, and why it was refused."""
+    """Details for a failed-replication event: rule, destination ARN, version's time and reason."""
 
     rule_id: str
     destination: str
@@ -31,8 +30,10 @@ class FailedReplication(Record, frozen=True, kw_only=True):
 
 
 class EventRecord(Record, frozen=True, kw_only=True):
-    """What is told of one change, on its own: the bucket may be gone when it is delivered. `event` is
-    without "s3:"; of a test event only the bucket and the request are told."""
+    """A queued event. It is self-contained, because the bucket may be deleted before delivery.
+
+    `event` has no "s3:" prefix. A test event describes only the bucket and the request.
+    """
 
     event: str
     rule_id: str
@@ -48,7 +49,7 @@ class EventRecord(Record, frozen=True, kw_only=True):
     etag: str = ""
     version: str = ""
     host_id: str = ""
-    storage_class: str = ""  # to which a transition moved the object
+    storage_class: str = ""  # the target class of a transition
     replication: FailedReplication | None = None
 
 
@@ -62,10 +63,13 @@ def announced(
     kind: str = "",
     replication: FailedReplication | None = None,
 ) -> tuple[Put, ...]:
-    """The write that announces a change to the object of this key, if a rule of the bucket asks for it:
-    for the very transaction that makes the change. `record` is what it makes, or ends; `kind` says
-    which event of the cause's family it is. What the store does by itself has the id of the write that
-    made the version for a request's: consumers tell events apart by it."""
+    """Return the write that queues an event for an object, if a notification rule matches.
+
+    The write must go into the transaction that makes the change. `record` is the version created or
+    deleted, and `kind` selects the event within the cause's family. Changes that the store makes on
+    its own use the version's commit id as their request id, so that consumers can distinguish
+    events.
+    """
     if not entry.notifications or cause is None:
         return ()
     key = keys.key_of_object(keys.object_of(record_key)).decode()
@@ -84,15 +88,15 @@ def announced(
         storage_class=record.storage_class if cause.event == TRANSITION else "",
         replication=replication,
     )
-    # What ends has the id of the write that made it, whose event may be of the same millisecond: the
-    # clocks of two machines differ.
+    # A delete uses the commit id of the write that created the version. With clock skew both events
+    # can fall in the same millisecond, so their keys need to differ.
     return _queued(rule, event, record.commit_id + (b"-" if kind == DELETED else b""))
 
 
 def tested(
     entry: BucketEntry, rule: NotificationRule, cause: Cause, now_ms: int, unique: bytes
 ) -> tuple[Put, ...]:
-    """The write that tells a destination that a rule names it from now on."""
+    """Return the write that queues a test event for the destination of a new notification rule."""
     return _queued(rule, _of_bucket(entry, rule, cause, now_ms), unique)
 
 
@@ -115,5 +119,5 @@ def _of_bucket(
 
 def _queued(rule: NotificationRule, event: EventRecord, unique: bytes) -> tuple[Put, ...]:
     destination = destination_of(rule)
-    assert destination is not None, "a rule was taken without a destination"
+    assert destination is not None, "a rule without a destination was accepted"
     return (Put(keys.event(destination, event.at_ms, unique), encode(event)),)

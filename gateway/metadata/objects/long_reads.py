@@ -1,11 +1,11 @@
-"""Long reads: who still reads an object after some seconds says so, and its bytes are kept meanwhile.
+"""Protects objects from garbage collection during long reads.
 
-The garbage duty deletes the shards of what was replaced or deleted half a minute later. A read that
-lasts longer puts a key that names the group it reads (`keys.reading`), under a lease of its process:
-when that dies, so do its keys. The duty passes over groups that are named. Short reads, nearly all,
-cost the metadata nothing.
+The keeper deletes the shards of a replaced or deleted object after half a minute. A read that lasts
+longer writes a key naming its blob group (`keys.long_read`), and the keeper skips such groups. The
+keys are under a lease, so they vanish if the process dies. Short reads, which are nearly all, cause
+no metadata writes.
 
-A read is over when its stream has ended, or when nobody holds the stream any more.
+A read ends when its stream ends or is no longer referenced.
 """
 
 import asyncio
@@ -23,11 +23,12 @@ from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
 
 ANNOUNCED_AFTER_SECONDS = 6.0
-"""Far below the time that garbage waits (`ops.keeper.gc.garbage.GRACE_SECONDS`): the metadata may be away
-for a while."""
+"""How long a read runs before it is registered. This is far below the garbage grace period
+(`ops.keeper.gc.garbage.GRACE_SECONDS`), because the metadata store may be unavailable for a while.
+"""
 ROUND_SECONDS = 2.0
 READ_SECONDS_MAX = 86_400.0
-"""Nobody keeps what was deleted for longer than a day."""
+"""Longest time for which a read can keep a deleted object from being collected."""
 LEASE_SECONDS = 120
 KEYS_PER_TXN = 60
 
@@ -35,7 +36,7 @@ log = logging.getLogger("ostraka.reads")
 
 
 class Reading:
-    """One read; over when `ended`, or gone."""
+    """A read in progress. It is over when `ended` is set or this object is freed."""
 
     __slots__ = ("__weakref__", "began", "ended", "group", "size_bytes")
 
@@ -47,7 +48,7 @@ class Reading:
 
 
 class HeldStream:
-    """A stream of an object that is kept until it has ended."""
+    """A stream whose object is protected from garbage collection until the stream ends."""
 
     def __init__(self, stream: ResponseStream, reading: Reading) -> None:
         self.size_bytes = stream.size_bytes
@@ -55,7 +56,7 @@ class HeldStream:
         self._reading = reading
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
-        """Those of the stream."""
+        """Yield the stream's chunks, then mark the read as ended."""
         try:
             async for group in self._stream.chunks():
                 yield group
@@ -64,13 +65,13 @@ class HeldStream:
 
 
 class LongReads:
-    """The reads of one process."""
+    """Tracks one process's reads, and registers the long ones in the metadata store."""
 
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore
         self._clock = clock
         self._reads: deque[weakref.ref[Reading]] = deque()
-        """The oldest first."""
+        """Reads that are not yet long, oldest first."""
         self._long: list[weakref.ref[Reading]] = []
         self._announced: set[bytes] = set()
         self._lease = 0
@@ -80,8 +81,10 @@ class LongReads:
     async def held(
         self, record: ObjectRecord, opening: Callable[[], Awaitable[bytes | ResponseStream]]
     ) -> bytes | ResponseStream:
-        """What `opening` answers with the bytes of a record that was just read; a stream is kept readable
-        until its end."""
+        """Call `opening` to read a record's data, and protect the data until its stream ends.
+
+        The record must have been read just before.
+        """
         reading = Reading(record.group, record.size_bytes, self._clock.monotonic())
         self._reads.append(weakref.ref(reading))
         if self._task is None or self._task.done():
@@ -90,26 +93,28 @@ class LongReads:
         try:
             found = await opening()
         finally:
-            # Also where it failed: the traceback may hold this frame, and the reading, for long.
+            # End the read on failure too: a traceback may keep this frame alive for a long time.
             reading.ended = isinstance(found, bytes)
         return found if isinstance(found, bytes) else HeldStream(found, reading)
 
     async def close(self) -> None:
-        """End the lease, and with it what was announced."""
+        """Stop tracking and revoke the lease, which deletes the keys of all long reads."""
         if self._task is not None:
             await cancel_and_wait(self._task)
             self._task = None
         try:
             await self._release()
         except MetastoreUnavailable as error:
-            log.info("the lease of long reads ends by itself: %s", error)
+            log.info("cannot revoke the lease for long reads, so it is left to expire: %s", error)
 
     def forget_lease(self) -> None:
-        """It has expired, and what was announced is gone: the next round announces it again."""
+        """Forget an expired lease and its keys, so that the next round registers the reads
+        again.
+        """
         self._lease, self._announced = 0, set()
 
     async def _watch(self) -> None:
-        """As long as anybody reads."""
+        """Update the registered reads periodically until no read is left."""
         while self._reads or self._long or self._lease:
             await self._clock.sleep(ROUND_SECONDS)
             try:
@@ -117,11 +122,11 @@ class LongReads:
             except LeaseNotFound:
                 self.forget_lease()
             except MetastoreUnavailable as error:
-                log.warning("long reads are not announced yet: %s", error)
+                log.warning("cannot register long reads in the metadata store; retrying: %s", error)
         self._task = None
 
     async def _round(self) -> None:
-        """Make what is announced what is being read."""
+        """Update the metadata keys to match the long reads in progress."""
         now = self._clock.monotonic()
         while self._reads:
             reading = self._reads[0]()
@@ -160,8 +165,8 @@ class LongReads:
         ]
         for start in range(0, len(operations), KEYS_PER_TXN):
             some = operations[start : start + KEYS_PER_TXN]
-            # Metadata without space takes only what also deletes, and then deletes go on: this one
-            # finds nothing.
+            # A full metadata store accepts only transactions that include a delete, so add one that
+            # matches nothing.
             some.append(DeleteRange(keys.reading(b"", lease)))
             await self._metastore.txn(Txn((), tuple(some)))
         self._announced = set(sizes)

@@ -1,7 +1,7 @@
-"""Follows changes to current objects as they are committed, through whatever process.
+"""Streams changes to current objects as any process commits them.
 
-The metadata's watch tells them, so writes cost nothing more. It does not tell who asked for a change:
-notifications that do are queued (`gateway.metadata.objects.event_queue`).
+The changes come from a metadata watch, so they add no cost to writes. The watch does not show who
+made a change; notifications that need this are queued (`gateway.metadata.objects.event_queue`).
 """
 
 from collections.abc import AsyncGenerator
@@ -25,12 +25,15 @@ from placement.metastore.interface import (
 )
 
 FOLLOWERS_MAX: Final = 200
-"""Of a process. Each holds a batch of changes at most, some 4 MB."""
+"""Maximum number of followers per process. Each holds at most one batch of changes, about 4 MB."""
 
 
 class ObjectChange(NamedTuple):
-    """`event` as in notifications, without "s3:". `record` is what was made, the delete marker, or what
-    ended; None when that is not known any more. Later changes have a greater `revision`."""
+    """A change to a current object. Later changes have a higher `revision`.
+
+    `event` is the notification event name without "s3:". `record` is the new object, the delete
+    marker or the deleted object, or None if that is no longer known.
+    """
 
     event: str
     bucket_id: BucketId
@@ -40,11 +43,11 @@ class ObjectChange(NamedTuple):
 
 
 class TooManyFollowers(Exception):
-    """Try again later, or through another gateway."""
+    """This process already serves `FOLLOWERS_MAX` followers. Try later or use another gateway."""
 
 
 class ObjectChanges:
-    """One a process."""
+    """Provides streams of object changes, and limits their number. One per process."""
 
     def __init__(self, metastore: Metastore) -> None:
         self._metastore = metastore
@@ -52,13 +55,15 @@ class ObjectChanges:
 
     @property
     def is_full(self) -> bool:
-        """Whether no more may follow."""
+        """Whether the maximum number of followers has been reached."""
         return self._followers >= FOLLOWERS_MAX
 
     async def follow(self, bucket_id: BucketId | None) -> AsyncGenerator[list[ObjectChange]]:
-        """Those in one bucket, or in all, from now on; an empty list first, which says that none will be
-        missed. Ends by an error of the metadata port when it falls too far behind. Raises
-        TooManyFollowers."""
+        """Yield batches of future changes in one bucket, or in all if `bucket_id` is None.
+
+        The first batch is empty and signals that the watch is established. Raises TooManyFollowers,
+        or a metadata store error if the consumer falls too far behind.
+        """
         if self.is_full:
             raise TooManyFollowers
         prefix = keys.OBJECTS if bucket_id is None else keys.objects_of(bucket_id)
@@ -74,7 +79,7 @@ class ObjectChanges:
             self._followers -= 1
 
     async def _markers(self, deletions: list[Event]) -> dict[KeyValue, ObjectRecord]:
-        """The delete markers that took the place of objects, by what the watch told of these."""
+        """Return the delete markers that replaced these objects, keyed by each event's `kv`."""
         found: dict[KeyValue, ObjectRecord] = {}
         for start in range(0, len(deletions), OPERATIONS_MAX):
             group = deletions[start : start + OPERATIONS_MAX]
@@ -87,7 +92,9 @@ class ObjectChanges:
         return found
 
     async def _marker_then(self, deletion: Event, newest: KeyValue | None) -> KeyValue | None:
-        """The marker that came with the deletion: another may have taken its place since."""
+        """Return the marker written together with a deletion, even if it has since been
+        replaced.
+        """
         revision = deletion.kv.mod_revision
         if newest is not None and newest.mod_revision == revision:
             return newest
@@ -105,7 +112,7 @@ def _had_versions(deletion: Event) -> bool:
 
 
 def change_of(event: Event, marker: ObjectRecord | None = None) -> ObjectChange | None:
-    """What happened to an object; None when only its settings changed, or where its bytes are."""
+    """Convert a watch event to an object change, or None if only settings or storage changed."""
     record_key, revision = event.kv.key, event.kv.mod_revision
     before = None if event.previous is None else record_in_place(record_key, event.previous.value)
     told: ObjectRecord | None
@@ -117,7 +124,7 @@ def change_of(event: Event, marker: ObjectRecord | None = None) -> ObjectChange 
         told = record_in_place(record_key, event.kv.value)
         if before is not None and _content_of(before) == _content_of(told):
             return None
-        if before is not None and told.order < before.order:  # a version ended: an older is current
+        if before is not None and told.order < before.order:  # a delete exposed an older version
             name, told = f"ObjectRemoved:{DELETED}", before
         else:
             name = f"ObjectCreated:{_kind_of(told)}"
@@ -135,8 +142,9 @@ def _content_of(record: ObjectRecord) -> tuple[object, ...]:
 
 
 def _kind_of(record: ObjectRecord) -> str:
-    """How it was written, as far as its record tells: copies that were encrypted anew, and uploads of
-    forms, look like any other write."""
+    """Infer the type of write from a record. Re-encrypted copies and form uploads look like
+    puts.
+    """
     if record.group_owner:
         return "Copy"
     return "CompleteMultipartUpload" if record.etag_parts else "Put"

@@ -17,7 +17,7 @@ from gateway.metadata.errors import NoSuchKey, PreconditionFailed
 def demand_write(
     conditions: WriteConditions, record_key: bytes, previous: ObjectEntry | None
 ) -> None:
-    """Raises PreconditionFailed, NoSuchKey. `record_key` is the object's."""
+    """Check a write's preconditions against `previous`. Raises PreconditionFailed or NoSuchKey."""
     etag = None if previous is None else etag_text(previous.record)
     _demand(judge_write(conditions, etag), record_key)
 
@@ -25,8 +25,10 @@ def demand_write(
 def demand_delete(
     conditions: DeleteConditions, record_key: bytes, previous: ObjectEntry | None
 ) -> None:
-    """Raises PreconditionFailed, NoSuchKey. `record_key` is the object's, `previous` may be a delete
-    marker."""
+    """Check a delete's preconditions against `previous`, which may be a delete marker.
+
+    Raises PreconditionFailed or NoSuchKey.
+    """
     if previous is None or previous.record.delete_marker:
         _demand(judge_delete_of_none(conditions), record_key)
     if previous is None:

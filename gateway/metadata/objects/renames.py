@@ -1,8 +1,8 @@
-"""Renames an object: one transaction moves its record, and its bytes stay.
+"""Renames an object in one transaction, without moving its data.
 
-In a bucket without versioning the record itself moves. Where there is versioning, the renamed object
-becomes a version of its new key, and a delete marker comes in front of what the old key held: as a
-copy and a delete would leave it, but at one instant.
+In an unversioned bucket the record itself moves. In a versioned bucket the object becomes a new
+version of the destination key and the source key gets a delete marker, like an atomic copy and
+delete.
 """
 
 from collections.abc import Callable
@@ -30,13 +30,16 @@ from placement.metastore.interface import DeleteRange, Metastore, Operation, Put
 from placement.runtime.clock import Clock
 
 Judge = Callable[[BucketEntry, ObjectEntry | None, ObjectEntry | None], None]
-"""Raises what refuses a rename; asked of the bucket, source and destination as each try reads them."""
+"""Raises to reject a rename. Each attempt calls it with the bucket, source and destination."""
 
 
 class Rename(NamedTuple):
-    """From one record key to another. `commit_id` marks the renamed record: the same rename asked
-    for again has the same. `admit` says who may, `judge` what else refuses it: a source that is not
-    there, and conditions. Notifications tell of it as of a copy and a removal, of that `cause`."""
+    """A request to move an object from one record key to another.
+
+    `commit_id` marks the renamed record and is the same when a request is repeated. `authorize`
+    checks permissions. `validate` checks the preconditions and that the source exists.
+    Notifications report a copy and a removal with `cause`.
+    """
 
     source: bytes
     destination: bytes
@@ -47,7 +50,7 @@ class Rename(NamedTuple):
 
 
 class Renames:
-    """Part of the repository: `Metadata.renames`."""
+    """Renames objects. Available as `Metadata.renames`."""
 
     def __init__(
         self,
@@ -67,10 +70,11 @@ class Renames:
         self._clock = clock
 
     async def run(self, entry: BucketEntry, rename: Rename) -> ObjectRecord:
-        """The object under its new key. A rename that was carried out under this commit id, and
-        whose object is still there, is not carried out again.
+        """Rename an object and return its new record.
 
-        Raises what `admit` and `judge` raise, NoSuchBucket, ObjectLocked, Contended, OutcomeUnknown.
+        If the destination already has this commit id, the rename is not repeated. Raises
+        NoSuchBucket, ObjectLocked, Contended, OutcomeUnknown, or whatever `authorize` and
+        `validate` raise.
         """
         assert rename.source != rename.destination
         unsure: int | None = None
@@ -82,14 +86,14 @@ class Renames:
                 if there is not None and there.record.commit_id == rename.commit_id:
                     return there.record
                 if unsure is not None and (found is None or found.mod_revision != unsure):
-                    raise OutcomeUnknown("a rename may or may not have been carried out")
+                    raise OutcomeUnknown("it is unknown whether the rename was committed")
                 rename.judge(entry, found, there)
                 assert found is not None
                 demand_readable(found)
                 record = self._record(entry, rename, found.record, destination)
                 if entry.record.versioning:
                     txn = self._version_txn(entry, source, destination, record, rename.cause)
-                    # What the old key held stays: the object is there twice.
+                    # The source's version is kept, so the object counts twice.
                     ended = versions.replaced_null(destination, record)
                     growth = partial(growth_of, record, None if ended is None else ended.record)
                     applied = await self._quotas.run(entry, growth, txn)
@@ -101,7 +105,7 @@ class Renames:
                 unsure = None if applied.certain else found.mod_revision
                 doubt.raised = doubt.raised or not applied.certain
                 await self._transactions.pause(race, first_seconds=0.001)
-            raise Contended("a rename lost too many races")
+            raise Contended("a rename conflicted with too many concurrent writes")
 
     async def _slots(self, entry: BucketEntry, rename: Rename) -> tuple[BucketEntry, Slot, Slot]:
         if entry.record.versioning:
@@ -113,7 +117,7 @@ class Renames:
             [entry.key, *pair, *(keys.narrow(key) for key in pair)]
         )
         entry = self._buckets.same(entry, bucket)
-        if entry.record.versioning:  # since a moment ago
+        if entry.record.versioning:  # versioning was just enabled
             return await self._slots(entry, rename)
         source, destination = (
             Slot(
@@ -130,7 +134,9 @@ class Renames:
     def _record(
         self, entry: BucketEntry, rename: Rename, found: ObjectRecord, destination: Slot
     ) -> ObjectRecord:
-        """All that is recorded stays, the date of the last modification too."""
+        """Build the destination's record. It keeps all metadata, including the modification
+        time.
+        """
         owner = found.group_owner or rename.source
         record = msgspec.structs.replace(
             found,
@@ -198,12 +204,12 @@ class Renames:
 
 
 def _removal(cause: Cause | None) -> Cause | None:
-    """What is told of the old key."""
+    """Return the notification cause for the removal of a rename's source key."""
     return None if cause is None else cause._replace(event="ObjectRemoved")
 
 
 def _narrow_too(source: Slot, destination: Slot) -> tuple[Operation, ...]:
-    """What waits to be re-encoded waits under its new key."""
+    """Return the writes that move a pending re-encoding to the destination key."""
     if not source.narrow:
         return ()
     return (

@@ -1,8 +1,8 @@
-"""Commits in buckets with versioning: each write keeps the version before it.
+"""Commits in versioned buckets, where each write keeps the previous version.
 
-As in `commits`, every transaction compares what it relied on and is built anew from a fresh read
-after a lost race. The slot (see `versions`) is read before every try: one read more a write than in
-plain buckets.
+As in `commits`, every transaction compares what it depends on, and is rebuilt from a fresh read
+after a lost race. The key's state (`versions.KeyState`) is read before every attempt, so a write
+costs one more read than in an unversioned bucket.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -72,14 +72,17 @@ from placement.metastore.transactions import matches
 from placement.runtime.clock import Clock, Randomness
 
 RACES_MAX = 40
-"""Races that one commit may lose before the client is told to slow down."""
+"""Number of races that one commit may lose before the client gets a SlowDown error."""
 _REREADS_MAX = 8
 _VERSIONS_A_PAGE = 1000
 
 
 class Write(NamedTuple):
-    """What a write brings: see `Commits.commit`. `value` is the record encoded; `is_copy`:
-    another key's record, on which it relies, uses the group already."""
+    """The arguments of one `Commits.commit` call, prepared for its attempts.
+
+    `value` is the encoded record. `is_copy` means that the source record, at another key, already
+    uses the blob group.
+    """
 
     object_key: bytes
     record: ObjectRecord
@@ -96,7 +99,7 @@ class Write(NamedTuple):
 
 
 class VersionCommits:
-    """Builds and runs the transactions of versioned buckets, and finds versions."""
+    """Builds and runs the transactions of versioned buckets, and looks up versions."""
 
     def __init__(
         self,
@@ -116,7 +119,7 @@ class VersionCommits:
         self._randomness = randomness
 
     def stamp(self, entry: BucketEntry, *, above: int) -> Stamp:
-        """The stamp of a new version in this bucket, newer than the order given."""
+        """Return the id and order for a new version in this bucket, with an order above `above`."""
         return new_stamp(
             entry.record.versioning,
             above=above,
@@ -125,12 +128,12 @@ class VersionCommits:
         )
 
     def stamped(self, entry: BucketEntry, record: ObjectRecord, *, above: int) -> ObjectRecord:
-        """The record with such a stamp."""
+        """Return the record with a new version id and an order above `above`."""
         stamp = self.stamp(entry, above=above)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
 
     def new_marker(self, entry: BucketEntry) -> ObjectRecord:
-        """A delete marker, not stamped yet."""
+        """Return a delete marker that has no version id or order yet."""
         return ObjectRecord(
             owner=entry.record.owner,
             group=b"",
@@ -141,13 +144,15 @@ class VersionCommits:
             delete_marker=True,
         )
 
-    # Finding
+    # Lookups
 
     async def find(
         self, entry: BucketEntry, object_key: bytes, version_id: bytes
     ) -> tuple[BucketEntry, ObjectEntry | None]:
-        """A version (perhaps a marker) by its id, b"" for the null one, as it is at one instant.
-        Raises NoSuchBucket, BucketBusy."""
+        """Look up a version or delete marker by id, atomically with its bucket.
+
+        The id b"" means the null version. Raises NoSuchBucket or BucketBusy.
+        """
         places = [object_key, keys.marker(object_key)]
         if len(version_id) == RANDOM_SIZE_BYTES:
             version_id = await self._whole_id(object_key, version_id)
@@ -170,7 +175,9 @@ class VersionCommits:
         raise BucketBusy(entry.name)
 
     async def _whole_id(self, object_key: bytes, random: bytes) -> bytes:
-        """The id of which these are the random bytes; one that no version has, if there is none."""
+        """Return the full version id that ends in these random bytes, or an unused id if none
+        does.
+        """
         async for kv in self._all_versions(object_key):
             version_id = record_in_place(kv.key, kv.value).version_id
             if version_id.endswith(random):
@@ -178,8 +185,11 @@ class VersionCommits:
         return id_at(0, random)
 
     async def _all_versions(self, object_key: bytes) -> AsyncIterator[KeyValue]:
-        """Every version of a key, some perhaps twice: the current one is read again at the end, since
-        one of the others may have become it meanwhile."""
+        """Yield every version of a key, some possibly twice.
+
+        The current version is read again at the end, because a noncurrent one may have been
+        promoted during the scan.
+        """
         places = object_key, keys.marker(object_key)
         for kv in await self._metastore.get_many(places):
             if kv is not None:
@@ -192,7 +202,7 @@ class VersionCommits:
                 yield kv
 
     async def current_marker(self, entry: BucketEntry, object_key: bytes) -> ObjectEntry | None:
-        """The delete marker that is current; for answers that say why there is no object."""
+        """Return the key's current delete marker, for responses that explain a missing object."""
         key = keys.marker(object_key)
         (found,) = await self._metastore.get_many([key])
         return entry_in_place(key, found)
@@ -205,9 +215,9 @@ class VersionCommits:
         new_group: bytes | None = None,
         relied: Sequence[Compare] = (),
     ) -> tuple[BucketEntry, Slot]:
-        """The slot, and whether what a write relies on still holds.
+        """Read a key's current version, and check that a write's preconditions still hold.
 
-        Raises NoSuchBucket, GroupReclaimed, RelianceBroken.
+        Raises NoSuchBucket, GroupReclaimed or CommitPreconditionFailed.
         """
         marker_key = keys.marker(object_key)
         wanted = [
@@ -249,7 +259,7 @@ class VersionCommits:
     async def commit(
         self, entry: BucketEntry, write: Write, doubt: Doubt, turn: KeyLock
     ) -> ObjectRecord:
-        """Make a record the current version of its key. See `Commits.commit`."""
+        """Commit a record as the current version of its key, for `Commits.commit`."""
         record, conditions = write.record, write.conditions
         new_group = record.group if write.is_new else None
         for race in range(RACES_MAX):
@@ -259,12 +269,12 @@ class VersionCommits:
                 )
             except (GroupReclaimed, RelianceBroken):
                 if doubt.raised and await self._was_committed(write, record):
-                    return record  # as in `Commits`: a sending may have come late
+                    return record  # an earlier attempt arrived late
                 raise
             if conditions is not None:
                 demand_write(conditions, write.object_key, slot.object)
             if await self._known(entry, write.object_key, write.cause) is not None:
-                raise PreconditionFailed(REPLICA_HEADER)  # what was stored for it is not needed
+                raise PreconditionFailed(REPLICA_HEADER)  # the new blob is not needed
             record = self._in_place(entry, slot, record, write.cause)
             record, tasks = queued(entry, write.object_key, record, write.cause)
             ended = versions.replaced_null(slot, record)
@@ -302,7 +312,7 @@ class VersionCommits:
         raise races_lost("write", conditional=conditions is not None)
 
     async def _was_committed(self, write: Write, record: ObjectRecord) -> bool:
-        """`record` as it was sent last."""
+        """Return whether an attempt with an unknown outcome committed `record`, as last sent."""
         return await self.was_committed(
             write.object_key, record, is_new=write.is_new, window=window_of(write.relied)
         )
@@ -310,7 +320,7 @@ class VersionCommits:
     async def _known(
         self, entry: BucketEntry, object_key: bytes, cause: Cause | None
     ) -> ObjectEntry | None:
-        """The version that a write brings from another store, if it was brought before."""
+        """Return the version that a replica write carries, if this store already has it."""
         if cause is None or cause.replica is None or not cause.replica.version_id:
             return None
         return (await self.find(entry, object_key, cause.replica.version_id))[1]
@@ -318,8 +328,10 @@ class VersionCommits:
     def _in_place(
         self, entry: BucketEntry, slot: Slot, record: ObjectRecord, cause: Cause | None
     ) -> ObjectRecord:
-        """As a version of this slot: newer than the current one, unless it is a replica, which keeps
-        its id and so its place."""
+        """Return the record stamped as newer than the key's current version.
+
+        A replica keeps its own version id instead, and therefore its position among the versions.
+        """
         replica = None if cause is None else cause.replica
         if replica is not None:
             record = msgspec.structs.replace(record, modified_ms=replica.modified_ms)
@@ -339,13 +351,13 @@ class VersionCommits:
         is_new: bool,
         window: Compare | None = None,
     ) -> bool:
-        """After an unknown outcome: whether the record was committed. Raises OutcomeUnknown.
+        """After an unknown outcome, return whether the record was committed.
 
-        If so it is at its place, or has been moved among the other versions, or was ended: then the
-        group's garbage entry names a commit (a claim by the sweep names none), and stays while the
-        commit's window is open. A new blob can only be in use, or ended, if its first commit was
-        applied; a group that a copy shares tells less, and so does an upload's, which may have become
-        another completion's object.
+        A committed record is current, noncurrent or deleted. If deleted, its group's garbage entry
+        has a commit id (a claim by the sweep has none), and stays while the commit's write window
+        is open. A new blob can be in use or garbage only if its first commit was applied. That does
+        not hold for a copy's shared group, or for an upload's group, which another completion may
+        have committed. Raises OutcomeUnknown if the evidence is inconclusive.
         """
         places = [
             keys.marker(object_key) if record.delete_marker else object_key,
@@ -372,8 +384,8 @@ class VersionCommits:
         if (is_new and blob_groups.stays_told(window, found[-1])) or (
             record.delete_marker and record.version_id
         ):
-            return False  # one more marker does no harm, should the first have come and gone
-        raise OutcomeUnknown("the record may or may not have been committed")
+            return False  # if a first marker was added and deleted, a second is harmless
+        raise OutcomeUnknown("it is unknown whether the record was committed")
 
     async def delete(
         self,
@@ -383,8 +395,10 @@ class VersionCommits:
         conditions: DeleteConditions | None = None,
         cause: Cause | None = None,
     ) -> Deleted:
-        """Put a delete marker in front. In a suspended bucket it replaces the null version.
-        Conditions are on what is current (a marker is no object); when nothing is, nothing is done.
+        """Add a delete marker. If versioning is suspended, it replaces the null version.
+
+        Conditions apply to the current version, and a marker does not count as an object. A
+        conditional delete of a key without versions does nothing.
         """
         marker = self.new_marker(entry)
         with self._transactions.turns.at(object_key) as turn:
@@ -430,20 +444,22 @@ class VersionCommits:
         bypass_governance: bool = False,
         cause: Cause | None = None,
     ) -> ObjectEntry | None:
-        """End one version, or nothing when it is not there; what was ended. If it was the current
-        one, the newest of the others becomes current. Conditions are on the version. Raises
-        ObjectLocked for one that must stay."""
+        """Delete one version and return it, or return None if it does not exist.
+
+        If it was current, the newest remaining version becomes current. Conditions apply to the
+        version. Raises ObjectLocked if it is protected.
+        """
         unsure: ObjectEntry | None = None
         for race in range(RACES_MAX):
             entry, found = await self.find(entry, object_key, version_id)
             if unsure is not None and not _is_still_there(unsure, found):
-                return unsure  # ended, at the latest just before whatever is there now
+                return unsure  # it was deleted, at the latest just before its replacement
             if found is None:
                 return None
             if conditions is not None:
                 demand_delete(conditions, object_key, found)
             if entry.record.object_lock and isinstance(found.record, UnreadableRecord):
-                raise ObjectLocked(found.key.encode())  # nobody can tell until when it must stay
+                raise ObjectLocked(found.key.encode())  # its retention is unknown
             self.demand_unlocked(found, bypass=bypass_governance)
             txn = await self._removal(entry, object_key, found, cause)
             if txn is not None:
@@ -462,7 +478,7 @@ class VersionCommits:
         version: ObjectEntry,
         cause: Cause | None,
     ) -> Txn | None:
-        """The transaction that ends a version; None when it has moved since it was found."""
+        """Build the transaction that deletes a version, or return None if the version has moved."""
         now_ms = self._clock.now_ms()
         told = announced(entry, cause, object_key, version.record, now_ms, kind=DELETED)
         if version.record_key.startswith(keys.VERSIONS):
@@ -487,8 +503,10 @@ class VersionCommits:
         return Txn((entry.unchanged, *slot.compares, *extra), writes.operations(told))
 
     def demand_unlocked(self, version: ObjectEntry | None, *, bypass: bool = False) -> None:
-        """Nothing that is locked ends: every transaction that ends a version asks this first, of
-        the record that it compares."""
+        """Raise ObjectLocked if retention or a legal hold protects the version.
+
+        Every transaction that deletes a version calls this first, on the record that it compares.
+        """
         if version is None:
             return
         lock = Lock(version.record.retention, version.record.hold)
@@ -499,7 +517,7 @@ class VersionCommits:
 def _narrow_at(
     place: bytes, object_key: bytes, operations: Sequence[Operation]
 ) -> tuple[Operation, ...]:
-    """What asks for the re-encoding of the current version asks for that of the one at `place`."""
+    """Redirect a re-encoding request among `operations` from the current version to `place`."""
     narrow = keys.narrow(object_key)
     return tuple(
         Put(keys.narrow(place), b"") if isinstance(each, Put) and each.key == narrow else each
@@ -508,12 +526,12 @@ def _narrow_at(
 
 
 def _suffix(pointer: KeyValue) -> bytes:
-    """The end of the key that a null version's pointer names."""
+    """Return the suffix of the version key that a null version's pointer refers to."""
     return keys.order_suffix(int.from_bytes(pointer.value, "big"))
 
 
 def _is_still_there(version: ObjectEntry, found: ObjectEntry | None) -> bool:
-    """Whether what an id finds now is the same version; null versions replace one another."""
+    """Return whether `found` is still the same version. Null versions all share one id."""
     if found is None or version.record.version_id:
         return found is not None
     if version.record.delete_marker or found.record.delete_marker:
@@ -522,7 +540,7 @@ def _is_still_there(version: ObjectEntry, found: ObjectEntry | None) -> bool:
 
 
 def null_unchanged(slot: Slot) -> tuple[Compare, ...]:
-    """The null version that is not current, if it was read, is as it was."""
+    """Return a compare that the noncurrent null version is unchanged, if it was read."""
     if slot.null is None:
         return ()
     return (unchanged(slot.null.record_key, slot.null.mod_revision),)
@@ -535,7 +553,7 @@ def _with_id(
         entry = entry_in_place(key, kv)
         if entry is None:
             continue
-        # What is among the versions was looked for by the order that the id tells.
+        # A noncurrent version's key comes from its id, so it matches even if unreadable.
         is_unreadable = isinstance(entry.record, UnreadableRecord) and key.startswith(keys.VERSIONS)
         if entry.record.version_id == version_id or is_unreadable:
             return entry

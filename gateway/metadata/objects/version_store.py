@@ -1,4 +1,4 @@
-"""Versions of objects: look up, delete and update one."""
+"""Looks up, lists, deletes and updates versions of objects."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -34,17 +34,17 @@ _REFRESHES_MAX = 8
 
 
 class Snapshots(Protocol):
-    """`Metadata.snapshot`."""
+    """The signature of `Metadata.snapshot`."""
 
     async def __call__(
         self, entry: BucketEntry, requests: Sequence[Range]
     ) -> tuple[RangeResult, ...]:
-        """Ranges inside a bucket, read at one instant."""
+        """Read several key ranges of a bucket atomically."""
         ...
 
 
 class Versions:
-    """Part of the repository: `Metadata.versions`. Ids are the bytes of `domain.versions`."""
+    """Operations on object versions, available as `Metadata.versions`. Ids are in binary form."""
 
     def __init__(
         self,
@@ -61,8 +61,10 @@ class Versions:
         self._now_ms = now_ms
 
     def stamp(self, entry: BucketEntry, previous: ObjectEntry | None) -> Stamp:
-        """What a record should be stamped with before it is stored; its commit changes the stamp
-        when it turns out not to be the newest."""
+        """Return a provisional version id and order for a record that is about to be stored.
+
+        The commit replaces them if a newer version has appeared.
+        """
         if not entry.record.versioning:
             return UNVERSIONED
         return self._commits.stamp(entry, above=-1 if previous is None else previous.record.order)
@@ -70,23 +72,23 @@ class Versions:
     async def lookup(
         self, bucket: str, key: str, principal: Principal, version_id: bytes
     ) -> tuple[BucketEntry, ObjectEntry | None]:
-        """As `Metadata.lookup`, of one version; it may be a delete marker."""
+        """Look up a bucket and one version or delete marker, and check the principal's access."""
         for _ in range(_REFRESHES_MAX):
             entry = await self._buckets.guess(bucket)
             try:
                 current, found = await self._commits.find(entry, entry.object_key(key), version_id)
             except NoSuchBucket:
-                continue  # made again, perhaps: a guess that is wrong is not made twice
+                continue  # the bucket may have been recreated; the cache is corrected now
             admit_to_object(current, found, principal)
             return current, found
         raise BucketBusy(bucket)
 
     async def find(self, entry: BucketEntry, key: str, version_id: bytes) -> ObjectEntry | None:
-        """One version in a bucket that was looked up. Raises NoSuchBucket when it is gone."""
+        """Return a version by id, or None. Raises NoSuchBucket if the bucket has been deleted."""
         return (await self._commits.find(entry, entry.object_key(key), version_id))[1]
 
     async def current_marker(self, entry: BucketEntry, key: str) -> ObjectEntry | None:
-        """The delete marker in the place of an object that was not found."""
+        """Return the delete marker that hides an object, or None."""
         if not entry.record.versioning:
             return None
         return await self._commits.current_marker(entry, entry.object_key(key))
@@ -99,8 +101,7 @@ class Versions:
         conditions: DeleteConditions | None = None,
         cause: Cause | None = None,
     ) -> Deleted:
-        """Put a delete marker in front. The bucket must have versioning. Raises as
-        `Commits.delete`."""
+        """Add a delete marker in a versioned bucket. Raises the errors of `Commits.delete`."""
         return await self._commits.delete(
             entry, entry.object_key(key), conditions=conditions, cause=cause
         )
@@ -115,8 +116,10 @@ class Versions:
         bypass_governance: bool = False,
         cause: Cause | None = None,
     ) -> ObjectEntry | None:
-        """End one version; what was ended, None when there was none. Raises as
-        `Commits.delete`, and ObjectLocked."""
+        """Delete one version and return it, or return None if it does not exist.
+
+        Raises ObjectLocked and the errors of `Commits.delete`.
+        """
         return await self._commits.delete_version(
             entry,
             entry.object_key(key),
@@ -133,10 +136,11 @@ class Versions:
         record: ObjectRecord,
         cause: Cause | None = None,
     ) -> ObjectEntry | None:
-        """Change what is recorded of a version where it is, current or not; None when it changed or
-        moved since it was read. Its group and its stamp stay.
+        """Update a current or noncurrent version's record in place, keeping its group, id and
+        order.
 
-        Raises NoSuchBucket, OutcomeUnknown.
+        Return None if the version changed or moved since it was read. Raises NoSuchBucket or
+        OutcomeUnknown.
         """
         old = version.record
         assert (record.group, record.group_owner) == (old.group, old.group_owner)
@@ -154,13 +158,15 @@ class Versions:
         return ObjectEntry(key, record, applied.revision) if applied.succeeded else None
 
     def pages(self, entry: BucketEntry) -> "BucketVersions":
-        """A bucket's versions for `domain.version_listing`."""
+        """Return the page source for listing a bucket's versions."""
         return BucketVersions(self._snapshot, entry)
 
 
 class BucketVersions:
-    """The `VersionSource` over a bucket: current objects, current markers and all other versions
-    merged, read at one instant a page. A bucket without versioning has only the first."""
+    """A `VersionSource` that merges a bucket's current objects, markers and noncurrent versions.
+
+    Each page is read atomically. An unversioned bucket has only current objects.
+    """
 
     def __init__(self, snapshot: Snapshots, entry: BucketEntry) -> None:
         self._snapshot = snapshot
@@ -173,14 +179,14 @@ class BucketVersions:
     async def page(
         self, prefix: bytes, start: VersionPosition, limit: int
     ) -> VersionPage[ListedVersion]:
-        """Raises NoSuchBucket when the bucket is not the one it was."""
+        """Return a page of versions. Raises NoSuchBucket if the bucket was deleted or recreated."""
         ranges = [self._range(family, prefix, start, limit) for family in self._families]
         asked = [each for each in ranges if each is not None]
         if not asked:
             return VersionPage([], None)
         results = await self._snapshot(self._entry, asked)
         found: list[KeyValue] = []
-        last: bytes | None = None  # up to where every family has been read
+        last: bytes | None = None  # every key family has been read up to here
         for result in results:
             found.extend(result.kvs)
             if result.more:
@@ -211,7 +217,7 @@ class BucketVersions:
         elif start.below is not None and family.startswith(keys.VERSIONS):
             bound += keys.END + keys.order_suffix(start.below) + b"\x00"
         begin, end = max(first, bound), prefix_end(first)
-        # What is current of the key is read again and left out, and must not fill the page.
+        # The key's current version is read again and dropped, so leave room for it.
         limit += start.below is not None
         return Range(begin, end, limit) if begin < end else None
 

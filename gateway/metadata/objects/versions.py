@@ -1,13 +1,13 @@
-"""Where each version of a key is stored, and the writes that add, move and remove versions. Pure.
+"""Where each version of a key is stored, and pure builders of the writes that change versions.
 
-In a bucket that has versioning (or had it: suspended), the current version of a key is at `o/`, or
-at `x/` when it is a delete marker; all others are at `v/`, newest first. Whatever changes which
-version is current compares both `o/` and `x/`; whatever ends a version that is not current compares
-that record alone. Where the current slot is empty, there are no versions.
+In a bucket with versioning enabled or suspended, a key's current version is at `o/`, or at `x/` if
+it is a delete marker. All others are at `v/`, newest first. A transaction that changes which
+version is current compares both `o/` and `x/`. One that deletes a noncurrent version compares only
+that record. A key without a current version has no versions at all.
 
-A record that moves takes its group along: a group's first owner is a record key, so whoever uses
-the group at another key says so in `group_owner` and by `r/<group>/<its key>`
-(`gateway.metadata.transactions.blob_groups`); back at the first owner's key it needs neither.
+A blob group's first owner is a record key. A record that moves to another key therefore sets
+`group_owner` and adds the reference `r/<group>/<its key>`
+(`gateway.metadata.transactions.blob_groups`). It drops both if it moves back.
 """
 
 from collections.abc import Iterable
@@ -23,10 +23,10 @@ from placement.metastore.interface import Compare, DeleteRange, Operation, Put, 
 
 
 class Slot(NamedTuple):
-    """The current version of a key as read, and what else a change of it must know.
+    """A key's current version as read, with the other state needed to change it.
 
-    `present` is the current version (object or marker), `null` the null version if it is not
-    current (only read where it matters), `narrow` whether re-encoding of the current was asked for.
+    `present` is the current object or delete marker. `null` is the noncurrent null version, read
+    only when needed. `reduced_width` means that the current version is queued for re-encoding.
     """
 
     object_key: bytes
@@ -38,19 +38,19 @@ class Slot(NamedTuple):
 
     @property
     def object(self) -> ObjectEntry | None:
-        """The current version when it is an object."""
+        """The current version, unless it is a delete marker."""
         if self.present is None or self.present.record.delete_marker:
             return None
         return self.present
 
     @property
     def order(self) -> int:
-        """The order of the current version; -1 when there is none."""
+        """The order of the current version, or -1 if there is none."""
         return -1 if self.present is None else self.present.record.order
 
     @property
     def compares(self) -> tuple[Compare, Compare]:
-        """The slot is as it was read."""
+        """Compares that hold while the key's current object and delete marker are unchanged."""
         return (
             unchanged(self.object_key, self.object_revision),
             unchanged(keys.marker(self.object_key), self.marker_revision),
@@ -58,22 +58,21 @@ class Slot(NamedTuple):
 
 
 class Writes:
-    """Writes of one transaction, by key: a later one replaces an earlier one, a put a delete."""
+    """Collects a transaction's writes by key. The last put wins, and a put overrides a delete."""
 
     def __init__(self) -> None:
         self._puts: dict[bytes, bytes] = {}
         self._deletes: dict[bytes, None] = {}
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a key."""
         self._puts[key] = value
 
     def delete(self, key: bytes) -> None:
-        """Delete a key, unless it is also set."""
+        """Delete a key, unless the transaction also puts it."""
         self._deletes[key] = None
 
     def operations(self, others: Iterable[Operation] = ()) -> tuple[Operation, ...]:
-        """All of them, with others that the same transaction has; those win over these."""
+        """Return the collected writes followed by `others`, whose puts take precedence."""
         others = tuple(others)
         theirs = {each.key for each in others if isinstance(each, Put)}
         return (
@@ -84,8 +83,11 @@ class Writes:
 
 
 def succeed(slot: Slot, record: ObjectRecord, value: bytes, now_ms: int) -> Writes:
-    """Make `record` (encoded: `value`) the current version. The one before it stays as a version,
-    unless both are null versions: of these there is one at most."""
+    """Return the writes that make `record`, whose encoding is `value`, the current version.
+
+    The previous version becomes noncurrent. An existing null version is deleted if `record` is a
+    null version too.
+    """
     writes = Writes()
     target = keys.marker(slot.object_key) if record.delete_marker else slot.object_key
     writes.put(target, value)
@@ -105,10 +107,14 @@ def succeed(slot: Slot, record: ObjectRecord, value: bytes, now_ms: int) -> Writ
 
 
 def insert(slot: Slot, record: ObjectRecord) -> tuple[bytes, Writes]:
-    """Make `record` a version behind the current one; its key there, where nothing may be yet."""
+    """Return the key and the writes that add `record` as a noncurrent version.
+
+    The caller must compare that the key is absent.
+    """
     target, writes = keys.version(slot.object_key, record.order), Writes()
     assert slot.present is not None
-    # Put again as it is: whoever is about to end it has looked for the newest behind it.
+    # Rewrite the current version, so that a concurrent delete of it fails and picks its successor
+    # again.
     writes.put(slot.present.record_key, encode(slot.present.record))
     if not record.delete_marker:
         owner = record.group_owner or slot.object_key
@@ -119,10 +125,11 @@ def insert(slot: Slot, record: ObjectRecord) -> tuple[bytes, Writes]:
 
 
 def rename(source: Slot, destination: Slot, record: ObjectRecord, now_ms: int) -> Writes:
-    """Without versioning: the source's record, as `record`, takes the destination's place.
+    """Return the writes that move an unversioned object to another key, as `record`.
 
-    The group is queued as garbage though it is used, as when a copy's source is deleted: nobody can
-    claim it, and a write of the source whose answer was lost finds there that it was carried out.
+    The group is queued as garbage although it is in use, as when a copy's source is deleted. It
+    cannot be claimed, and the entry proves to a write of the source with an unknown outcome that it
+    was committed.
     """
     writes = Writes()
     present = source.present
@@ -138,7 +145,7 @@ def rename(source: Slot, destination: Slot, record: ObjectRecord, now_ms: int) -
 
 
 def replaced_null(slot: Slot, record: ObjectRecord) -> ObjectEntry | None:
-    """The version that ends when `record` becomes current: the null version, by another."""
+    """Return the null version that `record` replaces, if `record` is a null version itself."""
     if record.version_id:
         return None
     if slot.present is not None and not slot.present.record.version_id:
@@ -147,15 +154,17 @@ def replaced_null(slot: Slot, record: ObjectRecord) -> ObjectEntry | None:
 
 
 def remove(version: ObjectEntry, now_ms: int) -> Writes:
-    """End a version that is not current."""
+    """Return the writes that delete a noncurrent version."""
     writes = Writes()
     _end_version(writes, version, now_ms)
     return writes
 
 
 def promote(slot: Slot, newest: ObjectEntry | None, *, narrow: bool, now_ms: int) -> Writes:
-    """End the current version; the newest of the others, if any, takes its place. `narrow`: its
-    re-encoding was asked for."""
+    """Return the writes that delete the current version and make `newest`, if any, current.
+
+    `reduced_width` means that `newest` is queued for re-encoding.
+    """
     present = slot.present
     assert present is not None
     writes = Writes()
@@ -185,14 +194,14 @@ def _demote(writes: Writes, slot: Slot, present: ObjectEntry, *, now_group: byte
         order = present.record.order.to_bytes(8, "big")
         writes.put(keys.null_version(slot.object_key), order)
     if slot.narrow:
-        if not present.record.delete_marker:  # else what was asked for has ended
+        if not present.record.delete_marker:  # a marker has nothing to re-encode
             writes.put(keys.narrow(target), b"")
         if present.record.group != now_group:
             writes.delete(keys.narrow(slot.object_key))
 
 
 def _move(writes: Writes, version: ObjectEntry, target: bytes) -> ObjectRecord:
-    """Put a version at another key, its group's use with it; the record as it is there."""
+    """Add the writes that move a version and its group reference, and return its new record."""
     record = version.record
     if not record.delete_marker:
         owner = record.group_owner or version.record_key
@@ -217,7 +226,7 @@ def _end_version(writes: Writes, version: ObjectEntry, now_ms: int) -> None:
 def _end_use(
     writes: Writes, version: ObjectEntry, now_ms: int, *, successor: ObjectRecord | None
 ) -> None:
-    """A version's use of its group ends; its bytes become garbage unless the successor has them."""
+    """Release a version's blob group, and queue it as garbage unless the successor uses it."""
     record = version.record
     if record.delete_marker:
         return

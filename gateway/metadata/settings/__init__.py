@@ -1,1 +1,1 @@
-"""Settings that operators make: quotas, remotes, webhook destinations."""
+"""Settings managed by operators: quotas, remotes and notification destinations."""

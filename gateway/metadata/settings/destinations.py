@@ -23,8 +23,11 @@ _HEADER: Final = re.compile(r"[\x21-\x7e][\x20-\x7e]{0,4095}")
 
 
 class DestinationRecord(NamedRecord, frozen=True, kw_only=True):
-    """A webhook, or a broker and what to publish to. `authorization`, sealed, is what requests to a
-    webhook say in the header of that name; for a broker USER:PASSWORD, or a token."""
+    """A webhook or message broker that receives event notifications.
+
+    `authorization` is encrypted. It holds a webhook's Authorization header, or a broker's
+    USER:PASSWORD or token.
+    """
 
     url: str
     created_ms: int
@@ -32,7 +35,9 @@ class DestinationRecord(NamedRecord, frozen=True, kw_only=True):
 
 
 class Destinations(NamedRecords[DestinationRecord]):
-    """Part of the repository: `Metadata.destinations`."""
+    """Creates, reads and deletes notification destinations. Available as
+    `Metadata.destinations`.
+    """
 
     def __init__(
         self, metastore: Metastore, transactions: Transactions, credentials: Credentials
@@ -43,43 +48,54 @@ class Destinations(NamedRecords[DestinationRecord]):
     async def create(
         self, name: str, url: str, authorization: str = "", *, replace: bool = False
     ) -> DestinationRecord:
-        """With `replace`, in the place of the one of that name, if there is one: what waits for it goes
-        to the new address. Raises DestinationInvalid, DestinationExists."""
+        """Create a notification destination. Raises DestinationInvalid or DestinationExists.
+
+        With `replace`, an existing destination is overwritten and its queued events go to the new
+        address.
+        """
         if DESTINATION_NAME.fullmatch(name) is None:
-            raise DestinationInvalid("a name is 1 to 80 letters, digits, dashes and underscores")
+            raise DestinationInvalid(
+                "a name must have 1 to 80 letters, digits, dashes and underscores"
+            )
         _demand_address(url, authorization)
         if not await self._has_room(name, DESTINATIONS_MAX):
-            raise DestinationInvalid(f"there are {DESTINATIONS_MAX} destinations already")
+            raise DestinationInvalid(
+                f"the limit of {DESTINATIONS_MAX} destinations is reached; delete one first"
+            )
         key = keys.destination(name)
         sealed = self._credentials.seal(authorization.encode(), key) if authorization else b""
         record = DestinationRecord(
             name=name, url=url, created_ms=self._credentials.now_ms(), authorization=sealed
         )
         if not await self._put(record, replace=replace):
-            raise DestinationExists(f"there is a destination {name!r} already")
+            raise DestinationExists(f"destination {name!r} already exists")
         return record
 
     async def delete(self, name: str) -> None:
-        """The events that wait for it go with it, and what rules still send there. Raises
-        NoSuchDestination."""
+        """Delete a destination and its queued events. Raises NoSuchDestination.
+
+        Events from rules that still name it are dropped.
+        """
         events = keys.events_of(name)
         if not await self._end(name, DeleteRange(events, prefix_end(events))):
             raise NoSuchDestination(f"there is no destination {name!r}")
 
     def authorization_of(self, record: DestinationRecord) -> str:
-        """As it was given; "" for none. Raises SealBroken."""
+        """Return a destination's decrypted credentials, or "" if it has none. Raises
+        UnsealFailed.
+        """
         if not record.authorization:
             return ""
         return self._credentials.open(record.authorization, keys.destination(record.name)).decode()
 
 
 def _demand_address(url: str, authorization: str) -> None:
-    """Raises DestinationInvalid."""
+    """Validate a destination's URL and credentials. Raises DestinationInvalid."""
     to_broker = bool(system_of(url))
     if "@" in re.split(r"[/?#]", url.partition("://")[2], maxsplit=1)[0]:
-        place = "file of credentials" if to_broker else "Authorization header"
+        place = "credentials file" if to_broker else "Authorization header"
         raise DestinationInvalid(
-            f"an address holds no user name or password: they belong in the {place}"
+            f"the address must not contain a user name or password; put them in the {place}"
         )
     if not to_broker and not is_web_address(url):
         raise DestinationInvalid(
@@ -87,7 +103,9 @@ def _demand_address(url: str, authorization: str) -> None:
             " (kafka, nats, amqp, redis, mqtt)"
         )
     if authorization and _HEADER.fullmatch(authorization) is None:
-        raise DestinationInvalid("an Authorization header, or credentials, are one line of ASCII")
+        raise DestinationInvalid(
+            "the Authorization header or credentials must be one line of ASCII"
+        )
     if to_broker:
         try:
             address = parse_broker_address(url)

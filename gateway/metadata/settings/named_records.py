@@ -21,7 +21,7 @@ log = logging.getLogger("ostraka.metadata")
 
 
 class NamedRecord(Record, frozen=True, kw_only=True):
-    """Its key is the family's prefix and its name."""
+    """A record whose key is its family's prefix followed by its name."""
 
     name: str
 
@@ -30,7 +30,7 @@ R = TypeVar("R", bound=NamedRecord)
 
 
 class NamedRecords(Generic[R]):
-    """Those of one family."""
+    """Base class for reading and writing the named records under one key prefix."""
 
     def __init__(
         self, kind: type[R], family: bytes, metastore: Metastore, transactions: Transactions
@@ -41,7 +41,9 @@ class NamedRecords(Generic[R]):
         self._transactions = transactions
 
     async def list(self) -> list[R]:
-        """All that can be read, by name. One that cannot can still be replaced, or deleted."""
+        """Return all readable records in name order. Damaged ones can still be replaced or
+        deleted.
+        """
         found = await self._metastore.range(Range(self._family, prefix_end(self._family)))
         records: list[R] = []
         for kv in found.kvs:
@@ -52,27 +54,31 @@ class NamedRecords(Generic[R]):
         return records
 
     async def read(self, name: str) -> R | None:
-        """The one of that name."""
+        """Return the record with this name, or None."""
         (found,) = await self._metastore.get_many([self._key(name)])
         return None if found is None else decode(self._kind, found.value)
 
     async def has(self, name: str) -> bool:
-        """Whether there is one of that name."""
+        """Return whether a record with this name exists."""
         return await self.read(name) is not None
 
     async def _has_room(self, name: str, count_max: int) -> bool:
-        """For one of that name, which may be there already."""
+        """Return whether creating or replacing the record `name` stays within `count_max`
+        records.
+        """
         return len([each for each in await self.list() if each.name != name]) < count_max
 
     async def _put(self, record: R, *, replace: bool) -> bool:
-        """False when there is one of that name already, which is not to be replaced."""
+        """Store a record. Return False if its name is taken and `replace` is not set."""
         key = self._key(record.name)
         compares = () if replace else (absent(key),)
         applied = await self._transactions.run(Txn(compares, (Put(key, encode(record)),)))
         return applied.succeeded or (not applied.certain and await self.read(record.name) == record)
 
     async def _end(self, name: str, *more: Operation) -> bool:
-        """Delete it, and `more` with it; False when there is none."""
+        """Delete a record and apply `more` atomically. Return False if the record does not
+        exist.
+        """
         key = self._key(name)
         applied = await self._transactions.run(Txn((exists(key),), (DeleteRange(key), *more)))
         return applied.succeeded or not applied.certain

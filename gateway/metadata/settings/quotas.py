@@ -1,9 +1,8 @@
-"""Quotas in a process that writes: limits, known usage, and its own additions since.
+"""Enforces quotas in a writing process.
 
-The keeper counts and publishes what each bucket holds and through which revision. To that a process
-adds its own writes: those under way, and those committed later than that revision. So it never
-exceeds a quota by its own writes; what other processes wrote since the keeper last published is what
-it does not know (`ops/decisions/0024-quotas.md`).
+The keeper publishes each bucket's usage and the revision up to which it counted. A process adds its
+own writes that are in flight or were committed after that revision, so it never exceeds a quota
+alone. It cannot see what other processes have written since (`ops/decisions/0024-quotas.md`).
 """
 
 from collections import deque
@@ -31,13 +30,14 @@ from placement.runtime.clock import Clock, Randomness
 K = TypeVar("K")
 
 UNPUBLISHED_MAX: Final = 4096
-"""Own writes that are kept one by one until the keeper has counted them; older ones are merged, which
-only makes them count longer."""
+"""How many of this process's writes are tracked individually until the keeper counts them. Older
+ones are merged, which only makes them count for longer.
+"""
 
 
 @dataclass(slots=True)
 class _Holding:
-    """One bucket: what was published, and what this process knows besides."""
+    """A bucket's published usage, and this process's writes that it does not include yet."""
 
     owner: str
     published: Amount = NOTHING
@@ -46,8 +46,10 @@ class _Holding:
 
 
 class Quotas:
-    """Implements the checks; one a process. `active` is False while there is no quota at all: then
-    nothing else here need be called."""
+    """Tracks usage and checks writes against quotas. One per process.
+
+    `active` is False while no quota exists, and callers can then skip all checks.
+    """
 
     def __init__(
         self,
@@ -70,12 +72,12 @@ class Quotas:
             metastore, keys.LIMITS, clock=clock, randomness=randomness, changed=self._changed
         )
 
-    # What is told
+    # Updates from the watch
 
     def _changed(self, key: bytes, value: bytes | None) -> None:
         try:
             self._adopt(key, value)
-        except RecordError:  # of a later version: without it, what is known stays
+        except RecordError:  # written by a newer release: keep the last known value
             return
         finally:
             self.active = bool(self.buckets or self.accounts)
@@ -111,7 +113,7 @@ class Quotas:
         holding.published, holding.revision = record.amount, record.revision
 
     def _forget(self, bucket_id: bytes) -> None:
-        """It is not counted any more. What is under way stays until it is settled."""
+        """Drop a bucket that is no longer counted. Writes in flight count until they finish."""
         holding = self._holdings.pop(bucket_id, None)
         if holding is None:
             return
@@ -132,14 +134,14 @@ class Quotas:
         held[bucket_id] = held.get(bucket_id, NOTHING).plus(by)
         of_account[owner] = of_account.get(owner, NOTHING).plus(by)
 
-    # What is asked
+    # Checks
 
     def held_by_account(self, account_id: str) -> Amount:
-        """What its buckets hold, as far as they are counted, and this process's own writes."""
+        """Return the published usage of an account's buckets plus this process's later writes."""
         return self._held_by_account.get(account_id, NOTHING)
 
     def demand(self, entry: BucketEntry, growth: Amount) -> None:
-        """Refuse early what would be refused at the commit. Raises QuotaExceeded."""
+        """Raise QuotaExceeded if `growth` would exceed the bucket's or its account's quota."""
         owner = entry.record.owner
         quota = self.buckets.get(entry.bucket_id)
         if quota is not None:
@@ -156,8 +158,11 @@ class Quotas:
         txn: Txn,
         carrier: Carrier | None = None,
     ) -> Coroutine[Any, Any, Applied]:
-        """Run a transaction that adds so much to the bucket, which is worked out only where there is
-        a quota. Raises QuotaExceeded, and what `Transactions.run` raises."""
+        """Run a transaction that adds to a bucket, enforcing quotas.
+
+        `compute_growth` is called only if a quota applies. Raises QuotaExceeded and the errors of
+        `Transactions.run`.
+        """
         if entry.bucket_id in self.buckets or entry.record.owner in self.accounts:
             return self._run_within(entry, work_out(), txn, carrier)
         return self._transactions.run(txn, carrier)
@@ -176,7 +181,7 @@ class Quotas:
             succeeded, revision = applied.succeeded, applied.revision
             return applied
         finally:
-            # What was sent and not answered counts once the keeper has seen it.
+            # A write with an unknown outcome counts once the keeper has seen it.
             self._settle(bucket_id, owner, under_way, growth if succeeded else None, revision)
 
     def _settle(
@@ -195,8 +200,11 @@ class Quotas:
 
 
 def growth_of(record: ObjectRecord, ended: ObjectRecord | None, counted_bytes: int = 0) -> Amount:
-    """What a new object adds to its bucket. `ended` is the version that ends with it; of its bytes
-    so many are counted already: as parts of the upload that becomes it."""
+    """Return how much a new object adds to its bucket's usage.
+
+    `ended` is the version that it replaces. `counted_bytes` of the new object are already counted
+    as upload parts.
+    """
     growth = Amount(record.size_bytes - counted_bytes, 1)
     if ended is None or ended.delete_marker:
         return growth

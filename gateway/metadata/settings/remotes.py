@@ -17,25 +17,28 @@ REMOTES_MAX: Final = 100
 REGION_DEFAULT: Final = "us-east-1"
 _REGION: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _ACCESS_KEY: Final = re.compile(r"[!-+\--~]{1,128}")
-"""Visible ASCII but the comma, which ends it in an Authorization header."""
+"""Visible ASCII except the comma, which would end the key in an Authorization header."""
 _SECRET: Final = re.compile(r"[!-~]{1,256}")
 
 
 class RemoteInvalid(MetadataError):
-    """A remote has not the form it must have, or there are too many."""
+    """A remote is malformed, or there are too many remotes."""
 
 
 class RemoteExists(MetadataError):
-    """There is a remote of that name."""
+    """A remote with this name already exists."""
 
 
 class NoSuchRemote(MetadataError):
-    """There is no remote of that name."""
+    """No remote has this name."""
 
 
 class RemoteRecord(NamedRecord, frozen=True, kw_only=True):
-    """A store. `url` has no path; `secret` is the secret key of `access_key`, sealed.
-    `account_id` is whose buckets may be replicated there, "" for everybody's."""
+    """Another S3 store that buckets can replicate to.
+
+    `url` has no path. `secret` is the encrypted secret key. `account_id` is the only account that
+    may use the remote, or "" for all accounts.
+    """
 
     url: str
     region: str
@@ -45,12 +48,12 @@ class RemoteRecord(NamedRecord, frozen=True, kw_only=True):
     account_id: str = ""
 
     def is_for(self, account_id: str) -> bool:
-        """Whether buckets of that account may be replicated there."""
+        """Return whether this account's buckets may replicate to the remote."""
         return self.account_id in ("", account_id)
 
 
 class Remotes(NamedRecords[RemoteRecord]):
-    """Part of the repository: `Metadata.remotes`."""
+    """Creates, reads and deletes replication remotes. Available as `Metadata.remotes`."""
 
     def __init__(
         self, metastore: Metastore, transactions: Transactions, credentials: Credentials
@@ -69,17 +72,24 @@ class Remotes(NamedRecords[RemoteRecord]):
         account_id: str = "",
         replace: bool = False,
     ) -> RemoteRecord:
-        """With `replace`, in the place of the one of that name, if there is one: what waits for it goes
-        to the new address. Raises RemoteInvalid, RemoteExists."""
+        """Create a replication remote. Raises RemoteInvalid or RemoteExists.
+
+        With `replace`, an existing remote is overwritten and its queued versions go to the new
+        address.
+        """
         if REMOTE_NAME.fullmatch(name) is None:
-            raise RemoteInvalid("a name is 1 to 80 letters, digits, dashes and underscores")
+            raise RemoteInvalid("a name must have 1 to 80 letters, digits, dashes and underscores")
         if _REGION.fullmatch(region) is None:
-            raise RemoteInvalid("a region is 1 to 64 letters, digits, dashes and underscores")
+            raise RemoteInvalid(
+                "a region must have 1 to 64 letters, digits, dashes and underscores"
+            )
         if _ACCESS_KEY.fullmatch(access_key) is None or _SECRET.fullmatch(secret_key) is None:
-            raise RemoteInvalid("an access key and its secret are words of visible ASCII")
+            raise RemoteInvalid(
+                "the access key and secret key must be visible ASCII without spaces"
+            )
         place = _place_of(url)
         if not await self._has_room(name, REMOTES_MAX):
-            raise RemoteInvalid(f"there are {REMOTES_MAX} remotes already")
+            raise RemoteInvalid(f"the limit of {REMOTES_MAX} remotes is reached; delete one first")
         record = RemoteRecord(
             name=name,
             url=place,
@@ -90,24 +100,29 @@ class Remotes(NamedRecords[RemoteRecord]):
             account_id=account_id,
         )
         if not await self._put(record, replace=replace):
-            raise RemoteExists(f"there is a remote {name!r} already")
+            raise RemoteExists(f"remote {name!r} already exists")
         return record
 
     async def delete(self, name: str) -> None:
-        """What rules still send there has nowhere to go from now on. Raises NoSuchRemote."""
+        """Delete a remote, even if replication rules still name it. Raises NoSuchRemote."""
         if not await self._end(name):
             raise NoSuchRemote(f"there is no remote {name!r}")
 
     def secret_of(self, record: RemoteRecord) -> str:
-        """The secret key. Raises SealBroken."""
+        """Return a remote's decrypted secret key. Raises UnsealFailed."""
         return self._credentials.open(record.secret, keys.remote(record.name)).decode()
 
 
 def _place_of(url: str) -> str:
-    """The address without its last slash. Raises RemoteInvalid, which never shows a password."""
+    """Validate a remote's URL and strip a trailing slash.
+
+    Raises RemoteInvalid, whose message never includes a password.
+    """
     parts = urlsplit(url) if is_web_address(url) else None
     if parts is not None and "@" in parts.netloc:
-        raise RemoteInvalid("an address holds no user name or password: a remote has an access key")
+        raise RemoteInvalid(
+            "the address must not contain a user name or password; use an access key"
+        )
     if parts is None or parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise RemoteInvalid("the address of a store is http(s)://HOST or http(s)://HOST:PORT")
+        raise RemoteInvalid("the address of a store must be http(s)://HOST or http(s)://HOST:PORT")
     return f"{parts.scheme}://{parts.netloc}"

@@ -7,7 +7,7 @@ _LENGTH_MAX: Final = 2048
 
 
 def is_web_address(url: str) -> bool:
-    """Whether requests can go there."""
+    """Return whether `url` is a well-formed http or https URL with a host."""
     if len(url) > _LENGTH_MAX or not url.isascii() or not url.isprintable() or " " in url:
         return False
     try:

@@ -1,19 +1,20 @@
-"""Blob groups, references and garbage: the transactions that create, release and reclaim blobs.
+"""Blob groups, references and garbage: the writes that create, release and reclaim blobs.
 
-Pure builders. The rules (each has an interleaving behind it):
+Each of these rules prevents a specific race:
 
-- A group (a plain blob, or a multipart upload with its parts) has one first owner: the record key
-  in its shards' envelopes. Any further record that uses it names that key in `group_owner` and puts
-  `r/<group>/<its own key>` in the transaction that creates it, which compares its source.
-- The transaction that ends a record puts `g/<group>`, unless its successor uses the group, and
-  deletes the record's reference.
-- Whoever reclaims claims first: the first owner does not use the group, and `r/<group>/` is empty.
-  Nobody can come to use a claimed group: copies compare a source, and there is none left.
-- A group's first commit compares `g/<group>` absent, so that a claim by the sweep beats it.
-- A transaction whose answer was lost is sent again, and both sendings may arrive, the first one late.
-  So nothing that brings a record to a key where there is none may hold a second time, once that
-  record has ended: `g/<group>` tells, while the write window is open. A first commit compares it
-  absent, a copy as it was read (`for_once`).
+- A group is a single blob, or a multipart upload with its parts. Its first owner is the record key
+  in its shards' envelopes. Any other record that uses the group names that key in `group_owner`.
+  The transaction that creates such a record puts `r/<group>/<its key>` and compares its source.
+- The transaction that deletes or replaces a record deletes its reference and puts `g/<group>`,
+  unless the new record uses the same group.
+- A group is claimed before it is deleted. The claim requires that the first owner does not use the
+  group and that `r/<group>/` is empty. A claimed group cannot come into use again, because a copy
+  compares its source and no source is left.
+- A group's first commit requires `g/<group>` to be absent, so it fails after a claim by the sweep.
+- A transaction whose response was lost is sent again, and the first attempt may still arrive later.
+  It must not recreate a record that was deleted in between. `g/<group>` records the deletion while
+  the write window is open: a first commit requires it to be absent, and a copy requires it to be
+  unchanged (`replay_guard`).
 """
 
 from collections.abc import Sequence
@@ -53,14 +54,14 @@ from placement.metastore.transactions import matches
 
 
 def blobs_of(record: ObjectRecord) -> tuple[BlobRef, ...]:
-    """Every blob that the record itself lists (parts in a manifest are not among them)."""
+    """Return the blobs that the record lists directly, which excludes parts in a manifest."""
     if record.data is not None:
         return (record.data,)
     return tuple(part.data for part in record.parts)
 
 
 def garbage_of(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
-    """The entry that queues an ended record's group."""
+    """Return the write that queues a deleted or replaced record's blob group as garbage."""
     entry = GarbageRecord(
         commit_id=record.commit_id,
         queued_ms=now_ms,
@@ -73,7 +74,7 @@ def garbage_of(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
 
 
 def end_of(record_key: bytes, record: ObjectRecord, now_ms: int) -> tuple[Operation, ...]:
-    """What ends a record's use of its group."""
+    """Return the writes that queue a record's blob group as garbage and drop its reference."""
     garbage = garbage_of(record_key, record, now_ms)
     if record.group_owner:
         return (garbage, DeleteRange(keys.reference(record.group, record_key)))
@@ -87,7 +88,7 @@ def replace(
     previous: ObjectRecord | None,
     now_ms: int,
 ) -> tuple[Operation, ...]:
-    """The writes that make `record` (encoded: `value`) the successor of `previous`."""
+    """Return the writes that replace `previous` with `record`, whose encoding is `value`."""
     operations: list[Operation] = [Put(record_key, value)]
     if record.group_owner:
         operations.append(Put(keys.reference(record.group, record_key), b""))
@@ -102,7 +103,7 @@ def group_owner_of_copy(
     destination_key: bytes,
     previous: ObjectRecord | None,
 ) -> bytes:
-    """The `group_owner` of a copy's record. An object copied onto itself keeps what it has."""
+    """Return the `group_owner` for a copy's record. An object copied onto itself keeps its own."""
     if previous is not None and source_key == destination_key and previous.group == source.group:
         return previous.group_owner
     return source.group_owner or source_key
@@ -110,7 +111,7 @@ def group_owner_of_copy(
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """An object to delete, as it was read."""
+    """An object to delete, with the revision at which it was read."""
 
     record_key: bytes
     record: ObjectRecord
@@ -120,11 +121,11 @@ class Ending:
 def delete_txn(
     bucket: Compare, endings: Sequence[Ending], now_ms: int, others: Sequence[Operation] = ()
 ) -> Txn:
-    """Delete all of them or none. At most `ENDINGS_MAX`, no two of one group; `others`, at most one
-    for each, go with them.
+    """Build a transaction that deletes all the objects or none.
 
-    The compares go on the outer level; the writes into nested transactions without compares, each
-    as large as etcd's limit leaves room for (a level's limit shrinks by its parent's size).
+    There may be at most `DELETES_PER_TXN_MAX` objects, each in a different blob group, and at most
+    one of `others` per object. The compares go at the top level. The writes go into nested
+    transactions that are as large as etcd allows (a level's limit shrinks by its parent's size).
     """
     assert len(endings) <= ENDINGS_MAX
     assert len({ending.record.group for ending in endings}) == len(endings)
@@ -147,17 +148,18 @@ def delete_txn(
 
 
 ENDINGS_MAX = 100
-"""Objects a delete transaction: 101 compares leave 27 writes a nested level, enough levels for four
-writes an object."""
+"""Maximum number of objects in one delete transaction. 101 compares leave 27 writes per nested
+transaction, which is enough for four writes per object.
+"""
 
 
 async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms: int) -> Txn | None:
-    """A transaction that claims a group for deletion, or None while something uses it.
+    """Build a transaction that claims a blob group for deletion, or return None if it is in use.
 
-    `owner_key` is the group's first owner: from the garbage entry, or from a shard's envelope
-    (then an upload's key stands for the object it completes to as well). When the transaction
-    succeeds, the group's shards may be deleted at once, readers' deadlines allowing; the entry
-    stays until the longest retry of a commit has passed, then it may be deleted.
+    `owner_key` is the group's first owner, taken from the garbage entry or a shard's envelope. An
+    upload's key also covers the object that it completes to. Once the transaction succeeds, the
+    shards may be deleted as soon as readers' deadlines allow. The garbage entry must stay until the
+    longest retry of a commit has passed.
     """
     owners = [owner_key]
     if owner_key.startswith(keys.UPLOADS):
@@ -212,7 +214,7 @@ def _permits_deletion(garbage_value: bytes) -> bool:
 
 
 def _uses(owner: KeyValue, group: bytes) -> bool:
-    """Whether a group's first owner still uses it, or may. An upload does until its completion is done."""
+    """Return whether a group's first owner may still use it. An upload does until it is done."""
     try:
         if owner.key.startswith(keys.UPLOADS):
             upload = decode(UploadRecord, owner.value)
@@ -223,14 +225,17 @@ def _uses(owner: KeyValue, group: bytes) -> bool:
 
 
 def first_commit_of(group: bytes) -> Compare:
-    """The compare every transaction needs that brings a new group into use."""
+    """Return the compare that a blob group's first commit needs: no garbage entry exists for it."""
     return absent(keys.garbage(group))
 
 
 async def for_once(metastore: Metastore, garbage: bytes) -> tuple[Compare, Compare]:
-    """What the transaction compares that brings something to a key where there is none: not after it
-    has ended, for whatever ends it puts this garbage entry, which stays at least until the write
-    window is closed. It is that of a record's group, or else what `end_told` puts."""
+    """Return compares that stop a delayed duplicate of a create from undoing a later delete.
+
+    Every delete writes the `garbage` key (a group's garbage entry or a tombstone), which stays at
+    least until the write window closes. The compares require that key to be unchanged and the
+    window to be open.
+    """
     queued, opened = await metastore.read(
         [Range(garbage), Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)]
     )
@@ -241,27 +246,36 @@ async def for_once(metastore: Metastore, garbage: bytes) -> tuple[Compare, Compa
 
 
 def end_told(name: bytes, now_ms: int) -> Put:
-    """What the end of something leaves that has no bytes but an id of its own, as a bucket has."""
+    """Return the write that records the deletion of a bucket, account or IAM entity by its id."""
     return Put(keys.ended(name), encode(GarbageRecord(commit_id=b"", queued_ms=now_ms)))
 
 
 def share_new_blob(there: ObjectRecord | GarbageRecord, record: ObjectRecord) -> bool:
-    """Whether what is there, or has ended, names the blob that was stored for this record: its data, or
-    its part table. An upload's parts prove nothing, for each of its completions names them."""
+    """Return whether another record or garbage entry names the blob stored for `record`.
+
+    That blob is the object's data or its part table. Shared upload parts prove nothing, because
+    every attempt to complete the upload names them.
+    """
     if record.data is not None:
         return there.group == record.group
     return record.manifest is not None and there.manifest == record.manifest
 
 
 def tells_of(ended: GarbageRecord, record: ObjectRecord, *, is_new: bool) -> bool:
-    """Whether a garbage entry of the record's group shows that the record was committed: it is what
-    ended, or, where its blob `is_new`, any other that used that (a claim by the sweep names no commit)."""
+    """Return whether the garbage entry of a record's group proves that the record was committed.
+
+    It does if it has the record's commit id or, when the blob `is_new`, if any other commit used
+    that blob. A claim by the sweep has no commit id.
+    """
     if ended.commit_id == record.commit_id:
         return True
     return is_new and bool(ended.commit_id) and share_new_blob(ended, record)
 
 
 def stays_told(window: Compare | None, found: KeyValue | None) -> bool:
-    """Whether what ended a group would be known still, of a first commit in that window (its key as
-    found)."""
+    """Return whether a write window, whose key was read as `found`, is still open.
+
+    While it is, the garbage entry of a group first committed in the window cannot have been
+    removed.
+    """
     return window is None or matches(window, found)

@@ -1,9 +1,9 @@
 """Slows and then rejects writes that add garbage while too much is uncollected.
 
-The keeper publishes how many entries wait, and through which revision it counted. To that a process adds
-what it queued itself since, or is about to queue. So without a keeper, too, each process stops of itself;
-what others queued since the keeper last published is what it does not know. The keeper publishes again
-before that is much (`ops.keeper.gc.garbage_counts`).
+The keeper publishes the number of garbage entries and the revision up to which it counted. Each
+process adds the entries that it has queued since or is about to queue, so it stops even when no
+keeper runs. It cannot see what other processes have queued since, but the keeper publishes again
+before that grows large (`ops.keeper.gc.garbage_counts`).
 """
 
 from collections import deque
@@ -16,12 +16,15 @@ from placement.metastore.interface import Operation, Put, Txn
 from placement.runtime.clock import Clock
 
 UNPUBLISHED_MAX = 4096
-"""Own transactions that are kept one by one until the keeper has counted them; older ones are merged,
-which only makes them count longer."""
+"""How many of this process's transactions are tracked individually until the keeper counts them.
+Older ones are merged, which only makes them count for longer.
+"""
 
 
 def entries_queued(operations: tuple[Operation, ...]) -> int:
-    """Entries of garbage that these operations queue; those that tell of an end alone are no work."""
+    """Count the garbage entries that the operations queue. Tombstones need no work and are
+    ignored.
+    """
     queued = 0
     for operation in operations:
         if isinstance(operation, Put):
@@ -33,7 +36,7 @@ def entries_queued(operations: tuple[Operation, ...]) -> int:
 
 
 class GarbageBacklog:
-    """One a process. `slowed` and `refused` count commits since it began."""
+    """One process's estimate of uncollected garbage. `slowed` and `rejected` count its commits."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -46,11 +49,11 @@ class GarbageBacklog:
 
     @property
     def waiting(self) -> int:
-        """Entries that wait, as far as this process knows."""
+        """The estimated number of uncollected garbage entries."""
         return self._published.entries + self._own + self._under_way
 
     def publish(self, told: GarbageWaiting) -> None:
-        """The keeper counted again."""
+        """Adopt a new count from the keeper, and drop the local entries that it includes."""
         self._published = told
         while self._unpublished and self._unpublished[0][0] <= told.revision:
             self._own -= self._unpublished.popleft()[1]
@@ -62,14 +65,16 @@ class GarbageBacklog:
         return backlog
 
     async def begin(self, entries: int) -> None:
-        """Wait until a commit that queues so many may go ahead; then `end` must follow. Raises
-        GarbageBacklogged."""
+        """Delay a commit that queues `entries` garbage entries, as far as the backlog requires.
+
+        Call `end` afterwards. Raises GarbageBacklogged if the backlog is full.
+        """
         delay = garbage_backlog.delay_seconds(
             self.waiting + entries, garbage_backlog.ENTRIES_SLOWED, garbage_backlog.ENTRIES_MAX
         )
         if delay is None:
             self.refused += 1
-            raise GarbageBacklogged(f"{self.waiting} entries of garbage wait to be collected")
+            raise GarbageBacklogged(f"{self.waiting} garbage entries are waiting to be collected")
         self._under_way += entries
         if not delay:
             return
@@ -81,7 +86,7 @@ class GarbageBacklog:
             raise
 
     def end(self, entries: int, revision: int) -> None:
-        """The commit is over; it took place at that revision (0: not, or nobody knows)."""
+        """Record that a commit finished at `revision`, which is 0 if it failed or may have."""
         self._under_way -= entries
         if revision <= self._published.revision:
             return

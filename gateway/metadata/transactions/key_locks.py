@@ -1,7 +1,7 @@
-"""Locks per key: writes of one process that lost a race retry one at a time.
+"""Per-key locks that make one process's writes retry one at a time after a lost race.
 
-Only one of them can win, and the others would read, compare and wait ever longer for nothing, while
-whoever came last wins. Writes of other processes are raced with all the same.
+Only one write can win each round. Without a lock the others would back off for ever longer while
+newer writes overtake them. Writes from other processes still compete.
 """
 
 import asyncio
@@ -10,22 +10,22 @@ from typing import Self
 from weakref import WeakValueDictionary
 
 TURN_SECONDS_MAX = 2.0
-"""No write waits longer for those before it: the metadata store may not be answering them."""
+"""Longest wait for a key's lock. The metadata store may not be responding to the lock's holder."""
 
 
 class KeyLocks:
-    """Of a process: who is at which key. A lock is gone when nobody holds it or waits for it."""
+    """The key locks of one process. A lock is freed when nobody holds or awaits it."""
 
     def __init__(self) -> None:
         self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
     def at(self, key: bytes) -> "KeyLock":
-        """For a `with` around the tries of a write."""
+        """Return a context manager to put around all attempts of one write to `key`."""
         return KeyLock(self._locks, key)
 
 
 class KeyLock:
-    """A write's, once it has lost a race; given back at the end."""
+    """One write's handle on a key's lock. It is acquired after a lost race and released on exit."""
 
     __slots__ = ("_asked", "_held", "_key", "_locks")
 
@@ -36,7 +36,7 @@ class KeyLock:
         self._held: asyncio.Lock | None = None
 
     async def wait(self) -> None:
-        """Until those who lost a race before have ended, or for too long. At once the next times."""
+        """Acquire the lock, or continue without it after a timeout. Later calls return at once."""
         if self._asked:
             return
         self._asked = True

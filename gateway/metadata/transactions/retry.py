@@ -1,4 +1,4 @@
-"""Retries transactions whose answer was lost. Only the identical transaction is sent again."""
+"""Retries transactions whose response was lost. Only the identical transaction is sent again."""
 
 from collections.abc import Coroutine
 from types import TracebackType
@@ -22,17 +22,22 @@ from placement.runtime.clock import Clock, Randomness
 
 UNKNOWN_TRIES = 5
 UNKNOWN_SECONDS_MAX = 20.0
-"""After so long there is no further try. Tries are for answers that were lost with a connection; where
-the store does not answer at all, each try costs its whole timeout and a client would not wait for five.
-What could not be sent counts as none: a store that died with the answer is back some seconds later, and
-then tells. Else the client would hear of a failure, ask again, and fail on its own write's account.
+"""Time after which a transaction with an unknown outcome is no longer retried.
+
+Retries are meant for responses lost with a connection. If the store does not respond at all, each
+attempt takes a full timeout, and a client would not wait for five. Attempts that could not be sent
+do not count, because a crashed store returns within seconds and can then report the outcome.
+Otherwise the client would retry and conflict with its own write.
 """
 PAUSE_SECONDS_MAX = 0.5
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
-    """`certain` is False when an answer was lost and the identical retry found its compares broken:
-    then the first try may have been applied, and the caller looks for its traces."""
+    """The result of running a transaction with retries.
+
+    `certain` is False if a response was lost and the retry's compares failed. The first attempt may
+    then have been applied, and the caller must check for its effects.
+    """
 
     succeeded: bool
     certain: bool
@@ -40,12 +45,11 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 
 
 class Doubt:
-    """Around the tries of a write: once it is `raised`, by a lost answer, no refusal is told.
+    """Wraps a write's attempts, and turns errors into OutcomeUnknown once `is_unknown` is set.
 
-    The sending whose answer was lost may be on its way yet, and find one day what it compares, though
-    what refused the next one has stood in its way until then. So nobody may rely on it that it was
-    not carried out, neither the client nor who would discard the shards. The same if nobody can look
-    what became of it.
+    An attempt whose response was lost may still be in transit, and may succeed later even though a
+    retry failed. Neither the client nor the code that discards shards may then assume that the
+    write failed. The same applies if the metadata store cannot be read to find out.
     """
 
     def __init__(self) -> None:
@@ -60,23 +64,30 @@ class Doubt:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Raises OutcomeUnknown in the place of what must not be told."""
+        """Raise OutcomeUnknown instead of an error that would wrongly imply that the write
+        failed.
+        """
         if not self.raised or isinstance(error, OutcomeUnknown):
             return
         if isinstance(error, MetadataError | MetastoreUnavailable) and not _is_for_good(error):
-            raise OutcomeUnknown("an earlier sending may be carried out yet") from error
+            raise OutcomeUnknown(
+                "an earlier attempt of the write may still be committed"
+            ) from error
 
 
 def _is_for_good(error: Exception) -> bool:
-    """Whether what a transaction compared cannot be as it was again: a bucket's or a group's end, and
-    all that is compared by its revision. Damage marks come and go."""
+    """Return whether an error proves that the transaction's compares can never hold again.
+
+    That is true of deleted buckets, reclaimed groups and changed revisions. Damage marks can
+    reappear.
+    """
     if isinstance(error, RelianceBroken):
         return not error.key.startswith(keys.DAMAGE)
     return isinstance(error, NoSuchBucket | GroupReclaimed)
 
 
 class Transactions:
-    """The one place that retries transactions, with jittered, bounded back-off."""
+    """Runs transactions and retries them after unknown outcomes, with bounded, jittered backoff."""
 
     def __init__(self, metastore: Metastore, *, clock: Clock, randomness: Randomness) -> None:
         self._metastore = metastore
@@ -86,9 +97,12 @@ class Transactions:
         self.turns = KeyLocks()
 
     def run(self, txn: Txn, carrier: Carrier | None = None) -> Coroutine[Any, Any, Applied]:
-        """Raises OutcomeUnknown when no try was answered, MetastoreUnavailable when none was sent,
-        ShardsLeftBehind when the carrier does and nothing was applied; GarbageBacklogged, nothing
-        applied, where it would queue garbage and too much waits."""
+        """Run a transaction, resending it if its response is lost.
+
+        Raises OutcomeUnknown if no attempt got a response, and MetastoreUnavailable if none was
+        sent. Raises ShardsNotStored if the carrier fails, and GarbageBacklogged if the transaction
+        queues garbage while the backlog is full; in both cases nothing was applied.
+        """
         queued = entries_queued(txn.success)
         if queued:
             return self._run_queueing(queued, txn, carrier)
@@ -102,7 +116,7 @@ class Transactions:
             revision = applied.revision if applied.succeeded else 0
             return applied
         finally:
-            # What was sent and not answered counts once the keeper has seen it.
+            # A write with an unknown outcome counts once the keeper has seen it.
             self.backlog.end(queued, revision)
 
     async def _run(self, txn: Txn, carrier: Carrier | None) -> Applied:
@@ -120,11 +134,11 @@ class Transactions:
             except MetastoreUnavailable as error:
                 if unknown is None:
                     raise
-                tries += isinstance(error, MetastoreFull)  # it is there: waiting makes no room
+                tries += isinstance(error, MetastoreFull)  # waiting will not free space
             except ShardsLeftBehind:
                 if unknown is None:
                     raise
-                break  # this try was not applied, but the one before may have been
+                break  # this attempt was not applied, but an earlier one may have been
             else:
                 succeeded = result.succeeded
                 return Applied(succeeded, succeeded or unknown is None, result.revision)
@@ -133,9 +147,11 @@ class Transactions:
             await self.pause(pauses, first_seconds=0.05)
             pauses += 1
         assert unknown is not None
-        raise OutcomeUnknown("the metadata store did not say whether it committed") from unknown
+        raise OutcomeUnknown(
+            "the metadata store did not confirm whether the transaction was committed"
+        ) from unknown
 
     async def pause(self, attempt: int, *, first_seconds: float) -> None:
-        """Wait before try number `attempt` + 2: doubling, half of it random."""
+        """Sleep after failed attempt `attempt` (from 0), with exponential backoff and jitter."""
         longest = min(first_seconds * (1 << min(attempt, 16)), PAUSE_SECONDS_MAX)
         await self._clock.sleep(longest * (0.5 + self._randomness.uniform() / 2))
