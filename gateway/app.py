@@ -133,7 +133,7 @@ class Gateway:
         if claim is None:
             return None
         http.access_key = claim.access_key
-        identity = self._context.metadata.identity_now(claim.access_key)
+        identity = self._context.metadata.cached_identity(claim.access_key)
         return claim if identity is None else self._verify(request, claim, identity)
 
     async def _look_up_caller_and_route(

@@ -15,17 +15,17 @@ import msgspec
 from gateway.condition_keys import RequestConditionKeys
 from gateway.context import Context
 from gateway.domain.access import (
-    OF_OBJECTS,
+    EXISTING_OBJECT_ACTIONS,
     BucketRules,
     ObjectRules,
     PublicAccessBlock,
     is_denied,
     is_permitted,
 )
-from gateway.domain.policy.access_request import ANYBODY, AccessRequest, Caller
+from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, Caller
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import Tags
-from gateway.domain.versions import VersionAsked, version_asked, version_bytes
+from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.multipart import uploads
 from gateway.s3.errors import ErrorCode, S3Error
@@ -162,7 +162,7 @@ class RequestAuthorizer:
         parsed_id, metadata = uploads.parse_upload_id(upload_id), self._context.metadata
         if parsed_id is None:
             return
-        entry = await metadata.buckets.read_unasked(self._bucket)
+        entry = await metadata.buckets.read_unchecked(self._bucket)
         upload, _ = await uploads.find(metadata, entry, self._key or "", parsed_id)
         if self.action == PUT_OBJECT:
             self._upload_headers = {} if upload is None else dict(upload.record.begun_with)
@@ -198,7 +198,7 @@ class RequestAuthorizer:
         Only callers with s3:ListBucket may learn that the object does not exist.
         """
         self._check_expected_owner(entry)
-        if current is None and self.action in OF_OBJECTS:
+        if current is None and self.action in EXISTING_OBJECT_ACTIONS:
             key = self._key or ""
             arn = f"arn:aws:s3:::{entry.name}"
             if not self._permits(bucket_rules(entry), "s3:ListBucket", arn, None, prefix=key):
@@ -322,7 +322,7 @@ class RequestAuthorizer:
 def to_policy_caller(principal: Principal) -> Caller:
     """Convert a principal to the `Caller` that policy evaluation uses."""
     if principal is ANONYMOUS or not principal.access_key:
-        return ANYBODY
+        return ANONYMOUS_CALLER
     return Caller(
         principal.account_id,
         principal.arn,
@@ -421,7 +421,7 @@ def can_use_owner_fast_path(context: Context, request: S3Request, principal: Pri
     headers = request.headers
     return (
         entry is not None
-        and entry.plain_owner == principal.fast_path_account
+        and entry.fast_path_owner == principal.fast_path_account
         and EXPECTED_OWNER not in headers
         and EXPECTED_SOURCE_OWNER not in headers
         and (
@@ -438,8 +438,8 @@ async def authorize_before_body(context: Context, request: S3Request, principal:
     """
     assert request.bucket is not None
     metadata, key, version_id = context.metadata, request.key, request.query.get("versionId")
-    version_kind = version_asked(version_id)
-    if key is None or "uploadId" in request.query or version_kind is VersionAsked.MALFORMED:
+    version_kind = classify_version_id(version_id)
+    if key is None or "uploadId" in request.query or version_kind is VersionIdKind.MALFORMED:
         await metadata.bucket(request.bucket, principal)
     elif version_id is None:
         await metadata.lookup(request.bucket, key, principal)

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote_plus
 
 from gateway.domain.bucket_inventory import OPTIONAL_FIELDS
 from gateway.domain.encryption import ENCRYPTION, KEY_ID, KMS
-from gateway.domain.identity.iam_tags import of_key
+from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.tags import Tags
 from gateway.s3.documents.encryption import parse_encryption_update
 from gateway.s3.documents.inventory import parse_inventory
@@ -102,9 +102,9 @@ class RequestConditionKeys:
         if key.startswith(_REQUEST_TAG):
             return _as_values(dict(self._request_tags()).get(key[len(_REQUEST_TAG) :]))
         if key.startswith(_PRINCIPAL_TAG):
-            return of_key(self.principal.tags, key[len(_PRINCIPAL_TAG) :])
+            return tag_values(self.principal.tags, key[len(_PRINCIPAL_TAG) :])
         if key.startswith(_BUCKET_TAG):
-            return of_key(self._new_bucket().tags, key[len(_BUCKET_TAG) :])
+            return tag_values(self._new_bucket().tags, key[len(_BUCKET_TAG) :])
         if key == "s3:prefix" and self.prefix is not None:
             return (self.prefix,)
         if key == "s3:versionid" and self.version_id is not None:

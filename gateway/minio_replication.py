@@ -15,9 +15,15 @@ from hashlib import sha256
 from time import strptime
 from typing import Final
 
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.domain.replication import REPLICA_HEADER, Replica, replica_text
-from gateway.domain.versions import RANDOM_SIZE_BYTES, id_at, is_foreign, order_of, version_bytes
+from gateway.domain.versions import (
+    RANDOM_SIZE_BYTES,
+    is_minio_version_id,
+    make_version_id,
+    order_of,
+    version_bytes,
+)
 from gateway.s3.errors import invalid_argument
 from gateway.s3.message import S3Request
 
@@ -65,25 +71,25 @@ def translate_request(request: S3Request) -> None:
         random = sha256(seed).digest()[:RANDOM_SIZE_BYTES]
     if not is_delete:
         request.query.pop(_VERSION, None)
-    replica = Replica(id_at(order, random), order // 10**6)
+    replica = Replica(make_version_id(order, random), order // 10**6)
     request.headers[REPLICA_HEADER] = replica_text(replica)
 
 
 def source_version(request: S3Request) -> bytes:
     """Return the 16-byte UUID of the version that a MinIO request replicates, or b"" if none."""
     version = request.query.get(_VERSION, "")
-    if MINIO_REPLICATION_HEADER not in request.headers or not is_foreign(version):
+    if MINIO_REPLICATION_HEADER not in request.headers or not is_minio_version_id(version):
         return b""
     return version_bytes(version)
 
 
-def with_source_version(cause: Cause, source_version: bytes) -> Cause:
+def with_source_version(cause: EventCause, source_version: bytes) -> EventCause:
     """Return `cause` with a replica version ID built from the UUID saved when the upload
     started.
     """
     if cause.replica is None or not source_version:
         return cause
-    version_id = id_at(order_of(cause.replica.version_id), source_version)
+    version_id = make_version_id(order_of(cause.replica.version_id), source_version)
     return cause._replace(replica=cause.replica._replace(version_id=version_id))
 
 

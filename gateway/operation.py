@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.domain.replication import REPLICA_HEADER, parse_replica
 from gateway.s3.errors import invalid_argument
 from gateway.s3.message import Principal, S3Request, S3Response
@@ -85,7 +85,7 @@ def get_principal(request: S3Request) -> Principal:
     return request.principal
 
 
-def change_cause(request: S3Request, event: str) -> Cause:
+def change_cause(request: S3Request, event: str) -> EventCause:
     """Describe the request's change for event notifications and replication.
 
     Raises InvalidArgument if the replica header is malformed.
@@ -97,4 +97,4 @@ def change_cause(request: S3Request, event: str) -> Cause:
         replica = parse_replica(header)
         if replica is None:
             raise invalid_argument(REPLICA_HEADER, header, "The replica's version is not valid.")
-    return Cause(event, identity, request.remote, request.request_id, replica, request.host_id)
+    return EventCause(event, identity, request.remote, request.request_id, replica, request.host_id)

@@ -17,14 +17,14 @@ from gateway.domain.website import (
     MOVED,
     RoutingRule,
     Website,
+    directory_location,
     document_key,
-    folder_location,
+    find_routing_rule,
     location_of,
-    routed,
 )
 from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
-from gateway.metadata.buckets.website import stored_website
+from gateway.metadata.buckets.website import unpack_website
 from gateway.operations.buckets.cors import cors_response_headers
 from gateway.operations.objects.get_object import OPERATIONS
 from gateway.operations.objects.headers import WEBSITE_REDIRECT
@@ -76,13 +76,13 @@ class WebsiteEndpoint:
         path = raw_path.replace(b"+", b"%2B")
         key = parse_address(b"/" + bucket.encode() + path, "").key or ""
         http.key = key
-        entry = await self._context.metadata.buckets.read_unasked(bucket)
-        website = stored_website(entry.record.website, bucket)
+        entry = await self._context.metadata.buckets.read_unchecked(bucket)
+        website = unpack_website(entry.record.website, bucket)
         if website is None:
             raise S3Error(ErrorCode.NO_SUCH_WEBSITE, details={"BucketName": bucket})
         if website.redirect_all is not None:
             return _redirect(http, RoutingRule(redirect=website.redirect_all), key)
-        rule = routed(website, key)
+        rule = find_routing_rule(website, key)
         if rule is not None:
             return _redirect(http, rule, key)
         try:
@@ -114,8 +114,8 @@ class WebsiteEndpoint:
             except Exception as error:
                 classify_failure(http, error)
             else:
-                return S3Response(302, [("Location", folder_location(key))])
-        rule = routed(website, key, status)
+                return S3Response(302, [("Location", directory_location(key))])
+        rule = find_routing_rule(website, key, status)
         if rule is not None:
             return _redirect(http, rule, key)
         if website.error_key:

@@ -14,7 +14,7 @@ from typing import Final
 from gateway.bucket_logs.line import log_line, verb_of
 from gateway.context import Context
 from gateway.domain.bucket_logging import EVENT_TIME, log_key
-from gateway.domain.encryption import EncryptionRefused
+from gateway.domain.encryption import EncryptionError
 from gateway.domain.versions import version_text
 from gateway.http.message import HttpRequest
 from gateway.kms.interface import KeyServiceError
@@ -136,7 +136,7 @@ class BucketLogs:
 
     def _requester(self, access_key: str) -> str:
         """The canonical id of an account, the ARN of everybody else."""
-        identity = self._context.metadata.identity_now(access_key) if access_key else None
+        identity = self._context.metadata.cached_identity(access_key) if access_key else None
         if identity is None:
             return ""
         principal = identity.principal
@@ -169,7 +169,7 @@ class BucketLogs:
             unique=self._context.randomness.token(_UNIQUE_SIZE_BYTES).hex().upper(),
         )
         try:
-            entry = await metadata.buckets.read_unasked(target.bucket)
+            entry = await metadata.buckets.read_unchecked(target.bucket)
             owner = await metadata.accounts.account(source.record.owner)
             if owner is None or entry.record.owner != owner.account_id:
                 raise NoSuchBucket(target.bucket)
@@ -179,7 +179,7 @@ class BucketLogs:
             log.warning("the log of bucket %s is not delivered: %s", source.name, error)
         except (
             *(S3Error, MetadataError, PlacementError, ObjectsError),
-            *(EncryptionRefused, KeyServiceError),
+            *(EncryptionError, KeyServiceError),
         ) as error:
             self.lost_total += len(waiting.lines)
             log.warning("the log of bucket %s is not delivered: %s", source.name, error)

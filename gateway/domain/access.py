@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from gateway.domain import acl
 from gateway.domain.policy.access_request import AccessRequest, Caller
 from gateway.domain.policy.document import Policy
-from gateway.domain.policy.evaluation import SILENT, Evaluation, evaluate
-from gateway.domain.policy.principals import Match
+from gateway.domain.policy.evaluation import NO_MATCH, Evaluation, evaluate
+from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.public_access import is_public
 
 ENFORCED: Final = "BucketOwnerEnforced"
@@ -20,12 +20,12 @@ PREFERRED: Final = "BucketOwnerPreferred"
 OBJECT_WRITER: Final = "ObjectWriter"
 OWNERSHIPS: Final = frozenset({ENFORCED, PREFERRED, OBJECT_WRITER})
 
-_KEPT_FOR_ROOT: Final = frozenset(
+_ROOT_LOCKOUT_EXEMPT_ACTIONS: Final = frozenset(
     {"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"}
 )
 """The actions that a bucket policy cannot deny to the owning account's root, to prevent lockout."""
 
-_OF_THEIR_OWNERS: Final = frozenset(
+_OBJECT_OWNER_ACTIONS: Final = frozenset(
     {
         *("s3:GetObject", "s3:GetObjectVersion", "s3:GetObjectAcl", "s3:GetObjectVersionAcl"),
         *("s3:GetObjectAttributes", "s3:GetObjectVersionAttributes", "s3:PutObjectAcl"),
@@ -38,7 +38,7 @@ The bucket's owner controls all others: writing and deleting objects, their lock
 (S3 API Reference, "GetObjectTagging").
 """
 
-OF_OBJECTS: Final = _OF_THEIR_OWNERS | {
+EXISTING_OBJECT_ACTIONS: Final = _OBJECT_OWNER_ACTIONS | {
     *("s3:GetObjectTagging", "s3:GetObjectVersionTagging", "s3:PutObjectTagging"),
     *("s3:PutObjectVersionTagging", "s3:DeleteObjectTagging", "s3:DeleteObjectVersionTagging"),
     *("s3:GetObjectRetention", "s3:PutObjectRetention", "s3:GetObjectLegalHold"),
@@ -56,7 +56,7 @@ class PublicAccessBlock(NamedTuple):
     restrict_public_buckets: bool = False
 
 
-OPEN: Final = PublicAccessBlock()
+NO_PUBLIC_ACCESS_BLOCK: Final = PublicAccessBlock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class BucketRules:
     policy: Policy | None = None
     ownership: str = ""
     grants: acl.Grants | None = None
-    block: PublicAccessBlock = OPEN
+    block: PublicAccessBlock = NO_PUBLIC_ACCESS_BLOCK
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class ObjectRules:
 
 
 def is_permitted(
-    question: AccessRequest,
+    request: AccessRequest,
     bucket: BucketRules,
     existing: ObjectRules | None = None,
     identity: Sequence[Policy] = (),
@@ -92,76 +92,79 @@ def is_permitted(
     if a bucket policy in the same account names the session's own ARN (IAM User Guide, "Session
     policies").
     """
-    caller = question.caller
-    narrowed = SILENT if session is None else evaluate((session,), question)
-    if narrowed.denied:
+    caller = request.caller
+    session_result = NO_MATCH if session is None else evaluate((session,), request)
+    if session_result.denied:
         return False
-    within = session is None or narrowed.allowed is not Match.NONE
-    own = _of_identity(question, identity)
+    within = session is None or session_result.allowed is not PrincipalMatch.NONE
+    own = _evaluate_identity(request, identity)
     if own.denied:
         return False
-    policy = _of_bucket(question, bucket)
+    policy = _evaluate_bucket_policy(request, bucket)
     if policy.denied:
         return False
     owner, granted = bucket.owner, policy.allowed
-    lists_count = bucket.ownership != ENFORCED
+    acls_enabled = bucket.ownership != ENFORCED
     if (
-        lists_count
+        acls_enabled
         and existing is not None
         and existing.owner != owner
-        and question.action in _OF_THEIR_OWNERS
+        and request.action in _OBJECT_OWNER_ACTIONS
     ):
         # The bucket's owner cannot grant access to another account's object.
-        owner, granted = existing.owner, Match.NONE
+        owner, granted = existing.owner, PrincipalMatch.NONE
     if not within:
-        return granted is Match.SESSION and caller.account_id == owner
-    if lists_count and granted < Match.DIRECT:
-        granted = max(granted, _of_lists(question, bucket, existing))
+        return granted is PrincipalMatch.SESSION and caller.account_id == owner
+    if acls_enabled and granted < PrincipalMatch.DIRECT:
+        granted = max(granted, _evaluate_acls(request, bucket, existing))
     if caller.is_anonymous:
-        return granted is not Match.NONE
+        return granted is not PrincipalMatch.NONE
     if caller.account_id == owner:
-        return own.allowed is not Match.NONE or granted >= Match.DIRECT
-    return own.allowed is not Match.NONE and granted is not Match.NONE
+        return own.allowed is not PrincipalMatch.NONE or granted >= PrincipalMatch.DIRECT
+    return own.allowed is not PrincipalMatch.NONE and granted is not PrincipalMatch.NONE
 
 
 def is_denied(
-    question: AccessRequest,
+    request: AccessRequest,
     bucket: BucketRules,
     identity: Sequence[Policy] = (),
     session: Policy | None = None,
 ) -> bool:
     """Return whether a policy explicitly denies the request, or the session policy excludes it."""
-    if session is not None and not allows(session, question):
+    if session is not None and not allows(session, request):
         return True
-    return _of_identity(question, identity).denied or _of_bucket(question, bucket).denied
+    return (
+        _evaluate_identity(request, identity).denied
+        or _evaluate_bucket_policy(request, bucket).denied
+    )
 
 
-def allows(policy: Policy, question: AccessRequest) -> bool:
+def allows(policy: Policy, request: AccessRequest) -> bool:
     """Return whether this policy alone allows the request."""
-    said = evaluate((policy,), question)
-    return not said.denied and said.allowed is not Match.NONE
+    result = evaluate((policy,), request)
+    return not result.denied and result.allowed is not PrincipalMatch.NONE
 
 
-def trusts_in_person(trust: Policy, question: AccessRequest) -> bool:
+def trusts_directly(trust: Policy, request: AccessRequest) -> bool:
     """Return whether a trust policy allows the caller directly, not just through its account."""
-    said = evaluate((trust,), question)
-    return not said.denied and said.allowed >= Match.DIRECT
+    result = evaluate((trust,), request)
+    return not result.denied and result.allowed >= PrincipalMatch.DIRECT
 
 
-def may_by_identity(
-    question: AccessRequest, identity: Sequence[Policy], session: Policy | None = None
+def is_allowed_by_identity(
+    request: AccessRequest, identity: Sequence[Policy], session: Policy | None = None
 ) -> bool:
     """Return whether the caller's identity and session policies allow a request, as for IAM
     actions.
     """
-    if session is not None and not allows(session, question):
+    if session is not None and not allows(session, request):
         return False
-    own = _of_identity(question, identity)
-    return not own.denied and own.allowed is not Match.NONE
+    own = _evaluate_identity(request, identity)
+    return not own.denied and own.allowed is not PrincipalMatch.NONE
 
 
 def may_assume(
-    question: AccessRequest, trust: Policy, owner: str, identity: Sequence[Policy]
+    request: AccessRequest, trust: Policy, owner: str, identity: Sequence[Policy]
 ) -> bool:
     """Return whether the caller may assume a role of the account `owner`.
 
@@ -169,64 +172,71 @@ def may_assume(
     in the same account and names the caller directly. Source: IAM User Guide, "Policy evaluation
     logic" and "Cross-account policy evaluation".
     """
-    own, trusted = _of_identity(question, identity), evaluate((trust,), question)
-    if own.denied or trusted.denied or trusted.allowed is Match.NONE:
+    own, trusted = _evaluate_identity(request, identity), evaluate((trust,), request)
+    if own.denied or trusted.denied or trusted.allowed is PrincipalMatch.NONE:
         return False
-    if question.caller.account_id == owner and trusted.allowed >= Match.DIRECT:
+    if request.caller.account_id == owner and trusted.allowed >= PrincipalMatch.DIRECT:
         return True
-    return own.allowed is not Match.NONE
+    return own.allowed is not PrincipalMatch.NONE
 
 
-def _of_identity(question: AccessRequest, identity: Sequence[Policy]) -> Evaluation:
+def _evaluate_identity(request: AccessRequest, identity: Sequence[Policy]) -> Evaluation:
     """Evaluate the caller's identity policies. Root needs none, and anonymous callers have none."""
-    if question.caller.is_anonymous:
-        return SILENT
-    if question.caller.is_root:
-        return Evaluation(False, Match.DIRECT)
-    return evaluate(identity, question)
+    if request.caller.is_anonymous:
+        return NO_MATCH
+    if request.caller.is_root:
+        return Evaluation(False, PrincipalMatch.DIRECT)
+    return evaluate(identity, request)
 
 
-def _of_bucket(question: AccessRequest, bucket: BucketRules) -> Evaluation:
+def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketRules) -> Evaluation:
     if bucket.policy is None:
-        return SILENT
-    caller = question.caller
-    said = evaluate((bucket.policy,), question)
-    mine = caller.account_id == bucket.owner
-    if said.denied and mine and caller.is_root and question.action in _KEPT_FOR_ROOT:
-        return SILENT
+        return NO_MATCH
+    caller = request.caller
+    result = evaluate((bucket.policy,), request)
+    same_account = caller.account_id == bucket.owner
     if (
-        said.allowed
+        result.denied
+        and same_account
+        and caller.is_root
+        and request.action in _ROOT_LOCKOUT_EXEMPT_ACTIONS
+    ):
+        return NO_MATCH
+    if (
+        result.allowed
         and bucket.block.restrict_public_buckets
-        and not mine
+        and not same_account
         and is_public(bucket.policy)
     ):
-        return SILENT
-    return said
+        return NO_MATCH
+    return result
 
 
-def _of_lists(question: AccessRequest, bucket: BucketRules, existing: ObjectRules | None) -> Match:
+def _evaluate_acls(
+    request: AccessRequest, bucket: BucketRules, existing: ObjectRules | None
+) -> PrincipalMatch:
     """Return how the bucket's or object's ACL grants the request to the caller."""
-    caller, action = question.caller, question.action
+    caller, action = request.caller, request.action
     permission = acl.object_permission(action)
     if permission is not None:
         if existing is None:
-            return Match.NONE
-        return _granted(caller, existing.grants, existing.owner, permission, bucket.block)
+            return PrincipalMatch.NONE
+        return _match_acl(caller, existing.grants, existing.owner, permission, bucket.block)
     permission = acl.bucket_permission(action)
     if permission is None:
-        return Match.NONE
+        return PrincipalMatch.NONE
     if (
-        action == acl.DELETING
+        action == acl.DELETE_ACTION
         and existing is not None
         and caller.account_id not in (existing.owner, bucket.owner)
     ):
-        return Match.NONE  # WRITE allows deleting only one's own objects
-    return _granted(caller, bucket.grants, bucket.owner, permission, bucket.block)
+        return PrincipalMatch.NONE  # WRITE allows deleting only one's own objects
+    return _match_acl(caller, bucket.grants, bucket.owner, permission, bucket.block)
 
 
-def _granted(
+def _match_acl(
     caller: Caller, grants: acl.Grants | None, owner: str, permission: str, block: PublicAccessBlock
-) -> Match:
+) -> PrincipalMatch:
     """Return how an ACL grants a permission to the caller.
 
     A grant to a public group is direct. A grant to an account leaves it to that account's policies.
@@ -236,7 +246,7 @@ def _granted(
     if public and acl.permits(
         public, owner="", caller=account, permission=permission, ignore_public=ignore
     ):
-        return Match.DIRECT
+        return PrincipalMatch.DIRECT
     if acl.permits(grants, owner=owner, caller=account, permission=permission, ignore_public=True):
-        return Match.ACCOUNT
-    return Match.NONE
+        return PrincipalMatch.ACCOUNT
+    return PrincipalMatch.NONE

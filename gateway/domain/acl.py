@@ -38,7 +38,7 @@ _GROUP_GRANTS: Final[dict[str, Grants]] = {
     BUCKET_OWNER_FULL_CONTROL: (),
 }
 CANNED: Final = frozenset(_GROUP_GRANTS)
-_OF_OBJECTS_ONLY: Final = {"bucket-owner-read": READ, BUCKET_OWNER_FULL_CONTROL: FULL_CONTROL}
+_BUCKET_OWNER_GRANTS: Final = {"bucket-owner-read": READ, BUCKET_OWNER_FULL_CONTROL: FULL_CONTROL}
 
 _BUCKET_ACTIONS: Final = {
     "s3:ListBucket": READ,
@@ -61,19 +61,19 @@ _OBJECT_ACTIONS: Final = {
     "s3:PutObjectAcl": WRITE_ACP,
     "s3:PutObjectVersionAcl": WRITE_ACP,
 }
-DELETING: Final = "s3:DeleteObject"
+DELETE_ACTION: Final = "s3:DeleteObject"
 
 
 def canned_grants(name: str, owner: str, bucket_owner: str, *, of_bucket: bool) -> Grants | None:
     """Return the grants of a canned ACL for these canonical ids, or None for a private ACL."""
     extra = _GROUP_GRANTS[name]
-    permission = None if of_bucket else _OF_OBJECTS_ONLY.get(name)
+    permission = None if of_bucket else _BUCKET_OWNER_GRANTS.get(name)
     if permission is not None and owner != bucket_owner:
         return ((owner, FULL_CONTROL), (bucket_owner, permission))
     return (*extra, (owner, FULL_CONTROL)) if extra else None
 
 
-def effective(grants: Grants | None, owner: str) -> Grants:
+def effective_grants(grants: Grants | None, owner: str) -> Grants:
     """Return an ACL's grants. An unset ACL gives the owner full control."""
     return ((owner, FULL_CONTROL),) if grants is None else grants
 
@@ -92,7 +92,7 @@ def permits(
     """
     if caller and caller == owner and permission in (READ_ACP, WRITE_ACP):
         return True
-    for grantee, granted in effective(grants, owner):
+    for grantee, granted in effective_grants(grants, owner):
         if granted not in (permission, FULL_CONTROL):
             continue
         if grantee in PUBLIC_GROUPS:

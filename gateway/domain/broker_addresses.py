@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 _LENGTH_MAX: Final = 2048
 _HOSTS_MAX: Final = 20
-_NOT_IN_ADDRESSES: Final = frozenset(" #")
+_FORBIDDEN_CHARACTERS: Final = frozenset(" #")
 _SCHEMES: Final[dict[str, tuple[str, bool, int]]] = {
     "kafka": ("kafka", False, 9092),
     "kafka+tls": ("kafka", True, 9093),
@@ -32,8 +32,8 @@ _OPTIONS: Final[Mapping[str, frozenset[str]]] = {
     "redis": frozenset({"list", "channel"}),
     "mqtt": frozenset(),
 }
-_OF_SEVERAL_HOSTS: Final = ("kafka", "nats")
-_WITH_USERS_ONLY: Final = ("kafka", "amqp", "mqtt")
+_MULTI_HOST_SYSTEMS: Final = ("kafka", "nats")
+_SYSTEMS_REQUIRING_USER: Final = ("kafka", "amqp", "mqtt")
 _KAFKA_TOPIC: Final = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _NATS_SUBJECT: Final = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 _MQTT_TOPIC: Final = re.compile(r"[^+#\x00]+")
@@ -86,7 +86,7 @@ def parse_broker_address(url: str) -> BrokerAddress:
         len(url) > _LENGTH_MAX
         or not url.isascii()
         or not url.isprintable()
-        or not _NOT_IN_ADDRESSES.isdisjoint(url)
+        or not _FORBIDDEN_CHARACTERS.isdisjoint(url)
     ):
         raise BrokerAddressInvalid(
             f"an address must have at most {_LENGTH_MAX} ASCII characters, without spaces or #"
@@ -97,11 +97,11 @@ def parse_broker_address(url: str) -> BrokerAddress:
         rest, _, query = rest.partition("?")
         servers, _, path = rest.partition("/")
         system, uses_tls, default_port = _SCHEMES[scheme.lower()]
-        hosts = tuple(_host(each, default_port) for each in servers.split(","))
+        hosts = tuple(_parse_host(each, default_port) for each in servers.split(","))
         options = dict(parse_qsl(query, keep_blank_values=True))
     except (KeyError, ValueError) as error:
         raise BrokerAddressInvalid(f"{url!r} is not an address of a message broker") from error
-    if len(hosts) > (_HOSTS_MAX if system in _OF_SEVERAL_HOSTS else 1):
+    if len(hosts) > (_HOSTS_MAX if system in _MULTI_HOST_SYSTEMS else 1):
         raise BrokerAddressInvalid(f"the {system} address has too many hosts")
     unknown = sorted(options.keys() - _OPTIONS[system])
     if unknown:
@@ -110,9 +110,9 @@ def parse_broker_address(url: str) -> BrokerAddress:
             f"unknown option in the {system} address; valid options: {known}"
         )
     address = BrokerAddress(system, hosts, uses_tls, unquote(path), options)
-    refusal = _refusal(address)
-    if refusal:
-        raise BrokerAddressInvalid(refusal)
+    problem = _find_problem(address)
+    if problem:
+        raise BrokerAddressInvalid(problem)
     return address
 
 
@@ -125,19 +125,19 @@ def parse_broker_credentials(system: str, text: str) -> tuple[str, str]:
     user, colon, password = text.partition(":")
     if not colon:
         user, password = "", text
-    if not user and system in _WITH_USERS_ONLY:
+    if not user and system in _SYSTEMS_REQUIRING_USER:
         raise BrokerAddressInvalid(f"credentials for {system} must have the form USER:PASSWORD")
     return user, password
 
 
-def _host(text: str, default_port: int) -> tuple[str, int]:
+def _parse_host(text: str, default_port: int) -> tuple[str, int]:
     parts = urlsplit(f"//{text}")
     if not parts.hostname or "@" in text or parts.port == 0:
         raise ValueError("no host")
     return parts.hostname, parts.port or default_port
 
 
-def _refusal(address: BrokerAddress) -> str:
+def _find_problem(address: BrokerAddress) -> str:
     """Return what is wrong with an address's target or options, or "" if they are valid."""
     target, options = address.target, address.options
     match address.system:

@@ -67,11 +67,11 @@ def reports_prefix(rule: InventoryRule, source: str) -> str:
     return "/".join((*((rule.prefix,) if rule.prefix else ()), source, rule.id))
 
 
-def moment(at_ms: int) -> str:
+def format_manifest_time(at_ms: int) -> str:
     """Format a report's start time as it appears in the key of the report's manifest."""
     return time.strftime("%Y-%m-%dT%H-%MZ", time.gmtime(at_ms // 1000))
 
 
-def hive_moment(at_ms: int) -> str:
+def format_hive_time(at_ms: int) -> str:
     """Format a report's start time as the value of the Hive partition `dt`."""
     return time.strftime("%Y-%m-%d-%H-%M", time.gmtime(at_ms // 1000))

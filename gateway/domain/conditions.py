@@ -18,7 +18,7 @@ class ETagSet(Protocol):
         ...
 
 
-class Verdict(Enum):
+class ConditionOutcome(Enum):
     """The possible outcomes of evaluating a request's preconditions."""
 
     PROCEED = "proceed"
@@ -28,14 +28,14 @@ class Verdict(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Judgement:
+class ConditionResult:
     """The outcome of a request's preconditions, and the header that failed ("" if none did)."""
 
-    verdict: Verdict
+    outcome: ConditionOutcome
     header: str = ""
 
 
-PROCEED = Judgement(Verdict.PROCEED)
+PROCEED = ConditionResult(ConditionOutcome.PROCEED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +57,7 @@ class ReadConditions:
             or self.if_unmodified_since is not None
         )
 
-    def at(self, now_ms: int) -> Self:
+    def without_future_date(self, now_ms: int) -> Self:
         """Return the conditions without an If-Modified-Since that is later than `now_ms`.
 
         Such a date is invalid (RFC 7232 section 3.3), and S3 ignores it.
@@ -85,7 +85,7 @@ class DeleteConditions:
     if_match_last_modified: int | None = None
 
 
-def judge_read(conditions: ReadConditions, *, etag: str, modified_ms: int) -> Judgement:
+def evaluate_read(conditions: ReadConditions, *, etag: str, modified_ms: int) -> ConditionResult:
     """Evaluate the preconditions of a GET or HEAD of an existing object.
 
     If-Match takes precedence over If-Unmodified-Since, and If-None-Match over If-Modified-Since.
@@ -94,66 +94,68 @@ def judge_read(conditions: ReadConditions, *, etag: str, modified_ms: int) -> Ju
     modified = modified_ms // 1000
     if conditions.if_match is not None:
         if not conditions.if_match.match(etag):
-            return Judgement(Verdict.FAILED, "If-Match")
+            return ConditionResult(ConditionOutcome.FAILED, "If-Match")
     elif conditions.if_unmodified_since is not None and modified > conditions.if_unmodified_since:
-        return Judgement(Verdict.FAILED, "If-Unmodified-Since")
+        return ConditionResult(ConditionOutcome.FAILED, "If-Unmodified-Since")
     if conditions.if_none_match is not None:
         if conditions.if_none_match.match(etag):
-            return Judgement(Verdict.NOT_MODIFIED, "If-None-Match")
+            return ConditionResult(ConditionOutcome.NOT_MODIFIED, "If-None-Match")
     elif conditions.if_modified_since is not None and modified <= conditions.if_modified_since:
-        return Judgement(Verdict.NOT_MODIFIED, "If-Modified-Since")
+        return ConditionResult(ConditionOutcome.NOT_MODIFIED, "If-Modified-Since")
     return PROCEED
 
 
-def judge_copy_source(conditions: ReadConditions, *, etag: str, modified_ms: int) -> Judgement:
+def evaluate_copy_source(
+    conditions: ReadConditions, *, etag: str, modified_ms: int
+) -> ConditionResult:
     """Evaluate the preconditions on a copy's source, where "not modified" is a failure (412)."""
-    judgement = judge_read(conditions, etag=etag, modified_ms=modified_ms)
-    if judgement.verdict is Verdict.PROCEED:
+    result = evaluate_read(conditions, etag=etag, modified_ms=modified_ms)
+    if result.outcome is ConditionOutcome.PROCEED:
         return PROCEED
-    return Judgement(Verdict.FAILED, f"x-amz-copy-source-{judgement.header}")
+    return ConditionResult(ConditionOutcome.FAILED, f"x-amz-copy-source-{result.header}")
 
 
-def judge_write(conditions: WriteConditions, etag: str | None) -> Judgement:
+def evaluate_write(conditions: WriteConditions, etag: str | None) -> ConditionResult:
     """Evaluate a write's preconditions. `etag` is the current object's, or None if there is none.
 
     If-Match on a missing key gives NoSuchKey (S3 User Guide, "Conditional writes").
     """
     if conditions.if_match is not None:
         if etag is None:
-            return Judgement(Verdict.NO_SUCH_KEY, "If-Match")
+            return ConditionResult(ConditionOutcome.NO_SUCH_KEY, "If-Match")
         if not conditions.if_match.match(etag):
-            return Judgement(Verdict.FAILED, "If-Match")
+            return ConditionResult(ConditionOutcome.FAILED, "If-Match")
     if (
         conditions.if_none_match is not None
         and etag is not None
         and conditions.if_none_match.match(etag)
     ):
-        return Judgement(Verdict.FAILED, "If-None-Match")
+        return ConditionResult(ConditionOutcome.FAILED, "If-None-Match")
     return PROCEED
 
 
-def judge_delete(
+def evaluate_delete(
     conditions: DeleteConditions, *, etag: str, size_bytes: int, modified_ms: int
-) -> Judgement:
+) -> ConditionResult:
     """Evaluate the preconditions of a delete of an existing object."""
     if conditions.if_match is not None and not conditions.if_match.match(etag):
-        return Judgement(Verdict.FAILED, "If-Match")
+        return ConditionResult(ConditionOutcome.FAILED, "If-Match")
     if conditions.if_match_size_bytes is not None and conditions.if_match_size_bytes != size_bytes:
-        return Judgement(Verdict.FAILED, "x-amz-if-match-size")
+        return ConditionResult(ConditionOutcome.FAILED, "x-amz-if-match-size")
     if (
         conditions.if_match_last_modified is not None
         and conditions.if_match_last_modified != modified_ms // 1000
     ):
-        return Judgement(Verdict.FAILED, "x-amz-if-match-last-modified-time")
+        return ConditionResult(ConditionOutcome.FAILED, "x-amz-if-match-last-modified-time")
     return PROCEED
 
 
-def judge_delete_of_none(conditions: DeleteConditions) -> Judgement:
+def evaluate_delete_of_missing(conditions: DeleteConditions) -> ConditionResult:
     """Evaluate the preconditions of a delete whose key is missing or has a delete marker.
 
     If-Match fails, so that a compare-and-delete learns that it lost a race. Conditions on size and
     time succeed (S3 API Reference, DeleteObject).
     """
     if conditions.if_match is not None:
-        return Judgement(Verdict.NO_SUCH_KEY, "If-Match")
+        return ConditionResult(ConditionOutcome.NO_SUCH_KEY, "If-Match")
     return PROCEED

@@ -29,15 +29,15 @@ class CorsRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 CorsRules = tuple[CorsRule, ...]
 
 
-def _fits(pattern: str, text: str) -> bool:
+def _matches(pattern: str, text: str) -> bool:
     head, star, tail = pattern.partition("*")
     if not star:
         return pattern == text
     return len(text) >= len(head) + len(tail) and text.startswith(head) and text.endswith(tail)
 
 
-def _fits_any(patterns: Iterable[str], text: str) -> bool:
-    return any(_fits(pattern, text) for pattern in patterns)
+def _matches_any(patterns: Iterable[str], text: str) -> bool:
+    return any(_matches(pattern, text) for pattern in patterns)
 
 
 def requested_headers(value: str) -> tuple[str, ...]:
@@ -45,20 +45,20 @@ def requested_headers(value: str) -> tuple[str, ...]:
     return tuple(name for part in value.split(",") if (name := part.strip().lower()))
 
 
-def answering_rule(
+def find_cors_rule(
     rules: CorsRules, origin: str, method: str, headers: tuple[str, ...] = ()
 ) -> CorsRule | None:
     """Return the first CORS rule that allows the origin, the method and all lower-case headers."""
     for rule in rules:
-        if method not in rule.methods or not _fits_any(rule.origins, origin):
+        if method not in rule.methods or not _matches_any(rule.origins, origin):
             continue
         allowed = [pattern.lower() for pattern in rule.headers]
-        if all(_fits_any(allowed, name) for name in headers):
+        if all(_matches_any(allowed, name) for name in headers):
             return rule
     return None
 
 
-def answer_headers(
+def headers_for_rule(
     rule: CorsRule, origin: str, headers: tuple[str, ...] = ()
 ) -> list[tuple[str, str]]:
     """Return the CORS response headers for a request that `rule` allows.

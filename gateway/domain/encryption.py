@@ -45,7 +45,7 @@ _WHOLE_KEY_ARN: Final = re.compile(r"arn:aws[a-z0-9-]*:kms:[a-z0-9-]*:[0-9]{12}:
 MASTER_KEY_ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9/_.:@+=,-]{0,127}")
 
 
-class Kind(Enum):
+class EncryptionKind(Enum):
     """The types of server-side encryption, with the values stored in `EncryptionEnvelope.kind`."""
 
     SSE_S3 = "AES256"
@@ -55,23 +55,25 @@ class Kind(Enum):
     """Store-wide encryption that the client did not request. Responses do not report it."""
 
 
-class Refusal(Enum):
+class EncryptionErrorCode(Enum):
     """The S3 error codes for invalid encryption parameters."""
 
     INVALID_ARGUMENT = "InvalidArgument"
     INVALID_REQUEST = "InvalidRequest"
     INVALID_ALGORITHM = "InvalidEncryptionAlgorithmError"
     ACCESS_DENIED = "AccessDenied"
-    NOT_OFFERED = "NotImplemented"
+    NOT_IMPLEMENTED = "NotImplemented"
     MALFORMED_XML = "MalformedXML"
 
 
-class EncryptionRefused(Exception):
+class EncryptionError(Exception):
     """A request's encryption parameters are malformed, contradictory or wrong for the object."""
 
-    def __init__(self, refusal: Refusal, message: str, argument: str = "", value: str = "") -> None:
+    def __init__(
+        self, code: EncryptionErrorCode, message: str, argument: str = "", value: str = ""
+    ) -> None:
         super().__init__(message)
-        self.refusal, self.message = refusal, message
+        self.code, self.message = code, message
         self.argument, self.value = argument, value
 
 
@@ -87,10 +89,10 @@ class CustomerKey:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class EncryptionSpec:
     """The encryption to apply to an object. `context` is canonical JSON, or "" for none."""
 
-    kind: Kind
+    kind: EncryptionKind
     key_id: str = ""
     context: str = ""
     bucket_key: bool = False
@@ -98,7 +100,7 @@ class Wanted:
 
 
 @dataclass(frozen=True, slots=True)
-class Default:
+class DefaultEncryption:
     """A bucket's default encryption (`algorithm` is "" for none), and the types that it blocks."""
 
     algorithm: str
@@ -107,7 +109,9 @@ class Default:
     blocked: tuple[str, ...] = ()
 
 
-def wanted_encryption(headers: Mapping[str, str], default: Default | None) -> Wanted | None:
+def requested_encryption(
+    headers: Mapping[str, str], default: DefaultEncryption | None
+) -> EncryptionSpec | None:
     """Return the encryption for a write, from its headers or else from the bucket's default.
 
     Raises EncryptionError.
@@ -116,74 +120,87 @@ def wanted_encryption(headers: Mapping[str, str], default: Default | None) -> Wa
     managed = headers.get(ENCRYPTION)
     if customer is not None:
         if managed is not None:
-            raise _argument(
+            raise _invalid_argument(
                 ENCRYPTION,
                 managed,
                 "Server Side Encryption with Customer provided key is incompatible with the "
                 "encryption method specified",
             )
-        _demand_no_kms(headers)
+        _reject_kms_headers(headers)
         if default is not None and "SSE-C" in default.blocked:
-            raise EncryptionRefused(
-                Refusal.ACCESS_DENIED,
+            raise EncryptionError(
+                EncryptionErrorCode.ACCESS_DENIED,
                 "Requests specifying Server Side Encryption with Customer provided keys are "
                 "blocked by the bucket's default encryption configuration.",
             )
-        return Wanted(Kind.SSE_C, customer=customer)
+        return EncryptionSpec(EncryptionKind.SSE_C, customer=customer)
     if managed is None:
-        _demand_no_kms(headers)
-        return None if default is None else _by_default(default, headers)
+        _reject_kms_headers(headers)
+        return None if default is None else _spec_from_default(default, headers)
     if managed == AES256:
-        _demand_no_kms(headers)
-        return Wanted(Kind.SSE_S3)
+        _reject_kms_headers(headers)
+        return EncryptionSpec(EncryptionKind.SSE_S3)
     if managed == _KMS_DUAL:
-        raise EncryptionRefused(
-            Refusal.NOT_OFFERED, "Dual-layer encryption (aws:kms:dsse) is not offered.", ENCRYPTION
+        raise EncryptionError(
+            EncryptionErrorCode.NOT_IMPLEMENTED,
+            "Dual-layer encryption (aws:kms:dsse) is not offered.",
+            ENCRYPTION,
         )
     if managed != KMS:
-        raise _argument(ENCRYPTION, managed, "The encryption method specified is not supported")
+        raise _invalid_argument(
+            ENCRYPTION, managed, "The encryption method specified is not supported"
+        )
     bucket_key = _bucket_key(headers)
     if bucket_key is None:
         bucket_key = default is not None and default.algorithm == KMS and default.bucket_key
     key_id = headers.get(KEY_ID, "")
     if not key_id and default is not None and default.algorithm == KMS:
         key_id = default.key_id
-    return Wanted(Kind.SSE_KMS, key_named(key_id), _context(headers), bucket_key)
+    return EncryptionSpec(
+        EncryptionKind.SSE_KMS, parse_key_id(key_id), _context(headers), bucket_key
+    )
 
 
-def _by_default(default: Default, headers: Mapping[str, str]) -> Wanted | None:
+def _spec_from_default(
+    default: DefaultEncryption, headers: Mapping[str, str]
+) -> EncryptionSpec | None:
     if default.algorithm == KMS:
-        asked = _bucket_key(headers)
-        bucket_key = default.bucket_key if asked is None else asked
-        return Wanted(Kind.SSE_KMS, key_named(default.key_id), bucket_key=bucket_key)
-    return Wanted(Kind.SSE_S3) if default.algorithm == AES256 else None
+        requested = _bucket_key(headers)
+        bucket_key = default.bucket_key if requested is None else requested
+        return EncryptionSpec(
+            EncryptionKind.SSE_KMS, parse_key_id(default.key_id), bucket_key=bucket_key
+        )
+    return EncryptionSpec(EncryptionKind.SSE_S3) if default.algorithm == AES256 else None
 
 
-def default_rule(
+def parse_default_encryption(
     algorithm: str, key_id: str, bucket_key: bool, blocked: tuple[str, ...]
-) -> Default:
+) -> DefaultEncryption:
     """Validate a bucket's default encryption, with "" for omitted values. Raises
     EncryptionError.
     """
     if algorithm == _KMS_DUAL:
-        raise EncryptionRefused(
-            Refusal.NOT_OFFERED, "Dual-layer encryption (aws:kms:dsse) is not offered."
+        raise EncryptionError(
+            EncryptionErrorCode.NOT_IMPLEMENTED,
+            "Dual-layer encryption (aws:kms:dsse) is not offered.",
         )
     if algorithm not in ("", AES256, KMS):
-        raise EncryptionRefused(Refusal.MALFORMED_XML, "The SSEAlgorithm is not supported.")
+        raise EncryptionError(
+            EncryptionErrorCode.MALFORMED_XML, "The SSEAlgorithm is not supported."
+        )
     if key_id and algorithm != KMS:
-        raise _argument(
+        raise _invalid_argument(
             "KMSMasterKeyID",
             key_id,
             "a KMSMasterKeyID is not applicable if the default sse algorithm is not aws:kms or "
             "aws:kms:dsse",
         )
     if key_id:
-        key_named(key_id)
-    return Default(algorithm, key_id, bucket_key, blocked)
+        parse_key_id(key_id)
+    return DefaultEncryption(algorithm, key_id, bucket_key, blocked)
 
 
-def key_named(text: str) -> str:
+def parse_key_id(text: str) -> str:
     """Return the master key id in an id or ARN, or the default key for "". Raises
     EncryptionError.
     """
@@ -192,48 +209,50 @@ def key_named(text: str) -> str:
     found = _KEY_ARN.fullmatch(text)
     key_id = text if found is None else found[1]
     if MASTER_KEY_ID.fullmatch(key_id) is None:
-        raise _argument(KEY_ID, text, "The key identifier is malformed.")
+        raise _invalid_argument(KEY_ID, text, "The key identifier is malformed.")
     return key_id
 
 
-def updated_encryption(form: str, key_arn: str, bucket_key: str) -> Wanted:
+def validate_encryption_update(form: str, key_arn: str, bucket_key: str) -> EncryptionSpec:
     """Validate an UpdateObjectEncryption request, which must specify SSE-KMS and a full key ARN.
 
     Raises EncryptionError.
     """
     if form != "SSE-KMS":
-        raise _update("a valid new encryption type. Valid values are SSEKMS.")
+        raise _update_error("a valid new encryption type. Valid values are SSEKMS.")
     if not key_arn:
-        raise _update("an AWS KMS key Amazon Resource Name (ARN).")
+        raise _update_error("an AWS KMS key Amazon Resource Name (ARN).")
     if _WHOLE_KEY_ARN.fullmatch(key_arn) is None:
-        raise _update("a valid AWS KMS key Amazon Resource Name (ARN).")
+        raise _update_error("a valid AWS KMS key Amazon Resource Name (ARN).")
     if bucket_key not in ("", "true", "false"):
-        raise EncryptionRefused(
-            Refusal.INVALID_REQUEST,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_REQUEST,
             "The BucketKeyEnabled value isn't valid. Valid values are true or false.",
         )
-    return Wanted(Kind.SSE_KMS, key_named(key_arn), bucket_key=bucket_key == "true")
+    return EncryptionSpec(
+        EncryptionKind.SSE_KMS, parse_key_id(key_arn), bucket_key=bucket_key == "true"
+    )
 
 
-def _update(needed: str) -> EncryptionRefused:
-    return EncryptionRefused(
-        Refusal.INVALID_REQUEST,
+def _update_error(needed: str) -> EncryptionError:
+    return EncryptionError(
+        EncryptionErrorCode.INVALID_REQUEST,
         f"Requests that modify an object encryption configuration require {needed}",
     )
 
 
-def demand_updatable(kind: str | None) -> None:
+def require_updatable(kind: str | None) -> None:
     """Raise EncryptionError unless an object uses SSE-S3 or SSE-KMS, whose key can be changed.
 
     `kind` is None for an unencrypted object.
     """
-    if kind in (Kind.SSE_S3.value, Kind.SSE_KMS.value):
+    if kind in (EncryptionKind.SSE_S3.value, EncryptionKind.SSE_KMS.value):
         return
     source = "source objects with the encryption type SSE-C"
-    if kind != Kind.SSE_C.value:  # store-wide encryption is invisible to clients
+    if kind != EncryptionKind.SSE_C.value:  # store-wide encryption is invisible to clients
         source = "unencrypted source objects"
-    raise EncryptionRefused(
-        Refusal.INVALID_REQUEST,
+    raise EncryptionError(
+        EncryptionErrorCode.INVALID_REQUEST,
         f"The UpdateObjectEncryption operation doesn't support {source}. Only source objects "
         "encrypted with SSE-S3 or SSE-KMS are supported.",
     )
@@ -250,26 +269,30 @@ def customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> Customer
         return None
     subject = "Requests specifying Server Side Encryption with Customer provided keys must provide"
     if algorithm is None:
-        raise _argument(names[0], "null", f"{subject} a valid encryption algorithm.")
+        raise _invalid_argument(names[0], "null", f"{subject} a valid encryption algorithm.")
     if algorithm != AES256:
-        raise EncryptionRefused(
-            Refusal.INVALID_ALGORITHM,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_ALGORITHM,
             "The Encryption request you specified is not valid. Supported value: AES256.",
             names[0],
             algorithm,
         )
     if key_text is None:
-        raise _argument(names[1], "null", f"{subject} an appropriate secret key.")
+        raise _invalid_argument(names[1], "null", f"{subject} an appropriate secret key.")
     if md5 is None:
-        raise _argument(names[2], "null", f"{subject} the client calculated MD5 of the secret key.")
+        raise _invalid_argument(
+            names[2], "null", f"{subject} the client calculated MD5 of the secret key."
+        )
     # Error responses never include a key, not even a malformed one.
-    key = _decoded(key_text)
+    key = _decode_base64(key_text)
     if key is None or len(key) != KEY_SIZE_BYTES:
-        raise _argument(names[1], "", "The secret key was invalid for the specified algorithm.")
+        raise _invalid_argument(
+            names[1], "", "The secret key was invalid for the specified algorithm."
+        )
     digest = hashlib.md5(key, usedforsecurity=False).digest()
-    announced = _decoded(md5)
+    announced = _decode_base64(md5)
     if announced is None or not hmac.compare_digest(announced, digest):
-        raise _argument(
+        raise _invalid_argument(
             names[2],
             md5,
             "The calculated MD5 hash of the key did not match the hash that was provided.",
@@ -277,7 +300,7 @@ def customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> Customer
     return CustomerKey(key, base64.b64encode(digest).decode())
 
 
-def demand_confidential(
+def require_secure_transport(
     headers: Mapping[str, str], *, secure: bool, remote: str, over_http: bool
 ) -> None:
     """Raise EncryptionError if an SSE-C key was sent over an insecure connection.
@@ -292,8 +315,8 @@ def demand_confidential(
         or _is_local(remote)
     ):
         return
-    raise EncryptionRefused(
-        Refusal.INVALID_REQUEST,
+    raise EncryptionError(
+        EncryptionErrorCode.INVALID_REQUEST,
         "Requests specifying Server Side Encryption with Customer provided keys must be made over "
         "a secure connection.",
     )
@@ -310,80 +333,80 @@ def _is_local(remote: str) -> bool:
     return (mapped or address).is_loopback
 
 
-def refuse_on_read(headers: Mapping[str, str]) -> None:
+def reject_write_only_headers(headers: Mapping[str, str]) -> None:
     """Raise EncryptionError if a read has SSE-S3 or SSE-KMS headers, which only writes may have."""
     for name in _MANAGED:
         if name in headers:
-            raise _argument(
+            raise _invalid_argument(
                 name, headers[name], f"{name} header is not supported for this operation."
             )
 
 
-def demand_fitting_key(kind: str | None, key_md5: str, customer: CustomerKey | None) -> None:
+def require_matching_key(kind: str | None, key_md5: str, customer: CustomerKey | None) -> None:
     """Check that a read has the right key for an SSE-C object, and no key for any other object.
 
     `kind` is None for an unencrypted object. Raises EncryptionError.
     """
-    if kind != Kind.SSE_C.value:
+    if kind != EncryptionKind.SSE_C.value:
         if customer is None:
             return
-        raise EncryptionRefused(
-            Refusal.INVALID_REQUEST,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_REQUEST,
             "The encryption parameters are not applicable to this object.",
         )
     if customer is None:
-        raise EncryptionRefused(
-            Refusal.INVALID_REQUEST,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_REQUEST,
             "The object was stored using a form of Server Side Encryption. The correct parameters "
             "must be provided to retrieve the object.",
         )
     if not hmac.compare_digest(customer.md5, key_md5):
-        raise wrong_key()
+        raise wrong_key_error()
 
 
-def wrong_key() -> EncryptionRefused:
+def wrong_key_error() -> EncryptionError:
     """Return the error for an SSE-C key that differs from the key the object was stored with."""
-    return EncryptionRefused(
-        Refusal.ACCESS_DENIED,
+    return EncryptionError(
+        EncryptionErrorCode.ACCESS_DENIED,
         "Requests specifying Server Side Encryption with Customer provided keys must provide the "
         "correct secret key.",
     )
 
 
-def demand_part_key(kind: str, key_md5: str, customer: CustomerKey | None) -> None:
+def require_part_key(kind: str, key_md5: str, customer: CustomerKey | None) -> None:
     """Check that a part has its upload's SSE-C key, or no key if the upload does not use SSE-C.
 
     `kind` is "" for an unencrypted upload. Raises EncryptionError.
     """
-    if kind != Kind.SSE_C.value:
+    if kind != EncryptionKind.SSE_C.value:
         if customer is None:
             return
-        raise EncryptionRefused(
-            Refusal.INVALID_REQUEST,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_REQUEST,
             "The multipart upload initiate did not request encryption. Please resend the request "
             "without sending encryption parameters.",
         )
     if customer is None:
-        raise EncryptionRefused(
-            Refusal.INVALID_REQUEST,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_REQUEST,
             "The multipart upload initiate requested encryption. Subsequent part requests must "
             "include the appropriate encryption parameters.",
         )
     if not hmac.compare_digest(customer.md5, key_md5):
-        raise EncryptionRefused(
-            Refusal.INVALID_REQUEST,
+        raise EncryptionError(
+            EncryptionErrorCode.INVALID_REQUEST,
             "The provided encryption parameters did not match the ones used originally.",
         )
 
 
-def _demand_no_kms(headers: Mapping[str, str]) -> None:
+def _reject_kms_headers(headers: Mapping[str, str]) -> None:
     """Reject SSE-KMS headers on a request that does not specify aws:kms.
 
     The bucket key flag is allowed, because it can modify the bucket's default encryption.
     """
     for name in (KEY_ID, CONTEXT):
         if name in headers:
-            raise _argument(
+            raise _invalid_argument(
                 name,
                 headers[name],
                 "Server Side Encryption with AWS KMS managed key requires HTTP header "
@@ -396,7 +419,7 @@ def _bucket_key(headers: Mapping[str, str]) -> bool | None:
     if text is None:
         return None
     if text.lower() not in ("true", "false"):
-        raise _argument(BUCKET_KEY, text, "The bucket key flag must be true or false.")
+        raise _invalid_argument(BUCKET_KEY, text, "The bucket key flag must be true or false.")
     return text.lower() == "true"
 
 
@@ -404,13 +427,13 @@ def _context(headers: Mapping[str, str]) -> str:
     text = headers.get(CONTEXT)
     if text is None:
         return ""
-    decoded = _decoded(text) if len(text) <= CONTEXT_SIZE_BYTES_MAX else None
+    decoded = _decode_base64(text) if len(text) <= CONTEXT_SIZE_BYTES_MAX else None
     try:
         context = json.loads(decoded.decode()) if decoded is not None else None
     except (ValueError, RecursionError):
         context = None
     if not isinstance(context, dict) or not all(isinstance(v, str) for v in context.values()):
-        raise _argument(
+        raise _invalid_argument(
             CONTEXT,
             text,
             f"The header '{CONTEXT}' shall be Base64-encoded UTF-8 string holding JSON which "
@@ -419,12 +442,12 @@ def _context(headers: Mapping[str, str]) -> str:
     return json.dumps(context, sort_keys=True, separators=(",", ":")) if context else ""
 
 
-def _decoded(text: str) -> bytes | None:
+def _decode_base64(text: str) -> bytes | None:
     try:
         return base64.b64decode(text.strip(), validate=True)
     except (binascii.Error, ValueError):
         return None
 
 
-def _argument(name: str, value: str, message: str) -> EncryptionRefused:
-    return EncryptionRefused(Refusal.INVALID_ARGUMENT, message, name, value)
+def _invalid_argument(name: str, value: str, message: str) -> EncryptionError:
+    return EncryptionError(EncryptionErrorCode.INVALID_ARGUMENT, message, name, value)

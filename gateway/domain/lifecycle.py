@@ -58,7 +58,7 @@ class LifecycleRule(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
 LifecycleRules = tuple[LifecycleRule, ...]
 
 
-class Due(NamedTuple):
+class Expiry(NamedTuple):
     """The time at which an object or upload expires, and the lifecycle rule responsible."""
 
     at_ms: int
@@ -71,7 +71,7 @@ def due_ms(since_ms: int, days: int, day_ms: int = DAY_MS) -> int:
     return due if day_ms != DAY_MS else -(-due // day_ms) * day_ms
 
 
-def concerns(rule: LifecycleRule, key: str, tags: Tags, size_bytes: int) -> bool:
+def rule_matches(rule: LifecycleRule, key: str, tags: Tags, size_bytes: int) -> bool:
     """Return whether a lifecycle rule is enabled and its filter matches the object."""
     return (
         rule.enabled
@@ -82,7 +82,7 @@ def concerns(rule: LifecycleRule, key: str, tags: Tags, size_bytes: int) -> bool
     )
 
 
-def current_due(
+def current_expiry(
     rules: LifecycleRules,
     key: str,
     *,
@@ -90,11 +90,11 @@ def current_due(
     size_bytes: int,
     modified_ms: int,
     day_ms: int = DAY_MS,
-) -> Due | None:
+) -> Expiry | None:
     """Return the earliest expiry of a current object under the rules, or None if it has none."""
-    first: Due | None = None
+    first: Expiry | None = None
     for rule in rules:
-        if not concerns(rule, key, tags, size_bytes):
+        if not rule_matches(rule, key, tags, size_bytes):
             continue
         if rule.expire_at_ms is not None:
             at_ms = rule.expire_at_ms
@@ -103,11 +103,11 @@ def current_due(
         else:
             continue
         if first is None or at_ms < first.at_ms:
-            first = Due(at_ms, rule.id)
+            first = Expiry(at_ms, rule.id)
     return first
 
 
-def lone_marker_ends(
+def is_lone_marker_expired(
     rules: LifecycleRules, key: str, *, modified_ms: int, now_ms: int, day_ms: int = DAY_MS
 ) -> bool:
     """Return whether a delete marker with no other versions has expired.
@@ -117,7 +117,7 @@ def lone_marker_ends(
     """
     for rule in rules:
         bounded = rule.size_above_bytes is not None or rule.size_below_bytes is not None
-        if bounded or not concerns(rule, key, (), 0):
+        if bounded or not rule_matches(rule, key, (), 0):
             continue
         if rule.expire_lone_markers:
             return True
@@ -126,7 +126,7 @@ def lone_marker_ends(
     return False
 
 
-def noncurrent_ends(
+def is_noncurrent_expired(
     rules: LifecycleRules,
     key: str,
     *,
@@ -146,17 +146,17 @@ def noncurrent_ends(
         if rule.noncurrent_days is None or newer < rule.noncurrent_kept:
             continue
         due = due_ms(succeeded_ms, rule.noncurrent_days, day_ms)
-        if due <= now_ms and concerns(rule, key, tags, size_bytes):
+        if due <= now_ms and rule_matches(rule, key, tags, size_bytes):
             return True
     return False
 
 
-def upload_due(
+def upload_expiry(
     rules: LifecycleRules, key: str, *, begun_ms: int, day_ms: int = DAY_MS
-) -> Due | None:
+) -> Expiry | None:
     """Return the earliest time at which a rule aborts an incomplete multipart upload, or None."""
     dues = [
-        Due(due_ms(begun_ms, rule.abort_days, day_ms), rule.id)
+        Expiry(due_ms(begun_ms, rule.abort_days, day_ms), rule.id)
         for rule in rules
         if rule.enabled and rule.abort_days is not None and key.startswith(rule.prefix)
     ]

@@ -16,7 +16,7 @@ FIRST_PAGE_WITH_DELIMITER = 128
 SMALLEST_PAGE = 16
 
 
-class From(Enum):
+class StartMode(Enum):
     """Where a listing starts relative to a position's key."""
 
     AT = "at"
@@ -28,15 +28,15 @@ class From(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ListingPosition:
     """The point at which a listing starts or continues."""
 
-    origin: From
+    origin: StartMode
     key: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class KeyPage:
     """A page of sorted keys and their values. `more` is true if further keys have the prefix."""
 
     keys: list[bytes]
@@ -47,13 +47,13 @@ class Page:
 class PageSource(Protocol):
     """Supplies the pages of keys from which an object listing is built."""
 
-    async def page(self, prefix: bytes, start: Position, limit: int) -> Page:
+    async def page(self, prefix: bytes, start: ListingPosition, limit: int) -> KeyPage:
         """Return up to `limit` (at least 1) keys that begin with `prefix`, from `start` on."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class ListingQuery:
     """The parameters of an object listing.
 
     `after` comes from the marker, start-after or continuation token. `keys_max` is 0 to 1,000.
@@ -61,7 +61,7 @@ class Question:
 
     prefix: bytes = b""
     delimiter: bytes = b""
-    after: Position | None = None
+    after: ListingPosition | None = None
     keys_max: int = KEYS_MAX
 
 
@@ -72,10 +72,10 @@ class Listing:
     keys: list[bytes]
     values: list[bytes]
     prefixes: list[bytes]
-    next: Position | None
+    next: ListingPosition | None
 
 
-def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> Position | None:
+def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> ListingPosition | None:
     """Return the start position for a ListObjects marker, or None if the marker is empty.
 
     If the marker is or falls under a common prefix, the listing starts after all keys with that
@@ -83,11 +83,11 @@ def after_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> Position | N
     """
     rolled = common_prefix(marker, prefix, delimiter) if delimiter else None
     if rolled is not None:
-        return Position(From.PAST, rolled)
-    return Position(From.AFTER, marker) if marker else None
+        return ListingPosition(StartMode.PAST, rolled)
+    return ListingPosition(StartMode.AFTER, marker) if marker else None
 
 
-def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> Position | None:
+def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> ListingPosition | None:
     """Return the start position for ListObjectsV2's start-after, or None if it is empty.
 
     If it falls under a common prefix, that prefix is still listed for its remaining keys. If it is
@@ -96,8 +96,8 @@ def after_start(start: bytes, prefix: bytes, delimiter: bytes) -> Position | Non
     if not start:
         return None
     if delimiter and common_prefix(start, prefix, delimiter) == start:
-        return Position(From.PAST, start)
-    return Position(From.AFTER, start)
+        return ListingPosition(StartMode.PAST, start)
+    return ListingPosition(StartMode.AFTER, start)
 
 
 def common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
@@ -110,24 +110,26 @@ def common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
     return None if found < 0 else key[: found + len(delimiter)]
 
 
-async def list_keys(source: PageSource, question: Question) -> Listing:
+async def list_keys(source: PageSource, query: ListingQuery) -> Listing:
     """List keys and common prefixes.
 
     The listing seeks past each common prefix, so it reads about as many keys as it returns.
     """
-    assert 0 <= question.keys_max <= KEYS_MAX
-    if question.keys_max == 0:
+    assert 0 <= query.keys_max <= KEYS_MAX
+    if query.keys_max == 0:
         return Listing([], [], [], None)
-    start = question.after or Position(From.AT, question.prefix)
-    if question.delimiter:
-        return await _list_rolled_up(source, question, start)
-    page = await source.page(question.prefix, start, question.keys_max)
-    more = Position(From.AFTER, page.keys[-1]) if page.more else None
+    start = query.after or ListingPosition(StartMode.AT, query.prefix)
+    if query.delimiter:
+        return await _list_rolled_up(source, query, start)
+    page = await source.page(query.prefix, start, query.keys_max)
+    more = ListingPosition(StartMode.AFTER, page.keys[-1]) if page.more else None
     return Listing(page.keys, page.values, [], more)
 
 
-async def _list_rolled_up(source: PageSource, question: Question, start: Position) -> Listing:
-    prefix, delimiter, keys_max = question.prefix, question.delimiter, question.keys_max
+async def _list_rolled_up(
+    source: PageSource, query: ListingQuery, start: ListingPosition
+) -> Listing:
+    prefix, delimiter, keys_max = query.prefix, query.delimiter, query.keys_max
     listing = Listing([], [], [], None)
     keys, values, prefixes = listing.keys, listing.values, listing.prefixes
     limit = min(keys_max + 1, FIRST_PAGE_WITH_DELIMITER)
@@ -139,7 +141,7 @@ async def _list_rolled_up(source: PageSource, question: Question, start: Positio
         room = keys_max - len(keys) - len(prefixes)
         while index < end:
             if room == 0:
-                listing.next = _last(keys, prefixes)
+                listing.next = _position_after_last(keys, prefixes)
                 return listing
             room -= 1
             key = found_keys[index]
@@ -157,7 +159,7 @@ async def _list_rolled_up(source: PageSource, question: Question, start: Positio
                 sought = index == end
         if not page.more:
             return listing
-        start = _last(keys, prefixes)
+        start = _position_after_last(keys, prefixes)
         # A page that ended inside a common prefix was mostly wasted, so read less next time.
         limit = max(limit // 4, SMALLEST_PAGE) if sought else limit * 4
         limit = min(limit, room + 1)
@@ -168,8 +170,8 @@ def _first_beyond(keys: list[bytes], prefix: bytes, start: int) -> int:
     return bisect_left(keys, 1, start, key=lambda key: not key.startswith(prefix))
 
 
-def _last(keys: list[bytes], prefixes: list[bytes]) -> Position:
+def _position_after_last(keys: list[bytes], prefixes: list[bytes]) -> ListingPosition:
     """Return the position after the last key or common prefix listed."""
     if prefixes and (not keys or prefixes[-1] > keys[-1]):
-        return Position(From.PAST, prefixes[-1])
-    return Position(From.AFTER, keys[-1])
+        return ListingPosition(StartMode.PAST, prefixes[-1])
+    return ListingPosition(StartMode.AFTER, keys[-1])

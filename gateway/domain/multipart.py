@@ -25,7 +25,7 @@ class ListedPart:
 
 
 @dataclass(frozen=True, slots=True)
-class KnownPart:
+class UploadedPart:
     """The ETag and size of an uploaded part."""
 
     etag: bytes
@@ -33,7 +33,7 @@ class KnownPart:
 
 
 @dataclass(frozen=True, slots=True)
-class NotAscending:
+class PartsNotAscending:
     """The part numbers in a part list are not strictly ascending."""
 
 
@@ -52,10 +52,12 @@ class PartTooSmall:
     size_bytes: int
 
 
-Refusal = NotAscending | PartNotFound | PartTooSmall
+PartListProblem = PartsNotAscending | PartNotFound | PartTooSmall
 
 
-def judge_parts(listed: Sequence[ListedPart], known: Mapping[int, KnownPart]) -> Refusal | None:
+def check_part_list(
+    listed: Sequence[ListedPart], known: Mapping[int, UploadedPart]
+) -> PartListProblem | None:
     """Check a completion's part list against the uploaded parts. Return the problem, or None.
 
     Like S3, this checks the order first, then that each part exists, then the sizes.
@@ -64,7 +66,7 @@ def judge_parts(listed: Sequence[ListedPart], known: Mapping[int, KnownPart]) ->
     previous = 0
     for part in listed:
         if part.number <= previous:
-            return NotAscending()
+            return PartsNotAscending()
         previous = part.number
     for part in listed:
         found = known.get(part.number)

@@ -37,11 +37,11 @@ class PastPrefix:
     prefix: bytes
 
 
-Position = AfterUpload | AfterKey | PastPrefix
+UploadPosition = AfterUpload | AfterKey | PastPrefix
 
 
 @dataclass(frozen=True, slots=True)
-class Item(Generic[T]):
+class UploadItem(Generic[T]):
     """A stored upload. `value` is None if it is completed and must not be listed."""
 
     key: bytes
@@ -50,43 +50,43 @@ class Item(Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Page(Generic[T]):
+class UploadPage(Generic[T]):
     """A page of sorted uploads. `more` is true if further uploads have the prefix."""
 
-    items: list[Item[T]]
+    items: list[UploadItem[T]]
     more: bool
 
 
-class PageSource(Protocol[T]):
+class UploadSource(Protocol[T]):
     """Supplies the pages of uploads from which an upload listing is built."""
 
-    async def page(self, prefix: bytes, after: Position | None, limit: int) -> Page[T]:
+    async def page(self, prefix: bytes, after: UploadPosition | None, limit: int) -> UploadPage[T]:
         """Return up to `limit` uploads after `after` whose keys begin with `prefix`."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class UploadQuery:
     """The parameters of ListMultipartUploads. `uploads_max` is 0 to 1,000."""
 
     prefix: bytes = b""
     delimiter: bytes = b""
-    after: Position | None = None
+    after: UploadPosition | None = None
     uploads_max: int = UPLOADS_MAX
 
 
 @dataclass(slots=True)
-class Listing(Generic[T]):
+class UploadListing(Generic[T]):
     """The result of an upload listing. `next` is where to continue if it is truncated."""
 
-    items: list[Item[T]] = field(default_factory=list)
+    items: list[UploadItem[T]] = field(default_factory=list)
     prefixes: list[bytes] = field(default_factory=list)
     next: AfterUpload | PastPrefix | None = None
 
 
 def after_markers(
     key_marker: bytes, upload_id_marker: bytes, prefix: bytes, delimiter: bytes
-) -> Position | None:
+) -> UploadPosition | None:
     """Return the start position for a key marker and an upload id marker.
 
     The upload id is ignored without a key. If the key falls under a common prefix, the listing
@@ -102,28 +102,28 @@ def after_markers(
     return AfterKey(key_marker)
 
 
-async def list_uploads(source: PageSource[T], question: Question) -> Listing[T]:
+async def list_uploads(source: UploadSource[T], query: UploadQuery) -> UploadListing[T]:
     """List uploads and common prefixes, seeking past a common prefix when a page ends inside it."""
-    assert 0 <= question.uploads_max <= UPLOADS_MAX
-    listing: Listing[T] = Listing()
-    if question.uploads_max == 0:
+    assert 0 <= query.uploads_max <= UPLOADS_MAX
+    listing: UploadListing[T] = UploadListing()
+    if query.uploads_max == 0:
         return listing
-    position = question.after
+    position = query.after
     last: AfterUpload | PastPrefix | None = None
     while True:
-        page = await source.page(question.prefix, position, question.uploads_max + 1)
+        page = await source.page(query.prefix, position, query.uploads_max + 1)
         for item in page.items:
             if isinstance(position, PastPrefix) and item.key.startswith(position.prefix):
                 continue
             position = AfterUpload(item.key, item.upload_id)
             if item.value is None:
                 continue
-            if len(listing.items) + len(listing.prefixes) == question.uploads_max:
+            if len(listing.items) + len(listing.prefixes) == query.uploads_max:
                 listing.next = last
                 return listing
             rolled = None
-            if question.delimiter:
-                rolled = common_prefix(item.key, question.prefix, question.delimiter)
+            if query.delimiter:
+                rolled = common_prefix(item.key, query.prefix, query.delimiter)
             if rolled is None:
                 listing.items.append(item)
                 last = position

@@ -31,7 +31,7 @@ EVENTS: Final = frozenset(
         "s3:ObjectAcl:Put",
     }
 )
-EVENTS_OF_MINIO: Final = EVENTS | {
+MINIO_EVENTS: Final = EVENTS | {
     *("s3:ObjectCreated:PutTagging", "s3:ObjectCreated:DeleteTagging"),
     *("s3:ObjectCreated:PutRetention", "s3:ObjectCreated:PutLegalHold"),
     *("s3:ObjectRemoved:NoOP", "s3:ObjectRemoved:DeleteAllVersions"),
@@ -74,7 +74,7 @@ SERVICE: Final = "s3.amazonaws.com"
 """The principal in events that the store causes on its own, as at AWS."""
 
 
-class Cause(NamedTuple):
+class EventCause(NamedTuple):
     """The request behind a change to an object, for notifications and replication.
 
     `event` has no "s3:" prefix, and for a removal is only the family. `principal` is the caller's
@@ -109,15 +109,15 @@ def destination_of(rule: NotificationRule) -> str | None:
 
 def events_for(arn: str) -> frozenset[str]:
     """Return the event names that a rule with this destination ARN may use."""
-    return EVENTS_OF_MINIO if arn.startswith("arn:minio:") else EVENTS
+    return MINIO_EVENTS if arn.startswith("arn:minio:") else EVENTS
 
 
 def rule_for(rules: NotificationRules, event: str, key: str) -> NotificationRule | None:
     """Return the rule that matches an event, such as "ObjectCreated:Put", for this key, or None."""
-    told = {f"s3:{event}", f"s3:{event.partition(':')[0]}:*"}
+    names = {f"s3:{event}", f"s3:{event.partition(':')[0]}:*"}
     for rule in rules:
         if (
-            not told.isdisjoint(rule.events)
+            not names.isdisjoint(rule.events)
             and key.startswith(rule.prefix or "")
             and key.endswith(rule.suffix or "")
         ):
@@ -125,21 +125,21 @@ def rule_for(rules: NotificationRules, event: str, key: str) -> NotificationRule
     return None
 
 
-def overlapping(rules: NotificationRules) -> bool:
+def has_overlapping_rules(rules: NotificationRules) -> bool:
     """Return whether two rules could match the same event for the same key."""
     return any(
-        _prefixes_meet(one.prefix or "", other.prefix or "")
-        and _prefixes_meet((one.suffix or "")[::-1], (other.suffix or "")[::-1])
-        and not _single(one.events).isdisjoint(_single(other.events))
+        _prefixes_overlap(one.prefix or "", other.prefix or "")
+        and _prefixes_overlap((one.suffix or "")[::-1], (other.suffix or "")[::-1])
+        and not _expand_events(one.events).isdisjoint(_expand_events(other.events))
         for one, other in combinations(rules, 2)
     )
 
 
-def _prefixes_meet(one: str, other: str) -> bool:
+def _prefixes_overlap(one: str, other: str) -> bool:
     return one.startswith(other) or other.startswith(one)
 
 
-def _single(events: tuple[str, ...]) -> set[str]:
+def _expand_events(events: tuple[str, ...]) -> set[str]:
     """Expand wildcard event names into individual events."""
     return {
         single

@@ -15,7 +15,7 @@ YEARS = "Years"
 PERIOD_MAX = {DAYS: 36_500, YEARS: 100}
 """Longest default retention by unit. Source: S3 API Reference, DefaultRetention."""
 _DAY_MS = 24 * 60 * 60 * 1000
-_DAYS_A_UNIT = {DAYS: 1, YEARS: 365}
+_DAYS_PER_UNIT = {DAYS: 1, YEARS: 365}
 
 Retention = tuple[str, int]
 """(mode, retain-until time in Unix milliseconds)."""
@@ -23,7 +23,7 @@ DefaultRetention = tuple[str, int, str]
 """A bucket's default retention for new versions: (mode, count, Days or Years)."""
 
 
-class Lock(NamedTuple):
+class ObjectLock(NamedTuple):
     """A version's retention and legal hold. `legal_hold` is None if it was never set."""
 
     retention: Retention | None = None
@@ -40,10 +40,10 @@ class Lock(NamedTuple):
         return self.legal_hold is False
 
 
-UNLOCKED = Lock()
+UNLOCKED = ObjectLock()
 
 
-def is_locked(lock: Lock, *, now_ms: int, bypass: bool) -> bool:
+def is_locked(lock: ObjectLock, *, now_ms: int, bypass: bool) -> bool:
     """Return whether a lock prevents deleting a version. `bypass` overrides governance mode."""
     if lock.is_held:
         return True
@@ -69,4 +69,4 @@ def default_retention(rule: DefaultRetention | None, now_ms: int) -> Retention |
     if rule is None:
         return None
     mode, count, unit = rule
-    return mode, now_ms + count * _DAYS_A_UNIT[unit] * _DAY_MS
+    return mode, now_ms + count * _DAYS_PER_UNIT[unit] * _DAY_MS

@@ -30,7 +30,7 @@ class Amount(NamedTuple):
         return Amount(self.size_bytes - other.size_bytes, self.objects - other.objects)
 
     @property
-    def demand(self) -> "Amount":
+    def positive_part(self) -> "Amount":
         """This amount with negative values replaced by zero."""
         return Amount(max(self.size_bytes, 0), max(self.objects, 0))
 
@@ -38,7 +38,7 @@ class Amount(NamedTuple):
 NOTHING = Amount()
 
 
-def exceeded(quota: Quota, held: Amount, growth: Amount) -> str | None:
+def exceeded_limit(quota: Quota, used: Amount, growth: Amount) -> str | None:
     """Describe the limit that a write would exceed, such as "100 objects", or return None.
 
     A write that adds nothing always fits, even if the usage is already over the quota.
@@ -46,13 +46,13 @@ def exceeded(quota: Quota, held: Amount, growth: Amount) -> str | None:
     if (
         quota.size_bytes_max is not None
         and growth.size_bytes > 0
-        and held.size_bytes + growth.size_bytes > quota.size_bytes_max
+        and used.size_bytes + growth.size_bytes > quota.size_bytes_max
     ):
         return f"{quota.size_bytes_max} bytes"
     if (
         quota.objects_max is not None
         and growth.objects > 0
-        and held.objects + growth.objects > quota.objects_max
+        and used.objects + growth.objects > quota.objects_max
     ):
         return f"{quota.objects_max} objects"
     return None

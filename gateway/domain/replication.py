@@ -14,10 +14,10 @@ import msgspec
 
 from gateway.domain.tags import Tags
 from gateway.domain.versions import (
-    VersionAsked,
-    is_foreign,
+    VersionIdKind,
+    classify_version_id,
+    is_minio_version_id,
     order_of,
-    version_asked,
     version_bytes,
     version_text,
 )
@@ -83,13 +83,13 @@ class Replication(msgspec.Struct, array_like=True, frozen=True, kw_only=True):
         return {destination_id(name): name for name in {rule.destination for rule in self.rules}}
 
     @property
-    def unnamed(self) -> str:
+    def legacy_destination(self) -> str:
         """The destination of legacy records that name none, or "" if it cannot be determined."""
         names = {rule.destination for rule in self.rules}
         return self.earlier or (names.pop() if len(names) == 1 else "")
 
 
-class Target(NamedTuple):
+class ReplicationTarget(NamedTuple):
     """A replication target: the name of a remote ("" for this store) and a bucket in it."""
 
     remote: str
@@ -120,11 +120,11 @@ def replica_text(replica: Replica) -> str:
 def parse_replica(text: str) -> Replica | None:
     """Parse a REPLICA_HEADER value. Return None if it is malformed or out of range."""
     version, _, modified = text.partition(" ")
-    if version_asked(version) is not VersionAsked.NAMED:
+    if classify_version_id(version) is not VersionIdKind.NAMED:
         return None
     if not (modified.isascii() and modified.isdigit() and len(modified) <= _DIGITS_MAX):
         return None
-    if is_foreign(version):
+    if is_minio_version_id(version):
         return None
     version_id = version_bytes(version)
     if version_id and order_of(version_id) > _ORDER_MAX:  # leave room for newer versions
@@ -134,12 +134,12 @@ def parse_replica(text: str) -> Replica | None:
     return Replica(version_id, int(modified))
 
 
-def target_of(arn: str) -> Target | None:
+def target_of(arn: str) -> ReplicationTarget | None:
     """Parse a destination ARN of the form `arn:aws:s3:::REMOTE/BUCKET`. Return None if
     malformed.
     """
     found = _ARN.fullmatch(arn)
-    return None if found is None else Target(found[1] or "", found[2])
+    return None if found is None else ReplicationTarget(found[1] or "", found[2])
 
 
 def destination_id(name: str) -> bytes:
@@ -167,7 +167,7 @@ def rules_for(
     }
 
 
-def status_of_all(statuses: Iterable[str]) -> str:
+def overall_status(statuses: Iterable[str]) -> str:
     """Combine a version's per-destination statuses into one, or "" if there are none.
 
     Source: S3 User Guide, "Replication status if replicating to multiple destination buckets".

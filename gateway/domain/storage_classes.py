@@ -13,7 +13,7 @@ from gateway.domain.storage.write_plan import scheme_for
 from placement.schemes import Scheme, Schemes
 
 STANDARD: Final = "STANDARD"
-WATERFALL: Final = (
+TRANSITION_ORDER: Final = (
     *("STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR"),
     *("GLACIER", "DEEP_ARCHIVE"),
 )
@@ -28,21 +28,23 @@ operator gives them a scheme.
 """
 ARCHIVES: Final = frozenset({"GLACIER", "DEEP_ARCHIVE"})
 """The classes whose objects can be read only after RestoreObject."""
-_ELSEWHERE: Final = frozenset({"OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP"})
+_UNSUPPORTED_CLASSES: Final = frozenset(
+    {"OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP"}
+)
 _NAME: Final = re.compile(r"[A-Z][A-Z0-9_]{0,31}")
 
-SchemeOf = tuple[int, int]
+RecordedScheme = tuple[int, int]
 """A scheme as stored in records: (k, m)."""
 
 
-class Kept(NamedTuple):
+class StorageChoice(NamedTuple):
     """An object's storage class ("" for STANDARD) and scheme (None for the default)."""
 
     storage_class: str = ""
     scheme: Scheme | None = None
 
     @property
-    def named(self) -> SchemeOf | None:
+    def recorded_scheme(self) -> RecordedScheme | None:
         """The scheme as (k, m) for a record, or None for the default."""
         return None if self.scheme is None else (self.scheme.k, self.scheme.m)
 
@@ -51,16 +53,16 @@ class ClassNotMapped(ValueError):
     """The storage class has no scheme and cannot be stored like STANDARD."""
 
 
-def why_not_offered(name: str) -> str | None:
+def unsupported_reason(name: str) -> str | None:
     """Return the reason why a storage class is never supported, or None if it can be."""
     if name in ARCHIVES:
         return f"{name} is not supported, because its objects must be restored before they are read"
-    if name in _ELSEWHERE:
+    if name in _UNSUPPORTED_CLASSES:
         return f"{name} is not supported, because it is a different kind of storage"
     return None
 
 
-def why_not_mapped(name: str) -> str | None:
+def unmappable_reason(name: str) -> str | None:
     """Return the reason why an operator cannot give this class a scheme, or None if they can."""
     if name == STANDARD:
         return "STANDARD always uses the bucket's scheme or the default scheme"
@@ -69,59 +71,64 @@ def why_not_mapped(name: str) -> str | None:
             "a storage class name must be a capital letter followed by at most 31 capital "
             "letters, digits and underscores"
         )
-    return why_not_offered(name)
+    return unsupported_reason(name)
 
 
-def kept_as(storage_class: str, bucket_scheme: SchemeOf | None, schemes: Schemes) -> Kept:
+def choose_storage(
+    storage_class: str, bucket_scheme: RecordedScheme | None, schemes: Schemes
+) -> StorageChoice:
     """Return the class and scheme for a new object, where the class "" is STANDARD.
 
     Raises ClassNotMapped.
     """
     scheme = schemes.for_class(storage_class) if storage_class else None
     if scheme is not None:
-        return Kept(storage_class, scheme)
+        return StorageChoice(storage_class, scheme)
     if storage_class and storage_class not in LIKE_STANDARD:
         raise ClassNotMapped(storage_class)
-    return Kept(storage_class, scheme_named(bucket_scheme))
+    return StorageChoice(storage_class, scheme_from_record(bucket_scheme))
 
 
-def scheme_named(named: SchemeOf | None) -> Scheme | None:
+def scheme_from_record(recorded: RecordedScheme | None) -> Scheme | None:
     """Convert a record's (k, m) to a scheme, or None for the default."""
-    return None if named is None else Scheme(*named)
+    return None if recorded is None else Scheme(*recorded)
 
 
-class StoredAs(NamedTuple):
+class BlobLayout(NamedTuple):
     """The scheme and size with which a blob is actually stored."""
 
     scheme: Scheme
     size_bytes: int
 
 
-def stays_put(
-    kept: Kept, named: SchemeOf | None, blobs: Iterable[StoredAs], schemes: Schemes
+def already_has_scheme(
+    choice: StorageChoice,
+    recorded: RecordedScheme | None,
+    blobs: Iterable[BlobLayout],
+    schemes: Schemes,
 ) -> bool:
     """Return whether an object already has the scheme of `choice`, so it needs no re-encoding.
 
-    `named` is the scheme in its record. If that is None, only its `blobs` show what the default was
+    `recorded` is the scheme in its record. If that is None, only its `blobs` show what the default was
     when it was written.
     """
-    wanted = kept.scheme or schemes.default
-    if scheme_named(named) == wanted:
+    wanted = choice.scheme or schemes.default
+    if scheme_from_record(recorded) == wanted:
         return True
-    if kept.scheme is None and named is None:
+    if choice.scheme is None and recorded is None:
         # A lower k may be due to offline drives at the time, and is just as safe.
         return all(blob.scheme.m == wanted.m for blob in blobs)
-    return all(_lies_as(wanted, blob) for blob in blobs)
+    return all(_is_stored_under(wanted, blob) for blob in blobs)
 
 
-def _lies_as(wanted: Scheme, blob: StoredAs) -> bool:
+def _is_stored_under(wanted: Scheme, blob: BlobLayout) -> bool:
     """Return whether a blob is stored under `wanted`. For full copies, only m is compared."""
     target = scheme_for(wanted, blob.size_bytes)
     copies = target.k == blob.scheme.k == 1  # the stripe size of copies is irrelevant
     return target == blob.scheme or (copies and target.m == blob.scheme.m)
 
 
-def is_narrow(named: SchemeOf | None, blob: StoredAs, schemes: Schemes) -> bool:
+def has_reduced_width(recorded: RecordedScheme | None, blob: BlobLayout, schemes: Schemes) -> bool:
     """Return whether a blob has fewer data shards than the scheme in its record requires."""
-    wanted = scheme_named(named) or schemes.default
+    wanted = scheme_from_record(recorded) or schemes.default
     return blob.scheme.k < scheme_for(wanted, blob.size_bytes).k

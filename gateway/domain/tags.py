@@ -18,7 +18,7 @@ _PUNCTUATION: Final = frozenset("+-=._:/@")
 _RESERVED_PREFIX: Final = "aws:"
 
 
-class TagRefused(Exception):
+class TagError(Exception):
     """A tag set is invalid. `reason` is sent to the client, and `key` is the offending tag's
     key.
     """
@@ -29,7 +29,7 @@ class TagRefused(Exception):
         self.key = key
 
 
-class TooManyTags(TagRefused):
+class TooManyTags(TagError):
     """A tag set has too many tags, which AWS reports with a separate error code."""
 
 
@@ -40,14 +40,14 @@ def check_tags(tags: Sequence[tuple[str, str]], *, count_max: int) -> Tags:
         raise TooManyTags(f"{kind} cannot be greater than {count_max}")
     seen: set[str] = set()
     for key, value in tags:
-        if not 1 <= _length(key) <= KEY_LENGTH_MAX or not _is_plain(key):
-            raise TagRefused("The TagKey you have provided is invalid", key)
-        if _length(value) > VALUE_LENGTH_MAX or not _is_plain(value):
-            raise TagRefused("The TagValue you have provided is invalid", key)
+        if not 1 <= _length(key) <= KEY_LENGTH_MAX or not _has_valid_characters(key):
+            raise TagError("The TagKey you have provided is invalid", key)
+        if _length(value) > VALUE_LENGTH_MAX or not _has_valid_characters(value):
+            raise TagError("The TagValue you have provided is invalid", key)
         if key.lower().startswith(_RESERVED_PREFIX):
-            raise TagRefused("System tags cannot be added/updated by requester", key)
+            raise TagError("System tags cannot be added/updated by requester", key)
         if key in seen:
-            raise TagRefused("Cannot provide multiple Tags with the same key", key)
+            raise TagError("Cannot provide multiple Tags with the same key", key)
         seen.add(key)
     return tuple(sorted(tags))
 
@@ -56,7 +56,7 @@ def _length(text: str) -> int:
     return len(text) + sum(character > "\uffff" for character in text)
 
 
-def _is_plain(text: str) -> bool:
+def _has_valid_characters(text: str) -> bool:
     """Return whether text has only letters, combining marks, digits, spaces and allowed
     punctuation.
     """

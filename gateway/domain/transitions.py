@@ -13,10 +13,10 @@ from gateway.domain.lifecycle import (
     LifecycleRule,
     LifecycleRules,
     Transition,
-    concerns,
     due_ms,
+    rule_matches,
 )
-from gateway.domain.storage_classes import ARCHIVES, WATERFALL
+from gateway.domain.storage_classes import ARCHIVES, TRANSITION_ORDER
 from gateway.domain.tags import Tags
 
 ALL_CLASSES: Final = "all_storage_classes_128K"
@@ -27,7 +27,7 @@ SIZE_BYTES_MIN: Final = 128 << 10
 """Smaller objects are not transitioned, unless the rule has a size filter."""
 INFREQUENT_DAYS_MIN: Final = 30
 _INFREQUENT: Final = frozenset({"STANDARD_IA", "ONEZONE_IA"})
-_RANK: Final = {name: rank for rank, name in enumerate(WATERFALL)}
+_RANK: Final = {name: rank for rank, name in enumerate(TRANSITION_ORDER)}
 
 
 def has_transitions(rules: LifecycleRules) -> bool:
@@ -35,7 +35,7 @@ def has_transitions(rules: LifecycleRules) -> bool:
     return any(rule.transitions or rule.noncurrent_transitions for rule in rules)
 
 
-def current_class(
+def current_transition_target(
     rules: LifecycleRules,
     key: str,
     *,
@@ -58,10 +58,10 @@ def current_class(
                 at_ms = due_ms(modified_ms, move.days, day_ms)
             if at_ms <= now_ms and _is_large_enough(rule, move.storage_class, size_bytes):
                 due.append((at_ms, move.storage_class))
-    return _chosen(due, storage_class)
+    return _choose_target(due, storage_class)
 
 
-def noncurrent_class(
+def noncurrent_transition_target(
     rules: LifecycleRules,
     key: str,
     *,
@@ -88,7 +88,7 @@ def noncurrent_class(
                 and _is_large_enough(rule, move.storage_class, size_bytes)
             ):
                 due.append((at_ms, move.storage_class))
-    return _chosen(due, storage_class)
+    return _choose_target(due, storage_class)
 
 
 def _moves(
@@ -96,7 +96,7 @@ def _moves(
 ) -> Iterator[tuple[LifecycleRule, tuple[Transition, ...]]]:
     for rule in rules:
         moves = rule.noncurrent_transitions if noncurrent else rule.transitions
-        if moves and concerns(rule, key, tags, size_bytes):
+        if moves and rule_matches(rule, key, tags, size_bytes):
             yield rule, moves
 
 
@@ -114,7 +114,7 @@ def _is_large_enough(rule: LifecycleRule, target: str, size_bytes: int) -> bool:
     return size_bytes >= SIZE_BYTES_MIN
 
 
-def _chosen(due: list[tuple[int, str]], present: str) -> str | None:
+def _choose_target(due: list[tuple[int, str]], present: str) -> str | None:
     """Choose among due transitions: the coldest S3 class, or a custom class that fell due later."""
     highest = max((_RANK.get(name, -1) for _, name in due), default=-1)
     left = [(at, name) for at, name in due if _RANK.get(name, highest) == highest]
@@ -128,7 +128,7 @@ def _chosen(due: list[tuple[int, str]], present: str) -> str | None:
     return target
 
 
-def why_refused(rule: LifecycleRule) -> str | None:
+def find_transition_error(rule: LifecycleRule) -> str | None:
     """Return S3's error message if a rule's transitions are invalid, otherwise None."""
     for move in (*rule.transitions, *rule.noncurrent_transitions):
         if move.at_ms is None and move.storage_class in _INFREQUENT:
@@ -139,7 +139,7 @@ def why_refused(rule: LifecycleRule) -> str | None:
                     f"'{name}' in {action} action must be greater than or equal to"
                     f" {INFREQUENT_DAYS_MIN} for storageClass '{move.storage_class}'"
                 )
-    return _order_refused(rule, noncurrent=False) or _order_refused(rule, noncurrent=True)
+    return _find_order_error(rule, noncurrent=False) or _find_order_error(rule, noncurrent=True)
 
 
 def _names(*, noncurrent: bool) -> tuple[str, str]:
@@ -148,7 +148,7 @@ def _names(*, noncurrent: bool) -> tuple[str, str]:
     return "Days", "Transition"
 
 
-def _order_refused(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
+def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
     name, action = _names(noncurrent=noncurrent)
     moves = rule.noncurrent_transitions if noncurrent else rule.transitions
     expiration = "NoncurrentVersionExpiration" if noncurrent else "Expiration"
@@ -169,12 +169,12 @@ def _order_refused(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
     for before, after in pairwise(ranked):
         if before.at_ms is not None or after.at_ms is not None:
             if (after.at_ms or 0) <= (before.at_ms or 0):
-                return _too_early(rule, "Date", action, after, before, "later than")
+                return _too_early_message(rule, "Date", action, after, before, "later than")
             continue
-        rest = INFREQUENT_DAYS_MIN if before.storage_class in _INFREQUENT else 1
-        if after.days < before.days + rest:
-            words = "30 days more than" if rest > 1 else "greater than"
-            return _too_early(rule, name, action, after, before, words)
+        gap_days = INFREQUENT_DAYS_MIN if before.storage_class in _INFREQUENT else 1
+        if after.days < before.days + gap_days:
+            relation = "30 days more than" if gap_days > 1 else "greater than"
+            return _too_early_message(rule, name, action, after, before, relation)
     return None
 
 
@@ -182,11 +182,16 @@ def _rank_of(move: Transition) -> int:
     return _RANK[move.storage_class]
 
 
-def _too_early(
-    rule: LifecycleRule, name: str, action: str, after: Transition, before: Transition, words: str
+def _too_early_message(
+    rule: LifecycleRule,
+    name: str,
+    action: str,
+    after: Transition,
+    before: Transition,
+    relation: str,
 ) -> str:
     return (
         f"'{name}' in the '{action}' action for StorageClass '{after.storage_class}' for prefix"
-        f" '{rule.prefix}' must be {words} '{name}' in the '{action}' action for StorageClass"
+        f" '{rule.prefix}' must be {relation} '{name}' in the '{action}' action for StorageClass"
         f" '{before.storage_class}'"
     )

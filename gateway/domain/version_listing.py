@@ -11,7 +11,7 @@ from gateway.domain.listing import (
     FIRST_PAGE_WITH_DELIMITER,
     KEYS_MAX,
     SMALLEST_PAGE,
-    From,
+    StartMode,
     after_marker,
     common_prefix,
 )
@@ -25,13 +25,13 @@ class VersionPosition(NamedTuple):
     If `below` is set (with AT), it starts at the versions of `key` whose order is lower than that.
     """
 
-    origin: From
+    origin: StartMode
     key: bytes
     below: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Item(Generic[T]):
+class VersionItem(Generic[T]):
     """One listed version or delete marker. `order` sorts the versions of a key."""
 
     key: bytes
@@ -47,7 +47,7 @@ class VersionPage(Generic[T]):
     A page can be empty and still advance the position.
     """
 
-    items: Sequence[Item[T]]
+    items: Sequence[VersionItem[T]]
     after: VersionPosition | None
 
 
@@ -60,7 +60,7 @@ class VersionSource(Protocol[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class VersionQuestion:
+class VersionQuery:
     """The parameters of ListObjectVersions.
 
     `keys_max`, from 0 to 1,000, counts versions, delete markers and common prefixes.
@@ -78,9 +78,9 @@ class VersionListing(Generic[T]):
     prefix.
     """
 
-    items: list[Item[T]]
+    items: list[VersionItem[T]]
     prefixes: list[bytes]
-    last: Item[T] | bytes | None = None
+    last: VersionItem[T] | bytes | None = None
 
 
 def after_key_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> VersionPosition | None:
@@ -91,23 +91,23 @@ def after_key_marker(marker: bytes, prefix: bytes, delimiter: bytes) -> VersionP
     return None if position is None else VersionPosition(position.origin, position.key)
 
 
-async def list_versions(source: VersionSource[T], question: VersionQuestion) -> VersionListing[T]:
+async def list_versions(source: VersionSource[T], query: VersionQuery) -> VersionListing[T]:
     """List versions and common prefixes, seeking past the versions under each common prefix."""
-    prefix, keys_max = question.prefix, question.keys_max
+    prefix, keys_max = query.prefix, query.keys_max
     listing: VersionListing[T] = VersionListing([], [])
     if keys_max == 0:
         return listing
-    last: Item[T] | bytes | None = None
-    start: VersionPosition | None = question.after or VersionPosition(From.AT, prefix)
-    limit = FIRST_PAGE_WITH_DELIMITER if question.delimiter else keys_max + 1
+    last: VersionItem[T] | bytes | None = None
+    start: VersionPosition | None = query.after or VersionPosition(StartMode.AT, prefix)
+    limit = FIRST_PAGE_WITH_DELIMITER if query.delimiter else keys_max + 1
     while start is not None:
         room = keys_max - len(listing.items) - len(listing.prefixes)
         page = await source.page(prefix, start, min(limit, room + 1))
         start = page.after
         for item in page.items:
             rolled = None
-            if question.delimiter:
-                rolled = common_prefix(item.key, prefix, question.delimiter)
+            if query.delimiter:
+                rolled = common_prefix(item.key, prefix, query.delimiter)
             if rolled is not None and rolled == last:
                 continue
             if room == 0:
@@ -121,7 +121,7 @@ async def list_versions(source: VersionSource[T], question: VersionQuestion) -> 
                 listing.prefixes.append(rolled)
                 last = rolled
         if start is not None and isinstance(last, bytes) and start.key.startswith(last):
-            start = VersionPosition(From.PAST, last)
+            start = VersionPosition(StartMode.PAST, last)
             # Versions read inside a common prefix were wasted, so read less next time.
             limit = max(limit // 4, SMALLEST_PAGE)
         else:

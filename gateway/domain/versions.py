@@ -25,7 +25,7 @@ _UUID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _ALPHABET = b"._"
 
 
-class VersionAsked(Enum):
+class VersionIdKind(Enum):
     """The kinds of `versionId` argument."""
 
     CURRENT = "current"
@@ -36,32 +36,36 @@ class VersionAsked(Enum):
     """The argument is not a version id, which gives InvalidArgument."""
 
 
-def version_asked(version_id: str | None) -> VersionAsked:
+def classify_version_id(version_id: str | None) -> VersionIdKind:
     """Classify a `versionId` argument, which is None if it was not given."""
     if version_id is None:
-        return VersionAsked.CURRENT
-    if version_id == NULL_VERSION or _WELL_FORMED.fullmatch(version_id) or is_foreign(version_id):
-        return VersionAsked.NAMED
-    return VersionAsked.MALFORMED
+        return VersionIdKind.CURRENT
+    if (
+        version_id == NULL_VERSION
+        or _WELL_FORMED.fullmatch(version_id)
+        or is_minio_version_id(version_id)
+    ):
+        return VersionIdKind.NAMED
+    return VersionIdKind.MALFORMED
 
 
-def is_foreign(version_id: str) -> bool:
+def is_minio_version_id(version_id: str) -> bool:
     """Return whether a version id is a UUID, as MinIO's ids are."""
     return _UUID.fullmatch(version_id) is not None
 
 
-class Stamp(NamedTuple):
+class VersionStamp(NamedTuple):
     """A version's id (b"" for the null version) and its order among the versions of its key."""
 
     version_id: bytes
     order: int
 
 
-UNVERSIONED = Stamp(b"", 0)
+UNVERSIONED = VersionStamp(b"", 0)
 """The stamp of every object in a bucket that never had versioning."""
 
 
-def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Stamp:
+def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> VersionStamp:
     """Return the id and order for a new version. The order exceeds `above` whatever the clock says.
 
     `versioning` is the bucket's state. A suspended bucket gets a null version.
@@ -70,17 +74,17 @@ def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Sta
         return UNVERSIONED
     order = max(above + 1, now_ns)
     if versioning != ENABLED:
-        return Stamp(b"", order)
-    return Stamp(id_at(order, random), order)
+        return VersionStamp(b"", order)
+    return VersionStamp(make_version_id(order, random), order)
 
 
-def id_at(order: int, random: bytes) -> bytes:
+def make_version_id(order: int, random: bytes) -> bytes:
     """Build a version id from an order and 16 random bytes."""
     assert len(random) == RANDOM_SIZE_BYTES
     return _masked(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
 
 
-def fits(stamp: Stamp, versioning: str, *, above: int) -> bool:
+def is_valid_stamp(stamp: VersionStamp, versioning: str, *, above: int) -> bool:
     """Return whether a stamp suits the bucket's versioning state and has an order above `above`."""
     return bool(stamp.version_id) == (versioning == ENABLED) and stamp.order > above
 
@@ -96,7 +100,7 @@ def version_bytes(text: str) -> bytes:
     """Convert a well-formed version id to binary form. "null" gives b""."""
     if text == NULL_VERSION:
         return b""
-    return UUID(text).bytes if is_foreign(text) else b64decode(text, _ALPHABET)
+    return UUID(text).bytes if is_minio_version_id(text) else b64decode(text, _ALPHABET)
 
 
 def order_of(version_id: bytes) -> int:

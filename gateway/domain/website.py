@@ -53,7 +53,7 @@ def document_key(website: Website, key: str) -> str:
     return key + website.index_suffix if not key or key.endswith("/") else key
 
 
-def routed(website: Website, key: str, status: int | None = None) -> RoutingRule | None:
+def find_routing_rule(website: Website, key: str, status: int | None = None) -> RoutingRule | None:
     """Return the first routing rule for a key, before its lookup or after it failed with
     `status`.
     """
@@ -67,16 +67,16 @@ def location_of(rule: RoutingRule, key: str, *, protocol: str, host: str) -> str
     """Return the URL to which a rule redirects a request that arrived with this protocol and
     host.
     """
-    redirect, said = rule.redirect, ""
+    redirect, replacement = rule.redirect, ""
     if redirect.key is not None:
-        said, key = redirect.key, ""
+        replacement, key = redirect.key, ""
     elif redirect.prefix is not None:
-        said, key = redirect.prefix, key[len(rule.prefix or "") :]
+        replacement, key = redirect.prefix, key[len(rule.prefix or "") :]
     target = f"{redirect.protocol or protocol}://{redirect.host or host}"
-    return f"{target}/{quote(said, safe=_SAFE_IN_RULES)}{quote(key, safe=_SAFE)}"
+    return f"{target}/{quote(replacement, safe=_SAFE_IN_RULES)}{quote(key, safe=_SAFE)}"
 
 
-def folder_location(key: str) -> str:
+def directory_location(key: str) -> str:
     """Return the redirect location for a directory that was requested without its trailing slash.
 
     A leading slash in the key is escaped, because browsers treat "//" as the start of a host name.

@@ -6,12 +6,12 @@ from typing import Final, NamedTuple
 
 from gateway.context import Context
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import IamRefused, Kind
+from gateway.domain.identity.iam import EntityKind, IamError
 from gateway.domain.tags import Tags
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.request_form import Form
 from gateway.iam.responses import Answer
-from gateway.metadata.identities.identities import Entity, Identities
+from gateway.metadata.identities.identities import IamEntity, Identities
 from gateway.metadata.store import Metadata
 from gateway.s3.message import Principal, S3Request
 
@@ -53,8 +53,8 @@ class Call:
         assert self.wire is not None
         return self.wire
 
-    async def find(self, kind: Kind) -> Entity:
-        """The entity that the form names. Raises IamRefused."""
+    async def find(self, kind: EntityKind) -> IamEntity:
+        """The entity that the form names. Raises IamError."""
         return await self.identities.find(self.account_id, kind, self.form.name(kind))
 
 
@@ -68,7 +68,7 @@ class Action:
 
     name: str
     handle: Handle
-    kind: Kind | None = None
+    kind: EntityKind | None = None
     of_caller: bool = False
     listing: bool = False
     service: str = "iam"
@@ -106,7 +106,7 @@ class Asked(NamedTuple):
 async def resources_of(action: Action, call: Call) -> tuple[Asked, ...]:
     """What the call is about: of who is renamed or moved, also what it becomes (IAM API Reference,
     "UpdateUser"). Only parameters that the action reads count: with others a caller could name
-    something else than what is changed. Raises IamRefused (ValidationError)."""
+    something else than what is changed. Raises IamError (ValidationError)."""
     asked = await _resource_of(action, call)
     kind, form = action.kind, call.form
     if kind is None or not action.renaming:
@@ -125,7 +125,7 @@ async def _resource_of(action: Action, call: Call) -> Asked:
         return Asked(iam.arn(account_id, kind, form.path_prefix(), ""))
     argument = None if action.tagging else _ARN_ARGUMENTS.get(kind.letter)
     if argument is not None and (arn := form.get(argument)) is not None:
-        named = await call.identities.at_arn(account_id, kind, arn)
+        named = await call.identities.find_by_arn(account_id, kind, arn)
         return Asked(arn, () if named is None else named.record.tags)
     url = form.get("Url")
     if kind is iam.PROVIDER and url is not None:
@@ -137,6 +137,6 @@ async def _resource_of(action: Action, call: Call) -> Asked:
         return Asked(iam.arn(account_id, kind, "/", ""))
     try:
         found = await call.find(kind)
-    except IamRefused:
+    except IamError:
         return Asked(iam.arn(account_id, kind, form.path() or "/", name))
     return Asked(found.arn, found.record.tags)

@@ -4,14 +4,14 @@ from collections.abc import Mapping, Sequence
 
 from gateway.authorization import to_policy_caller
 from gateway.condition_keys import RequestConditionKeys
-from gateway.domain.identity.iam_tags import of_key
+from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.tags import Tags
 from gateway.iam.action import Call
 
 
 class CallFacts:
-    """Implements `gateway.domain.policy.access_request.Facts`: what every request has, `further`, and tags:
+    """Implements `gateway.domain.policy.access_request.ConditionKeySource`: what every request has, `further`, and tags:
     those that the request sets, and those of what it is done to."""
 
     def __init__(
@@ -37,7 +37,7 @@ class CallFacts:
             return found
         name, _, tag = key.partition("/")
         tags = self._tags.get(name)
-        return self._facts.values(key) if tags is None else of_key(tags, tag)
+        return self._facts.values(key) if tags is None else tag_values(tags, tag)
 
 
 _PARAMETERS = {

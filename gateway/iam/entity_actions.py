@@ -1,13 +1,13 @@
 """Actions that users, groups and roles share: list, rename and delete by name."""
 
-from gateway.domain.identity.iam import Kind
+from gateway.domain.identity.iam import EntityKind
 from gateway.iam.action import Call, Handle
 from gateway.iam.response_elements import entity_element, page_element
 from gateway.iam.responses import Answer
-from gateway.metadata.policy_principals import roles_today
+from gateway.metadata.policy_principals import roles_with_current_arns
 
 
-def listing(kind: Kind) -> Handle:
+def listing(kind: EntityKind) -> Handle:
     """Carries out List<kind>s: a page of those under a path."""
 
     async def handle(call: Call) -> Answer:
@@ -19,13 +19,13 @@ def listing(kind: Kind) -> Handle:
             marker=form.marker(),
             path_prefix=form.path_prefix(),
         )
-        told = await roles_today(call.identities, page.entities)
+        told = await roles_with_current_arns(call.identities, page.entities)
         return page_element(f"{kind.title}s", page, [entity_element(each) for each in told])
 
     return handle
 
 
-def renaming(kind: Kind) -> Handle:
+def renaming(kind: EntityKind) -> Handle:
     """Carries out Update<kind>: another name, another path, or both."""
     argument = f"New{kind.title}Name"
 
@@ -43,7 +43,7 @@ def renaming(kind: Kind) -> Handle:
     return handle
 
 
-def deleting(kind: Kind) -> Handle:
+def deleting(kind: EntityKind) -> Handle:
     """Carries out Delete<kind>."""
 
     async def handle(call: Call) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.iam.action import Call
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form
@@ -14,11 +14,11 @@ from gateway.metadata.store import Metadata
 async def act(
     metadata: Metadata, account: str, name: str, parameters: Mapping[str, str]
 ) -> Answer | None:
-    """Carry out an action of IAM in the account of that name or id. Raises IamRefused, Contended,
+    """Carry out an action of IAM in the account of that name or id. Raises IamError, Contended,
     NoSuchAccount."""
     action = ACTIONS.get(name)
     if action is None or action.service != "iam":
-        raise IamRefused(Refusal.INVALID_ACTION, f"There is no action {name[:128]} of IAM.")
-    record = await metadata.accounts.named(account)
+        raise IamError(IamErrorCode.INVALID_ACTION, f"There is no action {name[:128]} of IAM.")
+    record = await metadata.accounts.get_by_name_or_id(account)
     principal = root_principal(record, "")
     return await action.handle(Call(metadata, principal, Form(dict(parameters))))

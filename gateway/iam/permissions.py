@@ -2,15 +2,15 @@
 
 from itertools import product
 
-from gateway.domain.access import may_by_identity
-from gateway.domain.identity.iam import not_authorized
+from gateway.domain.access import is_allowed_by_identity
+from gateway.domain.identity.iam import access_denied_error
 from gateway.domain.tags import Tags
 from gateway.iam.action import Action, Call, resources_of
 from gateway.iam.condition_keys import access_request_of
 
 
 async def authorize(action: Action, call: Call) -> None:
-    """Raises IamRefused (AccessDenied) for who may not do this."""
+    """Raises IamError (AccessDenied) for who may not do this."""
     if action.free or _is_root(call):
         return
     asked = await resources_of(action, call)
@@ -26,8 +26,8 @@ def demand_permission(call: Call, permission: str, resource: str, tags: Tags = (
     question = access_request_of(
         call, permission, resource, principal.account_id, resource_tags=tags
     )
-    if not may_by_identity(question, principal.policies, principal.session_policy):
-        raise not_authorized(principal.arn, permission, resource)
+    if not is_allowed_by_identity(question, principal.policies, principal.session_policy):
+        raise access_denied_error(principal.arn, permission, resource)
 
 
 def _is_root(call: Call) -> bool:

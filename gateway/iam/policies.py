@@ -1,7 +1,15 @@
 """IAM policies: managed ones, inline ones, and attachments to users, groups and roles."""
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER, IamRefused, Kind, Refusal
+from gateway.domain.identity.iam import (
+    GROUP,
+    POLICY,
+    ROLE,
+    USER,
+    EntityKind,
+    IamError,
+    IamErrorCode,
+)
 from gateway.domain.identity.managed_policies import ALL, managed_policy
 from gateway.iam.action import Action, Call, Handle
 from gateway.iam.response_elements import (
@@ -13,9 +21,9 @@ from gateway.iam.response_elements import (
 )
 from gateway.iam.responses import Answer
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.identities import Entity
+from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import pack_policy
-from gateway.metadata.identities.policy_attachments import attachments_of_known
+from gateway.metadata.identities.policy_attachments import count_built_in_attachments
 from gateway.metadata.identities.records import IamRecord
 
 _ARN_LENGTH_MIN, _ARN_LENGTH_MAX = 20, 2048
@@ -30,23 +38,23 @@ def policy_arn(call: Call) -> str:
 
 
 def demand_own(arn: str) -> str:
-    """The ARN, of a policy that can be changed. Raises IamRefused (UnmodifiableEntity)."""
+    """The ARN, of a policy that can be changed. Raises IamError (UnmodifiableEntity)."""
     if managed_policy(arn) is not None:
-        raise IamRefused(Refusal.NOT_POSSIBLE, f"Policy {arn} comes with the store.")
+        raise IamError(IamErrorCode.UNMODIFIABLE_ENTITY, f"Policy {arn} comes with the store.")
     return arn
 
 
-async def own_policy(call: Call) -> Entity:
-    """The account's own policy that is meant. Raises IamRefused."""
+async def own_policy(call: Call) -> IamEntity:
+    """The account's own policy that is meant. Raises IamError."""
     return await grants.find_policy(call.identities, call.account_id, demand_own(policy_arn(call)))
 
 
 def managed_document(call: Call) -> str:
-    """What a managed policy is to say. Raises IamRefused."""
+    """What a managed policy is to say. Raises IamError."""
     document = call.form.document("PolicyDocument")
     iam.read_identity_policy(document)
     if iam.policy_size(document) > iam.MANAGED_POLICY_SIZE_MAX:
-        raise iam.over_quota("PolicySize", iam.MANAGED_POLICY_SIZE_MAX)
+        raise iam.limit_exceeded_error("PolicySize", iam.MANAGED_POLICY_SIZE_MAX)
     return document
 
 
@@ -77,10 +85,10 @@ async def _get(call: Call) -> Answer:
     arn = policy_arn(call)
     known = managed_policy(arn)
     if known is not None:
-        attached = await attachments_of_known(call.identities, call.account_id)
+        attached = await count_built_in_attachments(call.identities, call.account_id)
         return {"Policy": known_policy_element(known, attached[arn])}
     found = await own_policy(call)
-    count = await call.identities.attachments(found)
+    count = await call.identities.count_attachments(found)
     return {"Policy": policy_element(found, count, whole=True)}
 
 
@@ -96,11 +104,11 @@ async def _list(call: Call) -> Answer:
             call.account_id, POLICY, limit=POLICY.quota, path_prefix=prefix
         )
         for each in page.entities:
-            count = await call.identities.attachments(each)
+            count = await call.identities.count_attachments(each)
             if count or not attached_only:
                 items.append(("1/" + each.record.name.lower(), policy_element(each, count)))
     if scope != "Local" and prefix == "/":
-        attached = await attachments_of_known(call.identities, call.account_id)
+        attached = await count_built_in_attachments(call.identities, call.account_id)
         items += [
             ("2/" + each.name, known_policy_element(each, attached[each.arn]))
             for each in ALL
@@ -117,7 +125,7 @@ async def _delete(call: Call) -> None:
 # Inline policies
 
 
-def _put_inline(kind: Kind) -> Handle:
+def _put_inline(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> None:
         form = call.form
         name, policy = form.name(kind), form.policy_name()
@@ -128,7 +136,7 @@ def _put_inline(kind: Kind) -> Handle:
     return handle
 
 
-def _get_inline(kind: Kind) -> Handle:
+def _get_inline(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> Answer:
         policy = call.form.policy_name()
         entity = await call.find(kind)
@@ -141,7 +149,7 @@ def _get_inline(kind: Kind) -> Handle:
     return handle
 
 
-def _list_inline(kind: Kind) -> Handle:
+def _list_inline(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> Answer:
         entity = await call.find(kind)
         names = [(name, name) for name, _ in entity.record.inline]
@@ -150,7 +158,7 @@ def _list_inline(kind: Kind) -> Handle:
     return handle
 
 
-def _delete_inline(kind: Kind) -> Handle:
+def _delete_inline(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> None:
         await grants.delete_inline(
             call.identities,
@@ -166,7 +174,7 @@ def _delete_inline(kind: Kind) -> Handle:
 # Managed policies of somebody
 
 
-def _attach(kind: Kind) -> Handle:
+def _attach(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> None:
         name = call.form.name(kind)
         await grants.attach(call.identities, call.account_id, kind, name, policy_arn(call))
@@ -174,7 +182,7 @@ def _attach(kind: Kind) -> Handle:
     return handle
 
 
-def _detach(kind: Kind) -> Handle:
+def _detach(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> None:
         name = call.form.name(kind)
         await grants.detach(call.identities, call.account_id, kind, name, policy_arn(call))
@@ -182,7 +190,7 @@ def _detach(kind: Kind) -> Handle:
     return handle
 
 
-def _list_attached(kind: Kind) -> Handle:
+def _list_attached(kind: EntityKind) -> Handle:
     async def handle(call: Call) -> Answer:
         found = await grants.attached_policies(call.identities, await call.find(kind))
         shown = [(name, {"PolicyName": name, "PolicyArn": arn}) for name, arn in found]
@@ -191,7 +199,7 @@ def _list_attached(kind: Kind) -> Handle:
     return handle
 
 
-def _actions_of(kind: Kind) -> tuple[Action, ...]:
+def _actions_of(kind: EntityKind) -> tuple[Action, ...]:
     title = kind.title
     return (
         Action(f"Put{title}Policy", _put_inline(kind), kind),

@@ -9,21 +9,23 @@ from gateway.iam.policies import of_boundaries, own_policy, policy_arn
 from gateway.iam.response_elements import Element, cut_off
 from gateway.iam.responses import Answer
 from gateway.metadata.identities import policy_attachments
-from gateway.metadata.identities.identities import Entity
+from gateway.metadata.identities.identities import IamEntity
 
 _FILTERS: Final = ("User", "Role", "Group", "LocalManagedPolicy", "AWSManagedPolicy")
 
 
-def _element(holder: Entity) -> Element:
+def _element(holder: IamEntity) -> Element:
     title, record = holder.kind.title, holder.record
     return {f"{title}Name": record.name, f"{title}Id": record.unique_id}
 
 
-async def _holders(call: Call) -> list[Entity]:
+async def _holders(call: Call) -> list[IamEntity]:
     arn = policy_arn(call)
     if managed_policy(arn) is None:
-        return await policy_attachments.holders_of_own(call.identities, await own_policy(call))
-    everybody = await policy_attachments.holders(call.identities, call.account_id)
+        return await policy_attachments.entities_with_policy(
+            call.identities, await own_policy(call)
+        )
+    everybody = await policy_attachments.list_attachable_entities(call.identities, call.account_id)
     return [each for each in everybody if arn in each.record.attached]
 
 

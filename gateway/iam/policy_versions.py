@@ -46,7 +46,7 @@ async def _get(call: Call) -> Answer:
     known = managed_policy(arn)
     if known is not None:
         if number_of(version_id) != _OF_KNOWN.number:
-            raise versions.no_version(arn, version_id)
+            raise versions.no_such_version_error(arn, version_id)
         shown = version_element(_OF_KNOWN, is_default=True, document=known.document)
         return {"PolicyVersion": shown}
     policy = await own_policy(call)
@@ -73,7 +73,7 @@ async def _list(call: Call) -> Answer:
 
 async def _set_default(call: Call) -> None:
     arn = demand_own(policy_arn(call))
-    await versions.choose_version(call.identities, call.account_id, arn, _version_id(call))
+    await versions.set_default_version(call.identities, call.account_id, arn, _version_id(call))
 
 
 async def _delete(call: Call) -> None:

@@ -7,12 +7,12 @@ often have no certificate. Thumbprints are kept and shown; certificates are veri
 import msgspec
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import PROVIDER, IamRefused, Refusal
+from gateway.domain.identity.iam import PROVIDER, IamError, IamErrorCode
 from gateway.iam.action import Action, Call
 from gateway.iam.request_form import violated
 from gateway.iam.response_elements import tag_elements
 from gateway.iam.responses import Answer
-from gateway.metadata.identities.identities import Change, Decide, Entity
+from gateway.metadata.identities.identities import ComputeChange, EntityChange, IamEntity
 from gateway.metadata.identities.records import IamRecord
 from gateway.s3.headers import format_iso8601
 
@@ -26,12 +26,14 @@ def _thumbprints(call: Call) -> tuple[str, ...]:
     )
 
 
-async def find_provider(call: Call) -> Entity:
-    """The one that is meant. Raises IamRefused (NoSuchEntity)."""
+async def find_provider(call: Call) -> IamEntity:
+    """The one that is meant. Raises IamError (NoSuchEntity)."""
     arn = call.form.required("OpenIDConnectProviderArn", length_max=2048, length_min=20)
-    found = await call.identities.at_arn(call.account_id, PROVIDER, arn)
+    found = await call.identities.find_by_arn(call.account_id, PROVIDER, arn)
     if found is None:
-        raise IamRefused(Refusal.NO_SUCH_ENTITY, f"OpenIDConnect Provider not found for arn {arn}")
+        raise IamError(
+            IamErrorCode.NO_SUCH_ENTITY, f"OpenIDConnect Provider not found for arn {arn}"
+        )
     return found
 
 
@@ -69,7 +71,7 @@ async def _list(call: Call) -> Answer:
     return {"OpenIDConnectProviderList": [{"Arn": each.arn} for each in page.entities]}
 
 
-async def _change(call: Call, decide: Decide) -> None:
+async def _change(call: Call, decide: ComputeChange) -> None:
     found = await find_provider(call)
     await call.identities.change(call.account_id, PROVIDER, found.record.name, decide)
 
@@ -77,13 +79,13 @@ async def _change(call: Call, decide: Decide) -> None:
 async def _add_client(call: Call) -> None:
     client = call.form.required("ClientID", length_max=255)
 
-    async def decide(entity: Entity) -> Change | None:
+    async def decide(entity: IamEntity) -> EntityChange | None:
         clients = entity.record.clients
         if client in clients:
             return None
         if len(clients) >= iam.CLIENTS_MAX:
-            raise iam.over_quota("ClientIdsPerOpenIdConnectProvider", iam.CLIENTS_MAX)
-        return Change(msgspec.structs.replace(entity.record, clients=(*clients, client)))
+            raise iam.limit_exceeded_error("ClientIdsPerOpenIdConnectProvider", iam.CLIENTS_MAX)
+        return EntityChange(msgspec.structs.replace(entity.record, clients=(*clients, client)))
 
     await _change(call, decide)
 
@@ -91,9 +93,9 @@ async def _add_client(call: Call) -> None:
 async def _remove_client(call: Call) -> None:
     client = call.form.required("ClientID", length_max=255)
 
-    async def decide(entity: Entity) -> Change:
+    async def decide(entity: IamEntity) -> EntityChange:
         left = tuple(each for each in entity.record.clients if each != client)
-        return Change(msgspec.structs.replace(entity.record, clients=left))
+        return EntityChange(msgspec.structs.replace(entity.record, clients=left))
 
     await _change(call, decide)
 
@@ -103,8 +105,8 @@ async def _update_thumbprints(call: Call) -> None:
     if not thumbprints:
         raise violated("thumbprintList", "[]", "have length greater than or equal to 1")
 
-    async def decide(entity: Entity) -> Change:
-        return Change(msgspec.structs.replace(entity.record, thumbprints=thumbprints))
+    async def decide(entity: IamEntity) -> EntityChange:
+        return EntityChange(msgspec.structs.replace(entity.record, thumbprints=thumbprints))
 
     await _change(call, decide)
 

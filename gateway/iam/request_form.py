@@ -8,13 +8,13 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.iam_tags import (
     TAG_KEY_LENGTH_MAX,
     TAG_PATTERN,
     TAG_VALUE_LENGTH_MAX,
     TAGS_MAX,
-    checked,
+    validate_tags,
 )
 from gateway.domain.tags import Tags
 
@@ -31,7 +31,7 @@ _DOCUMENT: Final = re.compile(r"[\t\n\r\x20-\xff]+")
 
 
 class Form:
-    """The decoded fields; of a name given twice the first counts. Its methods raise IamRefused
+    """The decoded fields; of a name given twice the first counts. Its methods raise IamError
     (ValidationError)."""
 
     def __init__(self, fields: Mapping[str, str]) -> None:
@@ -75,17 +75,17 @@ class Form:
             raise absent(name)
         return value
 
-    def name(self, kind: Kind) -> str:
+    def name(self, kind: EntityKind) -> str:
         """The name of a user, group, role or policy: the parameter UserName and so on."""
         return self.required(f"{kind.title}Name", length_max=_NAME_LENGTH_MAX, pattern=iam.NAME)
 
-    def new_name(self, kind: Kind, argument: str = "") -> str:
+    def new_name(self, kind: EntityKind, argument: str = "") -> str:
         """The name of one that is made."""
         return self.required(
             argument or f"{kind.title}Name", length_max=kind.name_length_max, pattern=iam.NAME
         )
 
-    def optional_name(self, kind: Kind) -> str | None:
+    def optional_name(self, kind: EntityKind) -> str | None:
         """The same where it may be left out."""
         argument = f"{kind.title}Name"
         return self.name(kind) if argument in self._fields else None
@@ -124,7 +124,7 @@ class Form:
         if value is None:
             return None
         if re.fullmatch(r"[0-9]{1,9}", value) is None:
-            raise IamRefused(Refusal.VALIDATION, f"{name} must be an integer.")
+            raise IamError(IamErrorCode.VALIDATION, f"{name} must be an integer.")
         number = int(value)
         if number < lowest:
             raise violated(name, value, f"have value greater than or equal to {lowest}")
@@ -140,11 +140,11 @@ class Form:
             if value is None:
                 break
             if number > count_max:
-                raise iam.over_quota(name, count_max)
+                raise iam.limit_exceeded_error(name, count_max)
             found.append(value)
         return tuple(dict.fromkeys(found))
 
-    def tags(self, kind: Kind) -> Tags:
+    def tags(self, kind: EntityKind) -> Tags:
         """Tags.member.N.Key and .Value, as tags for one of that kind."""
         found: list[tuple[str, str]] = []
         for number in range(1, TAGS_MAX + 2):
@@ -154,7 +154,7 @@ class Form:
             if key is None:
                 break
             if number > TAGS_MAX:
-                raise iam.over_quota(f"TagsPer{kind.title}", TAGS_MAX)
+                raise iam.limit_exceeded_error(f"TagsPer{kind.title}", TAGS_MAX)
             value = self.text(
                 f"{_TAG}{number}.Value",
                 length_max=TAG_VALUE_LENGTH_MAX,
@@ -162,7 +162,7 @@ class Form:
                 pattern=TAG_PATTERN,
             )
             found.append((key, value or ""))
-        return checked(kind, found)
+        return validate_tags(kind, found)
 
     def told_tags(self) -> Tags:
         """The same as they were sent, whether they can be taken or not."""
@@ -199,7 +199,7 @@ class Form:
         try:
             return b64decode(value.encode("ascii"), b"-_", validate=True).decode()
         except (ValueError, binascii.Error):
-            raise IamRefused(Refusal.VALIDATION, "Invalid Marker.") from None
+            raise IamError(IamErrorCode.VALIDATION, "Invalid Marker.") from None
 
 
 def write_marker(name: str) -> str:
@@ -208,7 +208,7 @@ def write_marker(name: str) -> str:
 
 
 def read_form(body: bytes) -> Form:
-    """The form of a request's body. Raises IamRefused (ValidationError)."""
+    """The form of a request's body. Raises IamError (ValidationError)."""
     try:
         pairs = parse_qsl(
             body.decode("ascii"),
@@ -218,27 +218,27 @@ def read_form(body: bytes) -> Form:
             max_num_fields=FIELDS_MAX,
         )
     except ValueError:
-        raise IamRefused(Refusal.VALIDATION, "The request's form does not parse.") from None
+        raise IamError(IamErrorCode.VALIDATION, "The request's form does not parse.") from None
     fields: dict[str, str] = {}
     for name, value in pairs:
         fields.setdefault(name, value)
     return Form(fields)
 
 
-def absent(name: str) -> IamRefused:
+def absent(name: str) -> IamError:
     """ValidationError for a parameter that must be there."""
-    return IamRefused(
-        Refusal.VALIDATION,
+    return IamError(
+        IamErrorCode.VALIDATION,
         f"1 validation error detected: Value null at '{_lower(name)}' failed to satisfy "
         "constraint: Member must not be null",
     )
 
 
-def violated(name: str, value: str, constraint: str) -> IamRefused:
+def violated(name: str, value: str, constraint: str) -> IamError:
     """ValidationError in AWS's words; long values are cut."""
     shown = value if len(value) <= 256 else value[:256] + "..."
-    return IamRefused(
-        Refusal.VALIDATION,
+    return IamError(
+        IamErrorCode.VALIDATION,
         f"1 validation error detected: Value '{shown}' at '{_lower(name)}' failed to satisfy "
         f"constraint: Member must {constraint}",
     )

@@ -9,7 +9,7 @@ from gateway.domain.identity.managed_policies import ManagedPolicy
 from gateway.domain.identity.policy_versions import PolicyVersion
 from gateway.iam.request_form import write_marker
 from gateway.iam.responses import Value
-from gateway.metadata.identities.identities import Entity, EntityPage
+from gateway.metadata.identities.identities import EntityPage, IamEntity
 from gateway.metadata.identities.policies import unpack_policy
 from gateway.metadata.identities.policy_versions import versions_of
 from gateway.metadata.identities.records import IamRecord
@@ -20,7 +20,7 @@ ONLY_VERSION = "v1"
 """Managed policies that come with the store have one version."""
 
 
-def entity_element(entity: Entity, *, whole: bool = False) -> Element:
+def entity_element(entity: IamEntity, *, whole: bool = False) -> Element:
     """A user, group or role; `whole` with what only asking for one tells."""
     record, title = entity.record, entity.kind.title
     found: dict[str, Value | None] = {
@@ -44,7 +44,7 @@ def tag_elements(record: IamRecord) -> list[Element]:
     return [{"Key": key, "Value": value} for key, value in record.tags]
 
 
-def policy_element(entity: Entity, attachments: int, *, whole: bool = False) -> Element:
+def policy_element(entity: IamEntity, attachments: int, *, whole: bool = False) -> Element:
     """One of the account's managed policies."""
     record, versions = entity.record, versions_of(entity.record)
     return {

@@ -3,17 +3,17 @@
 import msgspec
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import ROLE, IamRefused, Refusal
+from gateway.domain.identity.iam import ROLE, IamError, IamErrorCode
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.iam.action import Action, Call
 from gateway.iam.entity_actions import deleting, listing
 from gateway.iam.response_elements import entity_element
 from gateway.iam.responses import Answer
 from gateway.iam.users import refuse_boundary
-from gateway.metadata.identities.identities import Change, Entity
+from gateway.metadata.identities.identities import EntityChange, IamEntity
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.records import IamRecord
-from gateway.metadata.policy_principals import bind_principals, roles_today
+from gateway.metadata.policy_principals import bind_principals, roles_with_current_arns
 from gateway.metadata.records import PolicyPrincipal
 
 _DESCRIPTION_LENGTH_MAX = 1000
@@ -30,16 +30,16 @@ def _description(call: Call) -> str | None:
 
 
 async def _principals(call: Call, trust: str) -> tuple[PolicyPrincipal, ...]:
-    """Whom a trust policy names. Raises IamRefused (MalformedPolicyDocument)."""
+    """Whom a trust policy names. Raises IamError (MalformedPolicyDocument)."""
     policy = iam.read_trust_policy(trust)
     try:
         return await bind_principals(call.identities, call.metadata.accounts, policy)
     except MalformedPolicy as error:
-        raise IamRefused(Refusal.MALFORMED_POLICY, str(error)) from error
+        raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
 
 
-async def _answer(call: Call, role: Entity) -> Answer:
-    (told,) = await roles_today(call.identities, [role])
+async def _answer(call: Call, role: IamEntity) -> Answer:
+    (told,) = await roles_with_current_arns(call.identities, [role])
     return {"Role": entity_element(told, whole=True)}
 
 
@@ -71,9 +71,9 @@ async def _get(call: Call) -> Answer:
 async def _update(call: Call) -> Answer:
     seconds, description = _session_seconds(call), _description(call)
 
-    async def decide(entity: Entity) -> Change:
+    async def decide(entity: IamEntity) -> EntityChange:
         record = entity.record
-        return Change(
+        return EntityChange(
             msgspec.structs.replace(
                 record,
                 session_seconds_max=seconds or record.session_seconds_max,
@@ -91,8 +91,8 @@ async def _describe(call: Call) -> Answer:
         "Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0
     )
 
-    async def decide(entity: Entity) -> Change:
-        return Change(msgspec.structs.replace(entity.record, description=description))
+    async def decide(entity: IamEntity) -> EntityChange:
+        return EntityChange(msgspec.structs.replace(entity.record, description=description))
 
     changed = await call.identities.change(call.account_id, ROLE, call.form.name(ROLE), decide)
     return await _answer(call, changed)
@@ -103,8 +103,8 @@ async def _update_trust(call: Call) -> None:
     principals = await _principals(call, trust)
     packed = pack_policy(trust.encode())
 
-    async def decide(entity: Entity) -> Change:
-        return Change(
+    async def decide(entity: IamEntity) -> EntityChange:
+        return EntityChange(
             msgspec.structs.replace(entity.record, document=packed, principals=principals)
         )
 

@@ -13,7 +13,7 @@ import msgspec
 from gateway.authorization import ANONYMOUS
 from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
-from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.failures import classify_failure
 from gateway.http.audit_log import subject_of
 from gateway.http.message import BodyTooLargeError, HttpRequest
@@ -65,13 +65,13 @@ class QueryService:
         name = "sts" if service is None else service[1]
         try:
             return await self._answer(request, http, None if service is None else name)
-        except IamRefused as refused:
-            code, status = refused.refusal.value
+        except IamError as refused:
+            code, status = refused.code.value
             message = refused.message
         except ClientDisconnected:
             raise
         except Contended:
-            code, status = Refusal.CONCURRENT_MODIFICATION.value
+            code, status = IamErrorCode.CONCURRENT_MODIFICATION.value
             message = "The request was rejected because others change the same just now."
         except BodyTooLargeError:
             code, status, message = "ValidationError", 400, "The request is too long."
@@ -92,7 +92,7 @@ class QueryService:
         request.principal = principal
         action = _action_of(form, service or "sts")
         if service is None and not action.unsigned:
-            raise IamRefused(Refusal.MISSING_TOKEN, "Request is missing Authentication Token")
+            raise IamError(IamErrorCode.MISSING_TOKEN, "Request is missing Authentication Token")
         http.operation = action.name
         http.identity = subject_of(form)
         wire = Wire(self._context, request, self.provider_keys)
@@ -141,12 +141,12 @@ async def _read_body(request: S3Request, http: HttpRequest) -> bytes:
 def _action_of(form: Form, service: str) -> Action:
     name, version = form.get("Action"), form.get("Version")
     if name is None:
-        raise IamRefused(Refusal.INVALID_ACTION, "The request names no Action.")
+        raise IamError(IamErrorCode.INVALID_ACTION, "The request names no Action.")
     action = ACTIONS.get(name)
     if action is None or action.service != service or version not in (None, VERSIONS[service]):
         shown = name[:128]
-        raise IamRefused(
-            Refusal.INVALID_ACTION,
+        raise IamError(
+            IamErrorCode.INVALID_ACTION,
             f"Could not find operation {shown} for version {(version or 'NO_VERSION')[:32]}; it is "
             "not implemented by this server.",
         )

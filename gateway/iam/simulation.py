@@ -11,20 +11,20 @@ import msgspec
 
 from gateway.domain.access import BucketRules, is_permitted
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import GROUP, ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import GROUP, ROLE, USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.policy.access_request import AccessRequest, Caller
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
-from gateway.domain.policy.principals import Match
-from gateway.domain.policy.wildcards import folded_key
+from gateway.domain.policy.principals import PrincipalMatch
+from gateway.domain.policy.wildcards import normalize_condition_key
 from gateway.iam.action import Action, Call
 from gateway.iam.condition_keys import facts_of
 from gateway.iam.permissions import demand_permission
 from gateway.iam.responses import Answer, Value
-from gateway.metadata.identities.identities import Entity
-from gateway.metadata.identities.policies import stored_identity_policy
+from gateway.metadata.identities.identities import IamEntity
+from gateway.metadata.identities.policies import load_identity_policy
 from gateway.s3.message import Principal, PrincipalSession
 
 _ARN_LENGTH_MAX: Final = 2048
@@ -54,7 +54,7 @@ async def _simulate_principal(call: Call) -> Answer:
     return _results(tried, caller, [*policies, *_given_policies(call)])
 
 
-def _as_principal(call: Call, entity: Entity) -> Principal:
+def _as_principal(call: Call, entity: IamEntity) -> Principal:
     """Who is tried, as condition keys tell of it; of a group nobody in particular."""
     record, session = entity.record, None
     if entity.kind is ROLE:
@@ -76,7 +76,7 @@ async def _simulate_custom(call: Call) -> Answer:
     """What policies permit that nobody has yet."""
     policies = _given_policies(call)
     if not policies:
-        raise IamRefused(Refusal.VALIDATION, "PolicyInputList must have a member.")
+        raise IamError(IamErrorCode.VALIDATION, "PolicyInputList must have a member.")
     arn = call.form.text("CallerArn", length_max=_ARN_LENGTH_MAX) or iam.arn(
         call.account_id, USER, "/", "simulated"
     )
@@ -100,22 +100,22 @@ def _named(call: Call, arn: str) -> Principal:
     )
 
 
-async def _source(call: Call, arn: str) -> Entity:
+async def _source(call: Call, arn: str) -> IamEntity:
     for kind in (USER, GROUP, ROLE):
-        found = await call.identities.at_arn(call.account_id, kind, arn)
+        found = await call.identities.find_by_arn(call.account_id, kind, arn)
         if found is not None:
             return found
-    raise IamRefused(Refusal.NO_SUCH_ENTITY, f"The entity {arn} cannot be found.")
+    raise IamError(IamErrorCode.NO_SUCH_ENTITY, f"The entity {arn} cannot be found.")
 
 
-async def _policies_of(call: Call, entity: Entity) -> AsyncIterator[_Named]:
+async def _policies_of(call: Call, entity: IamEntity) -> AsyncIterator[_Named]:
     """Its own and those of its groups, inline and managed."""
     groups = await call.identities.by_ids(call.account_id, entity.record.groups)
     for holder in (entity, *(group for group in groups if group is not None)):
         word = holder.kind.word
         for name, packed in holder.record.inline:
             label = f"{word}_{holder.record.name}_{name}"
-            yield _Named(label, word, stored_identity_policy(packed))
+            yield _Named(label, word, load_identity_policy(packed))
         own = []
         for attached in holder.record.attached:
             if known := managed_policy(attached):
@@ -124,7 +124,7 @@ async def _policies_of(call: Call, entity: Entity) -> AsyncIterator[_Named]:
                 own.append(attached)
         for found in await call.identities.by_ids(call.account_id, own):
             if found is not None:
-                policy = stored_identity_policy(found.record.document)
+                policy = load_identity_policy(found.record.document)
                 yield _Named(found.record.name, "user-managed", policy)
 
 
@@ -143,7 +143,7 @@ def _results(call: Call, caller: Caller, policies: list[_Named]) -> Answer:
     form = call.form
     actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)
     if not actions:
-        raise IamRefused(Refusal.VALIDATION, "ActionNames must have a member.")
+        raise IamError(IamErrorCode.VALIDATION, "ActionNames must have a member.")
     resources = form.members("ResourceArns", count_max=_NAMES_MAX, length_max=_ARN_LENGTH_MAX)
     bucket = _bucket_rules(call)
     facts = facts_of(call, call.account_id, dict(_context(call)))
@@ -163,7 +163,9 @@ def _result(question: AccessRequest, policies: list[_Named], bucket: BucketRules
     everything = [*policies, *of_bucket]
     denying = [each for each in everything if evaluate((each.policy,), question).denied]
     allowing = [
-        each for each in everything if evaluate((each.policy,), question).allowed is not Match.NONE
+        each
+        for each in everything
+        if evaluate((each.policy,), question).allowed is not PrincipalMatch.NONE
     ]
     is_allowed = not denying and is_permitted(question, bucket, None, identity)
     decision = "allowed" if is_allowed else "explicitDeny" if denying else "implicitDeny"
@@ -188,7 +190,7 @@ def _bucket_rules(call: Call) -> BucketRules:
     try:
         return BucketRules(call.account_id, read_policy(text.encode(), with_principals=True))
     except MalformedPolicy as error:
-        raise IamRefused(Refusal.MALFORMED_POLICY, error.of_identity) from error
+        raise IamError(IamErrorCode.MALFORMED_POLICY, error.identity_message) from error
 
 
 def _context(call: Call) -> Iterator[tuple[str, Sequence[str]]]:
@@ -201,7 +203,7 @@ def _context(call: Call) -> Iterator[tuple[str, Sequence[str]]]:
         values = call.form.members(
             f"{entry}.ContextKeyValues", count_max=_ENTRIES_MAX, length_max=1024
         )
-        yield folded_key(key), values
+        yield normalize_condition_key(key), values
 
 
 ACTIONS = (

@@ -6,14 +6,14 @@ Source: STS API Reference.
 import re
 from typing import Final
 
-from gateway.domain.access import may_assume, may_by_identity
+from gateway.domain.access import is_allowed_by_identity, may_assume
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
 from gateway.iam.action import Action, Call
 from gateway.iam.condition_keys import access_request_of
 from gateway.iam.responses import Answer
-from gateway.metadata.identities.identities import Entity
-from gateway.metadata.identities.policies import pack_policy, stored_trust_policy
+from gateway.metadata.identities.identities import IamEntity
+from gateway.metadata.identities.policies import load_trust_policy, pack_policy
 from gateway.metadata.identities.sessions import NewSession
 from gateway.s3.headers import format_iso8601
 
@@ -41,18 +41,18 @@ def refuse_unoffered(call: Call, *names: str) -> None:
     """InvalidInput for parameters that would narrow or prove something, and cannot here."""
     for name in names:
         if call.form.get(name) is not None:
-            raise IamRefused(Refusal.INVALID_INPUT, f"{name} is not implemented by this server.")
+            raise IamError(IamErrorCode.INVALID_INPUT, f"{name} is not implemented by this server.")
 
 
 def session_policy(call: Call) -> bytes:
-    """What the session is to be narrowed to, packed; empty when it is not. Raises IamRefused."""
+    """What the session is to be narrowed to, packed; empty when it is not. Raises IamError."""
     if call.form.get("Policy") is None:
         return b""
     document = call.form.document("Policy")
     iam.read_identity_policy(document)
     if iam.policy_size(document) > iam.SESSION_POLICY_SIZE_MAX:
-        raise IamRefused(
-            Refusal.PACKED_POLICY_TOO_LARGE,
+        raise IamError(
+            IamErrorCode.PACKED_POLICY_TOO_LARGE,
             f"The policy has more than {iam.SESSION_POLICY_SIZE_MAX} characters.",
         )
     return pack_policy(document.encode())
@@ -64,7 +64,7 @@ def session_name(call: Call) -> str:
 
 
 def role_session(
-    call: Call, role: Entity, *, seconds_max: int, name: str, policy: bytes, ends_ms: int = 0
+    call: Call, role: IamEntity, *, seconds_max: int, name: str, policy: bytes, ends_ms: int = 0
 ) -> Answer:
     """Credentials to play a role that trusts the caller, and who one is then. `ends_ms` as `_end_of`."""
     allowed_seconds = min(role.record.session_seconds_max, seconds_max)
@@ -72,8 +72,8 @@ def role_session(
         "DurationSeconds", iam.SESSION_SECONDS_MIN, iam.ROLE_SESSION_SECONDS_MAX
     )
     if seconds is not None and seconds > allowed_seconds:
-        raise IamRefused(
-            Refusal.VALIDATION,
+        raise IamError(
+            IamErrorCode.VALIDATION,
             "The requested DurationSeconds exceeds the MaxSessionDuration set for this role.",
         )
     record = role.record
@@ -95,14 +95,14 @@ def role_session(
     }
 
 
-async def find_role(call: Call, arn: str) -> Entity | None:
+async def find_role(call: Call, arn: str) -> IamEntity | None:
     """The role of that ARN, of whichever account; None when there is none."""
     named = iam.role_in_arn(arn)
     if named is None:
         return None
     try:
         found = await call.identities.find(named[0], ROLE, named[1])
-    except IamRefused:
+    except IamError:
         return None
     return found if found.arn == arn else None
 
@@ -113,7 +113,7 @@ async def _end_of(call: Call) -> int:
     principal = call.principal
     if principal.session is not None:
         return principal.session.ends_ms
-    return await call.metadata.accounts.end_of_key(principal.access_key)
+    return await call.metadata.accounts.key_expiry_ms(principal.access_key)
 
 
 async def _caller_identity(call: Call) -> Answer:
@@ -129,8 +129,8 @@ async def _session_token(call: Call) -> Answer:
     refuse_unoffered(call, "SerialNumber", "TokenCode")
     principal = call.principal
     if principal.session is not None:
-        raise IamRefused(
-            Refusal.ACCESS_DENIED, "Cannot call GetSessionToken with session credentials"
+        raise IamError(
+            IamErrorCode.ACCESS_DENIED, "Cannot call GetSessionToken with session credentials"
         )
     seconds = call.form.number("DurationSeconds", iam.SESSION_SECONDS_MIN, _TOKEN_SECONDS_MAX)
     seconds = seconds or _TOKEN_SECONDS_DEFAULT
@@ -153,16 +153,16 @@ async def _assume_role(call: Call) -> Answer:
     name, policy = session_name(call), session_policy(call)
     role = await find_role(call, arn)
     if role is None:
-        raise iam.not_authorized(principal.arn, ASSUME_ROLE, arn)
+        raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
     question = access_request_of(
         call, ASSUME_ROLE, arn, role.account_id, resource_tags=role.record.tags
     )
-    trust = stored_trust_policy(role.record.document, role.record.principals)
-    narrowed = principal.session_policy is None or may_by_identity(
+    trust = load_trust_policy(role.record.document, role.record.principals)
+    narrowed = principal.session_policy is None or is_allowed_by_identity(
         question, principal.policies, principal.session_policy
     )
     if not narrowed or not may_assume(question, trust, role.account_id, principal.policies):
-        raise iam.not_authorized(principal.arn, ASSUME_ROLE, arn)
+        raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
     seconds_max = _CHAINED_SECONDS_MAX if principal.role_arn else iam.ROLE_SESSION_SECONDS_MAX
     return role_session(
         call,

@@ -1,7 +1,7 @@
 """Features that no user, role or account has here, such as MFA devices and passwords. Their lists
 are empty."""
 
-from gateway.domain.identity.iam import ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
 from gateway.iam.action import Action, Call, Handle
 from gateway.iam.responses import Answer
 from gateway.iam.users import holder_name
@@ -18,7 +18,7 @@ def _empty(member: str, call: Call) -> Answer:
 
 def _of_user(member: str) -> Handle:
     async def handle(call: Call) -> Answer:
-        await grants.holder(call.identities, call.account_id, holder_name(call))
+        await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
         return _empty(member, call)
 
     return handle
@@ -43,7 +43,7 @@ async def _instance_profiles(call: Call) -> Answer:
 
 async def _service_credentials(call: Call) -> Answer:
     if not call.form.flag("AllUsers"):
-        await grants.holder(call.identities, call.account_id, holder_name(call))
+        await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
     return _empty("ServiceSpecificCredentials", call)
 
 
@@ -53,9 +53,9 @@ async def _virtual_devices(call: Call) -> Answer:
 
 
 async def _no_login(call: Call) -> None:
-    found = await grants.holder(call.identities, call.account_id, holder_name(call))
-    raise IamRefused(
-        Refusal.NO_SUCH_ENTITY, f"Login Profile for User {found.name} cannot be found."
+    found = await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
+    raise IamError(
+        IamErrorCode.NO_SUCH_ENTITY, f"Login Profile for User {found.name} cannot be found."
     )
 
 

@@ -1,7 +1,7 @@
 """IAM users, their access keys, and account summaries."""
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import USER, IamRefused, Refusal
+from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
 from gateway.iam.action import Action, Call
@@ -22,8 +22,8 @@ _STATES = {"Active": True, "Inactive": False}
 def refuse_boundary(call: Call) -> None:
     """Permissions boundaries are not offered, and must not be taken for set."""
     if call.form.get("PermissionsBoundary") is not None:
-        raise IamRefused(
-            Refusal.INVALID_INPUT, "Permissions boundaries are not implemented by this server."
+        raise IamError(
+            IamErrorCode.INVALID_INPUT, "Permissions boundaries are not implemented by this server."
         )
 
 
@@ -45,8 +45,8 @@ async def _get(call: Call) -> Answer:
         return {"User": entity_element(found, whole=True)}
     principal = call.principal
     if principal.role_arn:
-        raise IamRefused(
-            Refusal.VALIDATION, "Must specify userName when calling with non-User credentials"
+        raise IamError(
+            IamErrorCode.VALIDATION, "Must specify userName when calling with non-User credentials"
         )
     account = await call.metadata.accounts.account(call.account_id)
     created_ms = 0 if account is None else account.created_ms
@@ -94,8 +94,8 @@ def holder_name(call: Call) -> str | None:
     """The user that is meant: the one named, or the caller; None is the account's root."""
     name = call.form.optional_name(USER)
     if name is None and call.principal.role_arn:
-        raise IamRefused(
-            Refusal.VALIDATION, "Must specify userName when calling with non-User credentials"
+        raise IamError(
+            IamErrorCode.VALIDATION, "Must specify userName when calling with non-User credentials"
         )
     return name or call.principal.user or None
 
@@ -106,7 +106,7 @@ def _access_key(call: Call) -> str:
     )
 
 
-def _given_key(call: Call) -> grants.GivenKey | None:
+def _given_key(call: Call) -> grants.ImportedKey | None:
     """Operators may bring a key; over the wire these parameters mean nothing, as at AWS."""
     if call.wire is not None:
         return None
@@ -114,16 +114,17 @@ def _given_key(call: Call) -> grants.GivenKey | None:
     if access_key is None and secret is None:
         return None
     if access_key is None or secret is None:
-        raise IamRefused(
-            Refusal.VALIDATION, "AccessKeyId and SecretAccessKey are given together or not at all."
+        raise IamError(
+            IamErrorCode.VALIDATION,
+            "AccessKeyId and SecretAccessKey are given together or not at all.",
         )
     if not ACCESS_KEY.fullmatch(access_key):
-        raise IamRefused(Refusal.VALIDATION, "An access key has 3 to 128 of A-Z a-z 0-9 _.")
+        raise IamError(IamErrorCode.VALIDATION, "An access key has 3 to 128 of A-Z a-z 0-9 _.")
     if not SECRET.fullmatch(secret):
-        raise IamRefused(
-            Refusal.VALIDATION, "A secret has 8 to 128 printable ASCII characters, no spaces."
+        raise IamError(
+            IamErrorCode.VALIDATION, "A secret has 8 to 128 printable ASCII characters, no spaces."
         )
-    return grants.GivenKey(access_key, secret)
+    return grants.ImportedKey(access_key, secret)
 
 
 def _end(call: Call) -> int:
@@ -133,12 +134,12 @@ def _end(call: Call) -> int:
         return 0
     expires_ms = parse_iso8601(text)
     if expires_ms is None:
-        raise IamRefused(
-            Refusal.VALIDATION,
+        raise IamError(
+            IamErrorCode.VALIDATION,
             "ExpirationDate needs a date, a time and a time zone, like 2027-01-31T18:00:00Z.",
         )
     if expires_ms <= call.identities.credentials.now_ms():
-        raise IamRefused(Refusal.VALIDATION, "ExpirationDate must be in the future.")
+        raise IamError(IamErrorCode.VALIDATION, "ExpirationDate must be in the future.")
     return expires_ms
 
 
@@ -161,8 +162,8 @@ def _key_element(user: str, key: AccessKeyRecord) -> dict[str, str]:
 
 
 async def _list_keys(call: Call) -> Answer:
-    of = await grants.holder(call.identities, call.account_id, holder_name(call))
-    found = await grants.access_keys(call.identities, of)
+    of = await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
+    found = await grants.list_access_keys(call.identities, of)
     shown = [
         (each.access_key, _key_element(of.name, each))
         for each in sorted(found, key=lambda record: record.access_key)
@@ -179,7 +180,7 @@ async def _update_key(call: Call) -> None:
         raise absent("Status")
     active = _STATES.get(status)
     if active is None:
-        raise IamRefused(Refusal.VALIDATION, "Status must be Active or Inactive.")
+        raise IamError(IamErrorCode.VALIDATION, "Status must be Active or Inactive.")
     await grants.set_access_key_active(
         call.identities, call.account_id, holder_name(call), _access_key(call), active
     )

@@ -4,9 +4,9 @@ Source: STS API Reference, "AssumeRoleWithWebIdentity"; IAM User Guide, "AWS OID
 condition keys".
 """
 
-from gateway.domain.access import trusts_in_person
+from gateway.domain.access import trusts_directly
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import PROVIDER, IamRefused, Refusal
+from gateway.domain.identity.iam import PROVIDER, IamError, IamErrorCode
 from gateway.domain.identity.web_tokens import (
     TOKEN_LENGTH_MAX,
     TokenExpired,
@@ -25,8 +25,8 @@ from gateway.iam.condition_keys import facts_of
 from gateway.iam.provider_keys import ProviderUnreachable
 from gateway.iam.responses import Answer
 from gateway.iam.sts import find_role, refuse_unoffered, role_session, session_name, session_policy
-from gateway.metadata.identities.identities import Entity
-from gateway.metadata.identities.policies import stored_trust_policy
+from gateway.metadata.identities.identities import IamEntity
+from gateway.metadata.identities.policies import load_trust_policy
 
 _PERMISSION = "sts:AssumeRoleWithWebIdentity"
 _NANOSECONDS = 1_000_000_000
@@ -52,20 +52,20 @@ async def _assume(call: Call) -> Answer:
             )
         subject, further = token.subject, session_claim(token)
     except TokenExpired as error:
-        raise IamRefused(Refusal.EXPIRED_TOKEN, str(error)) from error
+        raise IamError(IamErrorCode.EXPIRED_TOKEN, str(error)) from error
     except TokenInvalid as error:
-        raise IamRefused(Refusal.INVALID_IDENTITY_TOKEN, str(error)) from error
+        raise IamError(IamErrorCode.INVALID_IDENTITY_TOKEN, str(error)) from error
     except ProviderUnreachable as error:
-        raise IamRefused(
-            Refusal.PROVIDER_UNREACHABLE, "The identity provider does not tell its keys."
+        raise IamError(
+            IamErrorCode.PROVIDER_UNREACHABLE, "The identity provider does not tell its keys."
         ) from error
     if further is not None:
         # Policies may rest on them: a session without them is not what the token is for.
-        raise IamRefused(
-            Refusal.INVALID_INPUT, f"The claim {further} is not implemented by this server."
+        raise IamError(
+            IamErrorCode.INVALID_INPUT, f"The claim {further} is not implemented by this server."
         )
     if role is None or not _is_trusted(call, role, provider, token):
-        raise IamRefused(Refusal.ACCESS_DENIED, f"Not authorized to perform {_PERMISSION}")
+        raise IamError(IamErrorCode.ACCESS_DENIED, f"Not authorized to perform {_PERMISSION}")
     session = role_session(
         call, role, seconds_max=iam.ROLE_SESSION_SECONDS_MAX, name=name, policy=policy
     )
@@ -77,7 +77,7 @@ async def _assume(call: Call) -> Answer:
     }
 
 
-async def _provider(call: Call, role: Entity | None, token: WebToken) -> Entity:
+async def _provider(call: Call, role: IamEntity | None, token: WebToken) -> IamEntity:
     """The issuer, as the role's account has registered it, with a slash at the end or without."""
     named = iam.provider_name(token.issuer)
     other = named.removesuffix("/") if named.endswith("/") else f"{named}/"
@@ -85,14 +85,14 @@ async def _provider(call: Call, role: Entity | None, token: WebToken) -> Entity:
         for name in (named, other):
             try:
                 found = await call.identities.find(role.account_id, PROVIDER, name)
-            except IamRefused:
+            except IamError:
                 continue
             if found.record.description.rstrip("/") == token.issuer.rstrip("/"):
                 return found
     raise TokenInvalid("No OpenIDConnect provider found in your account for the token's issuer.")
 
 
-def _is_trusted(call: Call, role: Entity, provider: Entity, token: WebToken) -> bool:
+def _is_trusted(call: Call, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
     name, claims = provider.record.name.rstrip("/"), claim_values(token)
     further = {
         condition_key(f"{prefix}:{each}"): claims[each]
@@ -104,8 +104,8 @@ def _is_trusted(call: Call, role: Entity, provider: Entity, token: WebToken) -> 
     caller = Caller(role.account_id, provider.arn, federated=provider.arn)
     facts = facts_of(call, role.account_id, further, resource_tags=role.record.tags)
     question = AccessRequest(caller, _PERMISSION, role.arn, facts)
-    trust = stored_trust_policy(role.record.document, role.record.principals)
-    return trusts_in_person(trust, question)
+    trust = load_trust_policy(role.record.document, role.record.principals)
+    return trusts_directly(trust, question)
 
 
 ACTIONS = (Action("AssumeRoleWithWebIdentity", _assume, service="sts", free=True, unsigned=True),)

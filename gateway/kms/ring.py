@@ -182,7 +182,7 @@ class KeyRing:
             rotated = msgspec.structs.replace(record, versions=(*record.versions, fresh))
             if await self._put(metadata_key, unchanged(metadata_key, stored.mod_revision), rotated):
                 return _info(rotated)
-            await self._transactions.pause(attempt, first_seconds=0.01)
+            await self._transactions.back_off(attempt, first_seconds=0.01)
         raise KeyUnusable(f"key {key_id!r} is being changed concurrently; try again")
 
     async def list(self) -> list[KeyInfo]:

@@ -5,25 +5,27 @@ from gateway.metadata.errors import NotBucketOwner
 from gateway.s3.message import Principal
 
 
-def admit_to_bucket(entry: BucketEntry, principal: Principal) -> None:
+def check_bucket_access(entry: BucketEntry, principal: Principal) -> None:
     """Check that the principal may access the bucket.
 
     Raises whatever the principal's authorizer raises. Without an authorizer, raises NotBucketOwner
     if the bucket belongs to another account or has a policy.
     """
-    if entry.plain_owner == principal.fast_path_account:
+    if entry.fast_path_owner == principal.fast_path_account:
         return
     if principal.authorizer is None:
         raise NotBucketOwner(entry.name)
     principal.authorizer.check_bucket(entry)
 
 
-def admit_to_object(entry: BucketEntry, current: ObjectEntry | None, principal: Principal) -> None:
+def check_object_access(
+    entry: BucketEntry, current: ObjectEntry | None, principal: Principal
+) -> None:
     """Check that the principal may access an object, or its key if `current` is None.
 
     Raises the same errors as `check_bucket_access`.
     """
-    if entry.plain_owner == principal.fast_path_account and (
+    if entry.fast_path_owner == principal.fast_path_account and (
         current is None or current.record.owner == principal.account_id
     ):
         return

@@ -26,7 +26,7 @@ class BucketEntry(NamedTuple):
     record: BucketRecord
     mod_revision: int
     bucket_id: BucketId
-    plain_owner: str
+    fast_path_owner: str
     policy: Policy | None = None
     cors: CorsRules = ()
     lifecycle: LifecycleRules = ()
@@ -63,7 +63,7 @@ class ObjectEntry(msgspec.Struct, frozen=True, gc=False):
         return keys.key_of_object(keys.object_of(self.record_key)).decode()
 
 
-class Deleted(msgspec.Struct, frozen=True, gc=False):
+class CommittedDelete(msgspec.Struct, frozen=True, gc=False):
     """The result of deleting an object.
 
     `object` is the previously current object, if any. `marker` is the new delete marker, or None in

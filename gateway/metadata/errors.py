@@ -9,7 +9,7 @@ class NoSuchBucket(MetadataError):
     """The bucket does not exist, or was deleted (and possibly recreated) during the request."""
 
     def __init__(self, bucket: str) -> None:
-        super().__init__(f"bucket {bucket!r} does not exist")
+        super().__init__(f"there is no bucket {bucket!r}")
         self.bucket = bucket
 
 
@@ -103,16 +103,16 @@ class Contended(MetadataError):
     """An unconditional request ran out of retries because of concurrent writes. Try again later."""
 
 
-def races_lost(what: str, *, conditional: bool) -> ConditionalConflict | Contended:
+def contention_error(operation: str, *, conditional: bool) -> ConditionalConflict | Contended:
     """Return the error for a write or delete that has run out of retries."""
     if conditional:
         return ConditionalConflict(
-            f"a conditional {what} conflicted with too many concurrent writes"
+            f"a conditional {operation} conflicted with too many concurrent writes"
         )
-    return Contended(f"a {what} conflicted with too many concurrent writes")
+    return Contended(f"a {operation} conflicted with too many concurrent writes")
 
 
-class RelianceBroken(MetadataError):
+class CommitPreconditionFailed(MetadataError):
     """Metadata that a commit depends on has changed. Read `key` again and decide again.
 
     The key is that of the map epoch, a damage mark, a copy's source or an upload.
@@ -123,7 +123,7 @@ class RelianceBroken(MetadataError):
         self.key = key
 
 
-class PresumptionBroken(MetadataError):
+class NewKeyPredictionFailed(MetadataError):
     """A write was not committed because its key already exists or its cached bucket is stale.
 
     Look up the object and start the write again.
@@ -171,7 +171,7 @@ class NoSuchDestination(MetadataError):
     """No notification destination has this name."""
 
 
-class SealBroken(MetadataError):
+class UnsealFailed(MetadataError):
     """A stored secret cannot be decrypted, because the cluster key is wrong or the record is
     damaged.
     """

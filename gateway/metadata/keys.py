@@ -75,16 +75,16 @@ UPLOADS = b"u/"
 FINISHED = b"f/"
 PARTS = b"p/"
 GARBAGE = b"g/"
-ENDED = b"g/end/"
+TOMBSTONES = b"g/end/"
 REFERENCES = b"r/"
-NARROW = b"n/"
+REDUCED_WIDTH = b"n/"
 DAMAGE = b"d/"
 KMS_KEYS = b"e/"
 SCRUB = b"h/scrub"
 SWEEP = b"h/sweep"
-SET_ASIDE = b"h/aside/"
+QUARANTINE = b"h/aside/"
 LIFECYCLE = b"h/lifecycle"
-EXISTING = b"h/existing/"
+BACKFILLS = b"h/existing/"
 REPORTS = b"h/report/"
 SNAPSHOT = b"h/snapshot"
 SNAPSHOT_PARTS = b"h/part/"
@@ -108,13 +108,13 @@ LINEAGE = b"m/lineage"
 MIGRATION = b"m/migration"
 WINDOWS = b"m/window/"
 WINDOWED = b"m/windowed"
-READINGS = b"m/reading/"
+LONG_READS = b"m/reading/"
 CANARY = b"C/"
 _ORDER_MAX = (1 << 64) - 1
-_TO_DESTINATION = b"\xfe"
+_DESTINATION_MARK = b"\xfe"
 """Precedes a destination id in replication keys. No version order starts with this byte."""
 _BUCKET_SIZE_BYTES = len(REPLICATIONS) + 8
-_QUEUE_SIZE_BYTES = _BUCKET_SIZE_BYTES + len(_TO_DESTINATION) + 8
+_QUEUE_SIZE_BYTES = _BUCKET_SIZE_BYTES + len(_DESTINATION_MARK) + 8
 """Lengths of the replication key prefixes of a bucket and of one destination's queue."""
 _GROUP_SIZE_BYTES = 16
 ROOT_ACCOUNT_ID = "000000000000"
@@ -145,16 +145,16 @@ def window_number(key: bytes) -> int:
     return int.from_bytes(key[len(WINDOWS) :], "big")
 
 
-def reading(group: bytes, lease: int) -> bytes:
+def long_read(group: bytes, lease: int) -> bytes:
     """Return the key that records that the process holding `lease` is still reading a blob
     group.
     """
-    return READINGS + group + lease.to_bytes(8, "big")
+    return LONG_READS + group + lease.to_bytes(8, "big")
 
 
-def group_read(key: bytes) -> bytes:
+def group_of_long_read(key: bytes) -> bytes:
     """Return the id of the blob group in a long read's key."""
-    return key[len(READINGS) : -8]
+    return key[len(LONG_READS) : -8]
 
 
 def bucket(name: str) -> bytes:
@@ -172,7 +172,7 @@ def access_key(access_key_id: str) -> bytes:
     return ACCESS_KEYS + access_key_id.encode()
 
 
-def canonical(canonical_id: str) -> bytes:
+def account_by_canonical_id(canonical_id: str) -> bytes:
     """Return the key that maps a canonical id to its account id."""
     return b"c/" + canonical_id.encode()
 
@@ -262,7 +262,7 @@ def order_suffix(order: int) -> bytes:
     return (_ORDER_MAX - order).to_bytes(8, "big")
 
 
-def order_at(version_key: bytes) -> int:
+def order_of_version(version_key: bytes) -> int:
     """Return the order encoded in a noncurrent version's key."""
     return _ORDER_MAX - int.from_bytes(version_key[-8:], "big")
 
@@ -289,7 +289,7 @@ def upload(bucket_id: BucketId, key: bytes, upload_id: UploadId) -> bytes:
     return UPLOADS + bucket_id + escape(key) + END + upload_id
 
 
-def finished(upload_key: bytes) -> bytes:
+def finished_upload(upload_key: bytes) -> bytes:
     """Return the key to which an upload's record moves when the upload is completed."""
     return FINISHED + upload_key[2:]
 
@@ -309,13 +309,13 @@ def garbage(identity: GroupId | BlobId | bytes) -> bytes:
     return GARBAGE + identity
 
 
-def ended(name: bytes) -> bytes:
+def tombstone(name: bytes) -> bytes:
     """Return the key of the tombstone for a deleted bucket, account or IAM entity with this id.
 
     Ids are never reused. Tombstones share the garbage prefix, but a clash with a random group id is
     practically impossible.
     """
-    return ENDED + name
+    return TOMBSTONES + name
 
 
 def references_of(group: GroupId | bytes) -> bytes:
@@ -333,9 +333,9 @@ def record_of_reference(key: bytes) -> bytes:
     return key[len(REFERENCES) + _GROUP_SIZE_BYTES + 1 :]
 
 
-def narrow(record_key: bytes) -> bytes:
+def reduced_width(record_key: bytes) -> bytes:
     """Return the key that queues an object of reduced width for re-encoding when drives return."""
-    return NARROW + record_key
+    return REDUCED_WIDTH + record_key
 
 
 def damage(partition: Partition, slot: Slot) -> bytes:
@@ -375,7 +375,7 @@ def traffic(span: bytes, number: int) -> bytes:
     return traffic_of(span) + number.to_bytes(8, "big")
 
 
-def sizes(bucket_id: BucketId | bytes) -> bytes:
+def size_history(bucket_id: BucketId | bytes) -> bytes:
     """Return the key of a bucket's size history."""
     return SIZES + bucket_id
 
@@ -395,7 +395,7 @@ def events_of(destination_name: str) -> bytes:
     return EVENTS + destination_name.encode() + b"/"
 
 
-def events_with(event_key: bytes) -> bytes:
+def queue_of_event(event_key: bytes) -> bytes:
     """Return the key prefix of the destination queue that contains this event."""
     return event_key[: event_key.index(b"/", len(EVENTS)) + 1]
 
@@ -417,7 +417,7 @@ def replications_of(bucket_id: BucketId) -> bytes:
 
 def queues_of(replications: bytes) -> bytes:
     """Return the key prefix of a bucket's per-destination queues, which excludes legacy tasks."""
-    return replications + _TO_DESTINATION
+    return replications + _DESTINATION_MARK
 
 
 def replication_queue(bucket_id: BucketId, destination: bytes) -> bytes:
@@ -435,27 +435,27 @@ def replication(queue: bytes, order: int, commit_id: bytes, *, is_new: bool) -> 
     return queue + order.to_bytes(8, "big") + rank + commit_id[1:]
 
 
-def existing(queue: bytes) -> bytes:
+def backfill(queue: bytes) -> bytes:
     """Return the key that tracks how many of a bucket's existing versions were added to a queue."""
-    return EXISTING + queue[len(REPLICATIONS) :]
+    return BACKFILLS + queue[len(REPLICATIONS) :]
 
 
-def queue_of_existing(key: bytes) -> bytes:
-    """Return the prefix of the replication queue that an `existing` progress key belongs to."""
-    return REPLICATIONS + key[len(EXISTING) :]
+def queue_of_backfill(key: bytes) -> bytes:
+    """Return the prefix of the replication queue that an `backfill` progress key belongs to."""
+    return REPLICATIONS + key[len(BACKFILLS) :]
 
 
-def refused_replications(queue: bytes) -> bytes:
+def failed_replications(queue: bytes) -> bytes:
     """Return the key prefix of a queue's failed tasks. They sort after all other tasks."""
     return queue + b"\xff"
 
 
-def refused_replication(key: bytes, at_ms: int) -> bytes:
+def failed_replication(key: bytes, at_ms: int) -> bytes:
     """Return the key to which a replication task moves when it fails at `at_ms`."""
-    return refused_replications(queue_of(key)) + at_ms.to_bytes(8, "big") + key[-16:]
+    return failed_replications(queue_of(key)) + at_ms.to_bytes(8, "big") + key[-16:]
 
 
-def was_refused(replication_key: bytes) -> bool:
+def is_failed_replication(replication_key: bytes) -> bool:
     """Return whether the replication task at this key has failed before."""
     return replication_key.startswith(b"\xff", _QUEUE_SIZE_BYTES)
 
@@ -465,14 +465,14 @@ def queue_of(replication_key: bytes) -> bytes:
 
     Legacy tasks, from when a bucket had only one destination, give the bucket's prefix instead.
     """
-    is_queued = replication_key.startswith(_TO_DESTINATION, _BUCKET_SIZE_BYTES)
+    is_queued = replication_key.startswith(_DESTINATION_MARK, _BUCKET_SIZE_BYTES)
     return replication_key[: _QUEUE_SIZE_BYTES if is_queued else _BUCKET_SIZE_BYTES]
 
 
-def queued_for(key: bytes, destination: bytes) -> bytes:
+def with_destination(key: bytes, destination: bytes) -> bytes:
     """Convert the key of a legacy task or progress record to its key under a destination."""
-    place = _BUCKET_SIZE_BYTES + (len(EXISTING) - len(REPLICATIONS)) * key.startswith(EXISTING)
-    return key[:place] + _TO_DESTINATION + destination + key[place:]
+    place = _BUCKET_SIZE_BYTES + (len(BACKFILLS) - len(REPLICATIONS)) * key.startswith(BACKFILLS)
+    return key[:place] + _DESTINATION_MARK + destination + key[place:]
 
 
 def bucket_of_queue(queue: bytes) -> BucketId:
@@ -482,7 +482,7 @@ def bucket_of_queue(queue: bytes) -> BucketId:
 
 def destination_of_queue(queue: bytes) -> bytes:
     """Return the destination id in a queue's prefix or a task's key, or b"" for a legacy queue."""
-    return queue[_BUCKET_SIZE_BYTES + len(_TO_DESTINATION) : _QUEUE_SIZE_BYTES]
+    return queue[_BUCKET_SIZE_BYTES + len(_DESTINATION_MARK) : _QUEUE_SIZE_BYTES]
 
 
 def bucket_quota(bucket_id: BucketId) -> bytes:

@@ -28,11 +28,11 @@ async def set_bucket_quota(metadata: Metadata, bucket: str, quota: Quota | None)
     Raises NoSuchBucket, QuotaInvalid or BucketBusy.
     """
     for attempt in range(_TRIES):
-        entry = await metadata.buckets.read_unasked(bucket)
-        change = _change(keys.bucket_quota(entry.bucket_id), quota, bucket)
-        if await _applied(metadata, entry.unchanged, change):
+        entry = await metadata.buckets.read_unchecked(bucket)
+        change = _quota_write(keys.bucket_quota(entry.bucket_id), quota, bucket)
+        if await _try_write(metadata, entry.unchanged, change):
             return
-        await metadata.transactions.pause(attempt, first_seconds=0.001)
+        await metadata.transactions.back_off(attempt, first_seconds=0.001)
     raise BucketBusy(bucket)
 
 
@@ -41,19 +41,19 @@ async def set_account_quota(metadata: Metadata, name_or_id: str, quota: Quota | 
 
     Raises NoSuchAccount or QuotaInvalid.
     """
-    record = await metadata.accounts.named(name_or_id)
-    change = _change(keys.account_quota(record.account_id), quota, "")
-    if not await _applied(metadata, exists(keys.account(record.account_id)), change):
+    record = await metadata.accounts.get_by_name_or_id(name_or_id)
+    change = _quota_write(keys.account_quota(record.account_id), quota, "")
+    if not await _try_write(metadata, exists(keys.account(record.account_id)), change):
         raise Contended(f"account {record.name} was deleted during the request")
 
 
-async def quota_at(metadata: Metadata, key: bytes) -> Quota | None:
+async def read_quota(metadata: Metadata, key: bytes) -> Quota | None:
     """Read the quota stored at a metadata key, or None if there is none."""
     (found,) = await metadata.metastore.get_many([key])
     return None if found is None else decode(QuotaRecord, found.value).quota
 
 
-async def usage_of(metadata: Metadata, bucket_id: bytes) -> UsageRecord | None:
+async def read_usage(metadata: Metadata, bucket_id: bytes) -> UsageRecord | None:
     """Read the usage that the keeper last published for a bucket, or None if there is none."""
     (found,) = await metadata.metastore.get_many([keys.usage(bucket_id)])
     return None if found is None else decode(UsageRecord, found.value)
@@ -71,16 +71,18 @@ async def change_settings(
     """Apply `change` to the store-wide settings and return the result. Raises Contended."""
     for attempt in range(_TRIES):
         (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
-        now = StoreSettings() if found is None else decode(StoreSettings, found.value)
-        new = change(now)
+        current = StoreSettings() if found is None else decode(StoreSettings, found.value)
+        new = change(current)
         compare = unchanged(keys.STORE_SETTINGS, 0 if found is None else found.mod_revision)
-        if new == now or await _applied(metadata, compare, Put(keys.STORE_SETTINGS, encode(new))):
+        if new == current or await _try_write(
+            metadata, compare, Put(keys.STORE_SETTINGS, encode(new))
+        ):
             return new
-        await metadata.transactions.pause(attempt, first_seconds=0.001)
+        await metadata.transactions.back_off(attempt, first_seconds=0.001)
     raise Contended("the settings are being changed by other requests; try again")
 
 
-def _change(key: bytes, quota: Quota | None, name: str) -> Operation:
+def _quota_write(key: bytes, quota: Quota | None, name: str) -> Operation:
     if quota is None:
         return DeleteRange(key)
     if quota == Quota():
@@ -96,5 +98,5 @@ def _change(key: bytes, quota: Quota | None, name: str) -> Operation:
     return Put(key, encode(record))
 
 
-async def _applied(metadata: Metadata, compare: Compare, change: Operation) -> bool:
+async def _try_write(metadata: Metadata, compare: Compare, change: Operation) -> bool:
     return (await metadata.transactions.run(Txn((compare,), (change,)))).succeeded

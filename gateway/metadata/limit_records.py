@@ -49,7 +49,7 @@ class UsageRecord(Record, frozen=True, kw_only=True):
         )
 
 
-class GarbageWaiting(Record, frozen=True, kw_only=True):
+class GarbageCountRecord(Record, frozen=True, kw_only=True):
     """The number of uncollected garbage entries, counted up to `revision`."""
 
     entries: int

@@ -13,18 +13,18 @@ from typing import Any, Final
 import msgspec
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import ROLE, USER, IamRefused, Kind
+from gateway.domain.identity.iam import ROLE, USER, EntityKind, IamError
 from gateway.domain.policy.document import Policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.principals import INVALID
 from gateway.metadata.identities.accounts import Accounts
-from gateway.metadata.identities.identities import Entity, Identities
+from gateway.metadata.identities.identities import IamEntity, Identities
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.records import PolicyPrincipal
 
-_OF_USER_OR_ROLE: Final = re.compile(r"arn:[^:]*:iam::([0-9]{12}):(user|role)/(?:.*/)?([^/]+)")
-_OF_SESSION: Final = re.compile(r"arn:[^:]*:sts::([0-9]{12}):assumed-role/([^/]+)/([^/]+)")
-_KINDS: Final[dict[str, Kind]] = {USER.word: USER, ROLE.word: ROLE}
+_USER_OR_ROLE_ARN: Final = re.compile(r"arn:[^:]*:iam::([0-9]{12}):(user|role)/(?:.*/)?([^/]+)")
+_SESSION_ARN: Final = re.compile(r"arn:[^:]*:sts::([0-9]{12}):assumed-role/([^/]+)/([^/]+)")
+_KINDS: Final[dict[str, EntityKind]] = {USER.word: USER, ROLE.word: ROLE}
 
 
 async def bind_principals(
@@ -38,25 +38,25 @@ async def bind_principals(
     named = [each.principals for each in policy.statements if each.principals is not None]
     arns = sorted({arn for each in named for arn in each.arns})
     ids = sorted({unique_id for each in named for unique_id in each.ids})
-    by_arn = [await _bound(identities, arn) for arn in arns]
-    by_id = [await _at_id(identities, accounts, unique_id) for unique_id in ids]
+    by_arn = [await _resolve_arn(identities, arn) for arn in arns]
+    by_id = [await _resolve_id(identities, accounts, unique_id) for unique_id in ids]
     return (*(each for each in by_arn if each is not None), *by_id)
 
 
-async def _bound(identities: Identities, arn: str) -> PolicyPrincipal | None:
+async def _resolve_arn(identities: Identities, arn: str) -> PolicyPrincipal | None:
     """Resolve an ARN to a unique id. Return None for accounts and for unsupported principal
     types.
     """
     session = ""
-    if found := _OF_USER_OR_ROLE.fullmatch(arn):
+    if found := _USER_OR_ROLE_ARN.fullmatch(arn):
         account_id, kind, name = found[1], _KINDS[found[2]], found[3]
-    elif found := _OF_SESSION.fullmatch(arn):
+    elif found := _SESSION_ARN.fullmatch(arn):
         account_id, kind, name, session = found[1], ROLE, found[2], f":{found[3]}"
     else:
         return None
     try:
         entity = await identities.find(account_id, kind, name)
-    except IamRefused:
+    except IamError:
         raise MalformedPolicy(INVALID) from None
     if not session and entity.arn.partition(":iam:")[2] != arn.partition(":iam:")[2]:
         raise MalformedPolicy(INVALID)
@@ -65,7 +65,7 @@ async def _bound(identities: Identities, arn: str) -> PolicyPrincipal | None:
     )
 
 
-async def _at_id(identities: Identities, accounts: Accounts, written: str) -> PolicyPrincipal:
+async def _resolve_id(identities: Identities, accounts: Accounts, written: str) -> PolicyPrincipal:
     """Find the account of a unique id that a policy names directly. Raises MalformedPolicy."""
     unique_id = written.partition(":")[0]
     for account in await accounts.list():
@@ -77,7 +77,7 @@ async def _at_id(identities: Identities, accounts: Accounts, written: str) -> Po
     raise MalformedPolicy(INVALID)
 
 
-async def names_today(
+async def current_arns(
     identities: Identities, bound: Iterable[PolicyPrincipal]
 ) -> dict[PolicyPrincipal, str]:
     """Return each principal's current ARN, or its unique id if it has been deleted."""
@@ -98,28 +98,34 @@ async def names_today(
     return names
 
 
-async def policy_today(
+async def policy_with_current_arns(
     identities: Identities, document: bytes, bound: Sequence[PolicyPrincipal]
 ) -> bytes:
     """Return a policy document with its principals replaced by their current ARNs."""
-    return _renamed(document, await names_today(identities, bound), bound) if bound else document
+    return (
+        _replace_principals(document, await current_arns(identities, bound), bound)
+        if bound
+        else document
+    )
 
 
-async def roles_today(identities: Identities, entities: Sequence[Entity]) -> list[Entity]:
+async def roles_with_current_arns(
+    identities: Identities, entities: Sequence[IamEntity]
+) -> list[IamEntity]:
     """Return the entities with the principals in their trust policies replaced by current ARNs."""
-    names = await names_today(identities, [p for each in entities for p in each.record.principals])
-    return [_told(each, names) for each in entities]
+    names = await current_arns(identities, [p for each in entities for p in each.record.principals])
+    return [_role_with_arns(each, names) for each in entities]
 
 
-def _told(entity: Entity, names: Mapping[PolicyPrincipal, str]) -> Entity:
+def _role_with_arns(entity: IamEntity, names: Mapping[PolicyPrincipal, str]) -> IamEntity:
     record = entity.record
     if not record.principals:
         return entity
-    document = _renamed(unpack_policy(record.document), names, record.principals)
+    document = _replace_principals(unpack_policy(record.document), names, record.principals)
     return entity._replace(record=msgspec.structs.replace(record, document=pack_policy(document)))
 
 
-def _renamed(
+def _replace_principals(
     document: bytes, names: Mapping[PolicyPrincipal, str], bound: Sequence[PolicyPrincipal]
 ) -> bytes:
     changed = {each.written: names[each] for each in bound if names[each] != each.written}

@@ -68,7 +68,7 @@ class Checksum(Record, frozen=True, kw_only=True):
     parts: int = 0
 
 
-def _hold(record: "ObjectRecord | UploadRecord") -> bool | None:
+def _legal_hold_state(record: "ObjectRecord | UploadRecord") -> bool | None:
     return True if record.legal_hold else False if record.hold_lifted else None
 
 
@@ -118,7 +118,7 @@ class ObjectRecord(Record, frozen=True, kw_only=True):
 
         Old records also give None for a hold that was set to off.
         """
-        return _hold(self)
+        return _legal_hold_state(self)
 
 
 class UnreadableRecord(ObjectRecord, frozen=True, kw_only=True):
@@ -342,7 +342,7 @@ class UploadRecord(Record, frozen=True, kw_only=True):
     @property
     def hold(self) -> bool | None:
         """The legal hold requested for the object: True, False, or None if unspecified."""
-        return _hold(self)
+        return _legal_hold_state(self)
 
 
 class PartRecord(Record, frozen=True, kw_only=True):
@@ -442,15 +442,15 @@ def decode(kind: type[R], data: bytes) -> R:
 
 def decode_listed(values: Sequence[bytes]) -> list[ListedObject]:
     """Decode the fields that object listings need from many records. Raises RecordError."""
-    return _heads(ListedObject, values, _listed_decoder)
+    return _decode_many(ListedObject, values, _listed_decoder)
 
 
 def decode_versions(values: Sequence[bytes]) -> list[ListedVersion]:
     """Decode the fields that version listings need from many records. Raises RecordError."""
-    return _heads(ListedVersion, values, _versions_decoder)
+    return _decode_many(ListedVersion, values, _versions_decoder)
 
 
-def _heads(
+def _decode_many(
     kind: type[R], values: Sequence[bytes], decoder: msgspec.msgpack.Decoder[list[int | R]]
 ) -> list[R]:
     """Decode many records with one decoder call, which is cheaper than one call per record."""

@@ -5,7 +5,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from gateway.metadata.errors import SealBroken
+from gateway.metadata.errors import UnsealFailed
 from placement.runtime.clock import Randomness
 
 CLUSTER_KEY_SIZE_BYTES = 32
@@ -40,4 +40,6 @@ class SealingKey:
                 sealed[:NONCE_SIZE_BYTES], sealed[NONCE_SIZE_BYTES:], belongs_to
             )
         except (InvalidTag, ValueError) as error:
-            raise SealBroken("a stored secret cannot be decrypted with the cluster key") from error
+            raise UnsealFailed(
+                "a stored secret cannot be decrypted with the cluster key"
+            ) from error

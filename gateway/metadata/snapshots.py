@@ -24,13 +24,13 @@ PAGES = "pages"
 CHANGES = "changes"
 PART_SIZE_BYTES = 1 << 20
 """A part ends once it reaches this size. Pages are not split."""
-WHOLE_KEPT = 2
+COMPLETE_SNAPSHOTS_KEPT = 2
 """Number of complete snapshots to keep. Older ones are deleted."""
 LOG_SIZE_BYTES_MIN = 64 << 20
 """A change log smaller than this never triggers a new snapshot early."""
 _PAYLOAD_VERSION = b"\x01"
 _INFLATED_SIZE_BYTES_MAX = 256 << 20
-_NOT_COPIED = (
+_EXCLUDED_PREFIXES = (
     MACHINES,
     NODES,
     DRIVES,
@@ -41,7 +41,7 @@ _NOT_COPIED = (
     keys.RESTORED_DRIVES,
     keys.SCRUB,
     keys.SWEEP,
-    keys.SET_ASIDE,
+    keys.QUARANTINE,
     keys.LIFECYCLE,
     keys.REPORTS,
     keys.SNAPSHOT,
@@ -53,15 +53,15 @@ _NOT_COPIED = (
     keys.GARBAGE_WAITING,
     keys.WINDOWS,
     keys.WINDOWED,
-    keys.READINGS,
+    keys.LONG_READS,
     keys.CANARY,
 )
 
-Change = tuple[bytes, bytes | None]
+KeyChange = tuple[bytes, bytes | None]
 """A key and its new value, or None if the key was deleted."""
 
 _encoder = msgspec.msgpack.Encoder()
-_decoder = msgspec.msgpack.Decoder(list[Change])
+_decoder = msgspec.msgpack.Decoder(list[KeyChange])
 
 
 class SnapshotPart(Record, frozen=True, kw_only=True):
@@ -146,22 +146,22 @@ class RebuiltRecord(Record, frozen=True, kw_only=True):
     behind: bool = False
 
 
-def is_copied(key: bytes) -> bool:
+def is_included(key: bytes) -> bool:
     """Return whether snapshots include a key. Process status and recomputable data are excluded."""
-    return not key.startswith(_NOT_COPIED)
+    return not key.startswith(_EXCLUDED_PREFIXES)
 
 
-def copied(changes: Iterable[Change]) -> list[Change]:
+def filter_included(changes: Iterable[KeyChange]) -> list[KeyChange]:
     """Return only the changes to keys that snapshots include."""
-    return [change for change in changes if not change[0].startswith(_NOT_COPIED)]
+    return [change for change in changes if not change[0].startswith(_EXCLUDED_PREFIXES)]
 
 
-def encode_changes(changes: Sequence[Change]) -> bytes:
+def encode_changes(changes: Sequence[KeyChange]) -> bytes:
     """Serialize and compress the contents of a snapshot part."""
     return _PAYLOAD_VERSION + zlib.compress(_encoder.encode(changes), 1)
 
 
-def decode_changes(data: bytes) -> list[Change]:
+def decode_changes(data: bytes) -> list[KeyChange]:
     """Decode the contents of a snapshot part. Raises RecordError if they are invalid."""
     if data[:1] != _PAYLOAD_VERSION:
         raise RecordError("a metadata snapshot was written by another version of Ostraka")
@@ -180,7 +180,7 @@ def digest_of(data: bytes) -> bytes:
     return xxhash.xxh3_128_digest(data)
 
 
-def size_of(changes: Iterable[Change]) -> int:
+def size_of(changes: Iterable[KeyChange]) -> int:
     """Estimate the size of the changes in bytes before compression."""
     return sum(len(key) + len(value or b"") + 8 for key, value in changes)
 
@@ -195,7 +195,7 @@ def has_passed(state: SnapshotState, number: int, part: int) -> bool:
     return (number, part) <= (state.number, state.parts)
 
 
-def place_of(owner_key: bytes) -> tuple[int, int]:
+def parse_part_key(owner_key: bytes) -> tuple[int, int]:
     """Return the snapshot number and part number in a part's key. Raises ValueError."""
     rest = owner_key[len(keys.SNAPSHOT_PARTS) :]
     if not owner_key.startswith(keys.SNAPSHOT_PARTS) or len(rest) != 12:
@@ -203,9 +203,9 @@ def place_of(owner_key: bytes) -> tuple[int, int]:
     return int.from_bytes(rest[:8], "big"), int.from_bytes(rest[8:], "big")
 
 
-def first_kept(state: SnapshotState) -> int:
+def oldest_number_to_keep(state: SnapshotState) -> int:
     """Return the number of the oldest snapshot to keep, or 0 if none may be deleted yet."""
-    return state.kept[-WHOLE_KEPT] if len(state.kept) >= WHOLE_KEPT else 0
+    return state.kept[-COMPLETE_SNAPSHOTS_KEPT] if len(state.kept) >= COMPLETE_SNAPSHOTS_KEPT else 0
 
 
 def age_of(state: SnapshotState, now_ms: int) -> float:

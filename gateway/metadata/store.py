@@ -3,14 +3,14 @@
 from collections.abc import Callable, Sequence
 from typing import Protocol, runtime_checkable
 
-from gateway.domain.listing import From, Page, Position
+from gateway.domain.listing import KeyPage, ListingPosition, StartMode
 from gateway.domain.storage.new_key_prediction import (
-    ENOUGH_IN_A_ROW,
-    ENOUGH_WHERE_READS_ARE_CHEAP,
+    LOCAL_NEW_KEY_THRESHOLD,
+    NEW_KEY_THRESHOLD,
     NewKeyPrediction,
 )
 from gateway.metadata import keys
-from gateway.metadata.access_check import admit_to_bucket, admit_to_object
+from gateway.metadata.access_check import check_bucket_access, check_object_access
 from gateway.metadata.buckets.buckets import Buckets, OwnedBuckets
 from gateway.metadata.entries import (
     BucketEntry,
@@ -31,7 +31,7 @@ from gateway.metadata.settings.destinations import Destinations
 from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.settings.remotes import Remotes
 from gateway.metadata.transactions.retry import Transactions
-from gateway.metadata.unreadable import entry_in_place, record_in_place
+from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
 from gateway.metadata.watch import Watcher
 from gateway.s3.message import Principal
 from placement.metastore.interface import (
@@ -59,40 +59,40 @@ class BucketPages:
         self._entry = entry
         self._objects = keys.objects_of(entry.bucket_id)
 
-    async def page(self, prefix: bytes, start: Position, limit: int) -> Page:
+    async def page(self, prefix: bytes, start: ListingPosition, limit: int) -> KeyPage:
         """Return a page of objects. Raises NoSuchBucket if the bucket was deleted or recreated."""
         first = self._objects + keys.escape(prefix)
         begin = max(first, self._begin(start))
         end = prefix_end(first)
         if begin >= end:
-            return Page([], [], more=False)
+            return KeyPage([], [], more=False)
         record_keys, values, more = await self._read(begin, end, limit)
         found = [key[10:-2] for key in record_keys]
         if b"\x00" in b"".join(found):
             found = [keys.unescape(key) for key in found]
-        return Page(found, values, more)
+        return KeyPage(found, values, more)
 
     async def _read(
         self, begin: bytes, end: bytes, limit: int
     ) -> tuple[list[bytes], list[bytes], bool]:
         entry = self._entry
-        reads_now = self._metadata.reads_now
-        if reads_now is not None:
-            scan = reads_now.scan_guarded_now(begin, end, limit, entry.key)
+        sync_metastore = self._metadata.sync_metastore
+        if sync_metastore is not None:
+            scan = sync_metastore.scan_guarded_now(begin, end, limit, entry.key)
             if scan.guard_revision == entry.mod_revision:
                 return scan.keys, scan.values, scan.more
         (result,) = await self._metadata.snapshot(entry, (Range(begin, end, limit),))
         return [kv.key for kv in result.kvs], [kv.value for kv in result.kvs], result.more
 
-    def _begin(self, start: Position) -> bytes:
-        if start.origin is From.AFTER:
+    def _begin(self, start: ListingPosition) -> bytes:
+        if start.origin is StartMode.AFTER:
             return self._objects + keys.escape(start.key) + keys.END + b"\x00"
         bound = self._objects + keys.escape(start.key)
-        return prefix_end(bound) if start.origin is From.PAST else bound
+        return prefix_end(bound) if start.origin is StartMode.PAST else bound
 
 
 @runtime_checkable
-class ReadsNow(Protocol):
+class SyncMetastore(Protocol):
     """A metadata store that supports synchronous reads, as the embedded store does."""
 
     def get_guarded_now(self, key: bytes, guard: bytes) -> GuardedValue:
@@ -164,18 +164,20 @@ class Metadata:
         self.object_changes = ObjectChanges(metastore)
         self.long_reads = LongReads(metastore, clock)
         self._clock = clock
-        self.reads_now = metastore if isinstance(metastore, ReadsNow) else None
-        self.newness = NewKeyPrediction(
-            ENOUGH_IN_A_ROW if self.reads_now is None else ENOUGH_WHERE_READS_ARE_CHEAP
+        self.sync_metastore = metastore if isinstance(metastore, SyncMetastore) else None
+        self.new_key_prediction = NewKeyPrediction(
+            NEW_KEY_THRESHOLD if self.sync_metastore is None else LOCAL_NEW_KEY_THRESHOLD
         )
-        self._get_guarded_now = None if self.reads_now is None else self.reads_now.get_guarded_now
+        self._get_guarded_now = (
+            None if self.sync_metastore is None else self.sync_metastore.get_guarded_now
+        )
         self._watchers = (
             Watcher(
                 metastore,
                 (keys.BUCKETS,),
                 clock=clock,
                 randomness=randomness,
-                changed=self.buckets.changed,
+                changed=self.buckets.invalidate,
                 lost=self.buckets.clear,
             ),
             Watcher(
@@ -203,7 +205,7 @@ class Metadata:
 
     # Identities
 
-    def identity_now(self, access_key: str) -> Identity | None:
+    def cached_identity(self, access_key: str) -> Identity | None:
         """Return the cached identity of an access key. On None, call `identity` to look it up."""
         return self.accounts.cached_identity(access_key)
 
@@ -261,13 +263,13 @@ class Metadata:
         self, principal: Principal, *, prefix: str, after: str, region: str | None, limit: int
     ) -> OwnedBuckets:
         """Return a page of the buckets that the principal's account owns."""
-        return await self.buckets.owned(
+        return await self.buckets.list_owned(
             principal.account_id, prefix=prefix, after=after, region=region, limit=limit
         )
 
     # Objects
 
-    def lookup_now(
+    def try_lookup_sync(
         self, bucket: str, key: str, principal: Principal
     ) -> tuple[BucketEntry, ObjectEntry | None] | None:
         """Look up a bucket and object synchronously. On None, the caller must use `lookup`."""
@@ -283,11 +285,13 @@ class Metadata:
         current = None
         if value is not None:
             assert mod_revision is not None
-            current = ObjectEntry(record_key, record_in_place(record_key, value), mod_revision)
-        if entry.plain_owner != principal.fast_path_account or (
+            current = ObjectEntry(
+                record_key, record_or_placeholder(record_key, value), mod_revision
+            )
+        if entry.fast_path_owner != principal.fast_path_account or (
             current is not None and current.record.owner != principal.account_id
         ):
-            admit_to_object(entry, current, principal)
+            check_object_access(entry, current, principal)
         return entry, current
 
     async def lookup(
@@ -297,22 +301,22 @@ class Metadata:
 
         Raises NoSuchBucket, NotBucketOwner or BucketBusy.
         """
-        done = self.lookup_now(bucket, key, principal)
+        done = self.try_lookup_sync(bucket, key, principal)
         if done is not None:
             return done
         for _ in range(_REFRESHES_MAX):
-            entry = await self.buckets.guess(bucket)
+            entry = await self.buckets.get_cached_or_read(bucket)
             record_key = entry.object_key(key)
             found_bucket, found = await self.metastore.get_many((entry.key, record_key))
-            current = self.buckets.remember(bucket, found_bucket)
+            current = self.buckets.cache_entry(bucket, found_bucket)
             if current.bucket_id == entry.bucket_id:
-                existing = entry_in_place(record_key, found)
-                admit_to_object(current, existing, principal)
+                existing = entry_or_placeholder(record_key, found)
+                check_object_access(current, existing, principal)
                 return current, existing
-            admit_to_bucket(current, principal)
+            check_bucket_access(current, principal)
         raise BucketBusy(bucket)
 
-    def bucket_for_new(self, bucket: str) -> BucketEntry | None:
+    def bucket_for_new_key(self, bucket: str) -> BucketEntry | None:
         """Return the cached bucket if a write may skip `lookup` and assume that its key is new.
 
         The write must then commit with `presumed`. Access has not been checked. Return None if the
@@ -321,7 +325,11 @@ class Metadata:
         if self.quotas.active:
             return None
         entry = self.buckets.cached.get(bucket)
-        if entry is None or entry.record.versioning or not self.newness.expects(entry.bucket_id):
+        if (
+            entry is None
+            or entry.record.versioning
+            or not self.new_key_prediction.expects_new_key(entry.bucket_id)
+        ):
             return None
         return entry
 
@@ -334,7 +342,7 @@ class Metadata:
         """
         bucket, *results = await self.metastore.read((Range(entry.key), *requests))
         kv = bucket.kvs[0] if bucket.kvs else None
-        self.buckets.same(entry, kv)
+        self.buckets.require_same(entry, kv)
         return tuple(results)
 
     def pages(self, entry: BucketEntry) -> BucketPages:

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import xxhash
 
-from gateway.domain.versions import RANDOM_SIZE_BYTES, id_at
+from gateway.domain.versions import RANDOM_SIZE_BYTES, make_version_id
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import (
@@ -38,22 +38,24 @@ _ETAG = bytes(16)
 H = TypeVar("H", ListedObject, ListedVersion)
 
 
-def entry_in_place(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
+def entry_or_placeholder(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:
     """Decode an object's entry, using a placeholder if it is damaged. Return None if not found."""
     if found is None:
         return None
-    return ObjectEntry(record_key, record_in_place(record_key, found.value), found.mod_revision)
+    return ObjectEntry(
+        record_key, record_or_placeholder(record_key, found.value), found.mod_revision
+    )
 
 
-def record_in_place(record_key: bytes, value: bytes) -> ObjectRecord:
+def record_or_placeholder(record_key: bytes, value: bytes) -> ObjectRecord:
     """Decode an object's record, or return a placeholder if it is damaged."""
     try:
         return decode(ObjectRecord, value)
     except RecordError:
-        return _stand_in(record_key, value)
+        return _placeholder(record_key, value)
 
 
-def demand_readable(entry: ObjectEntry) -> None:
+def require_readable(entry: ObjectEntry) -> None:
     """Raise ObjectRecordDamaged if the entry is a placeholder for a damaged record."""
     if isinstance(entry.record, UnreadableRecord):
         raise ObjectRecordDamaged(f"the metadata record of {entry.key!r} is damaged")
@@ -61,15 +63,17 @@ def demand_readable(entry: ObjectEntry) -> None:
 
 def listed_objects(values: Sequence[bytes]) -> list[ListedObject]:
     """Decode object records for a listing, using placeholders for damaged ones."""
-    return _heads(values, [b""] * len(values), decode_listed)
+    return _decode_with_placeholders(values, [b""] * len(values), decode_listed)
 
 
 def listed_versions(found: Sequence[KeyValue]) -> list[ListedVersion]:
     """Decode version records for a listing, using placeholders for damaged ones."""
-    return _heads([kv.value for kv in found], [kv.key for kv in found], decode_versions)
+    return _decode_with_placeholders(
+        [kv.value for kv in found], [kv.key for kv in found], decode_versions
+    )
 
 
-def _heads(
+def _decode_with_placeholders(
     values: Sequence[bytes],
     record_keys: Sequence[bytes],
     decode_all: Callable[[Sequence[bytes]], list[H]],
@@ -82,17 +86,17 @@ def _heads(
             try:
                 heads += decode_all((value,))
             except RecordError:
-                heads += decode_all((encode(_fields(record_key, value)),))
+                heads += decode_all((encode(_placeholder_fields(record_key, value)),))
         return heads
 
 
-def _stand_in(record_key: bytes, value: bytes) -> UnreadableRecord:
-    fields = _fields(record_key, value)
+def _placeholder(record_key: bytes, value: bytes) -> UnreadableRecord:
+    fields = _placeholder_fields(record_key, value)
     named = {name: getattr(fields, name) for name in ObjectRecord.__struct_fields__}
     return UnreadableRecord(**named, stored=value)
 
 
-def _owner(value: bytes) -> str:
+def _recover_owner(value: bytes) -> str:
     """Recover the owner, which listings and access checks need, from a damaged record, or ""."""
     try:
         start = 4 if value[1] == _LONG_ARRAY else 2
@@ -103,20 +107,20 @@ def _owner(value: bytes) -> str:
     return owner if length < _SHORT_TEXT_MAX and len(owner) == length and owner.isalnum() else ""
 
 
-def _fields(record_key: bytes, value: bytes) -> ObjectRecord:
+def _placeholder_fields(record_key: bytes, value: bytes) -> ObjectRecord:
     """Build the placeholder fields for a damaged record.
 
     `group_owner` is set to the record's own key, so that deleting it also deletes any reference.
     """
     order, version_id = 0, b""
     if record_key.startswith(keys.VERSIONS):
-        order = keys.order_at(record_key)
-        version_id = id_at(order, bytes(RANDOM_SIZE_BYTES))
+        order = keys.order_of_version(record_key)
+        version_id = make_version_id(order, bytes(RANDOM_SIZE_BYTES))
     digest = xxhash.xxh3_128_digest(value)
     at = value.find(_GROUP_HEAD)
     group = value[at + 2 : at + 2 + _GROUP_SIZE_BYTES] if at >= 0 else b""
     return ObjectRecord(
-        owner=_owner(value),
+        owner=_recover_owner(value),
         group=group if len(group) == _GROUP_SIZE_BYTES else digest,
         size_bytes=0,
         etag=_ETAG,

@@ -37,13 +37,13 @@ class WatchedCache:
         self._randomness = randomness
         self._changed = changed
         self._known: dict[bytes, int] = {}
-        self._read = asyncio.Event()
+        self._loaded = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     @property
     def is_loaded(self) -> bool:
         """Whether the initial read of all keys has finished."""
-        return self._read.is_set()
+        return self._loaded.is_set()
 
     def start(self) -> None:
         """Start the task that reads the keys and watches them."""
@@ -56,12 +56,12 @@ class WatchedCache:
             await cancel_and_wait(self._task)
             self._task = None
 
-    async def loaded(self, seconds: float) -> bool:
+    async def wait_loaded(self, seconds: float) -> bool:
         """Wait up to `seconds` for the initial read of all keys, and return whether it finished."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._read.wait()
-        return self._read.is_set()
+                await self._loaded.wait()
+        return self._loaded.is_set()
 
     async def load(self) -> int:
         """Read all keys under the prefix, and return the revision after which to watch."""
@@ -75,14 +75,14 @@ class WatchedCache:
                 seen[kv.key] = kv.mod_revision
                 # The revision can also decrease, if etcd was restored from a backup.
                 if self._known.get(kv.key) != kv.mod_revision:
-                    self._take(kv)
+                    self._store(kv)
             if not page.more:
                 break
             start = page.kvs[-1].key + b"\x00"
         for key in self._known.keys() - seen.keys():
             del self._known[key]
             self._changed(key, None)
-        self._read.set()
+        self._loaded.set()
         return revision
 
     async def _follow(self) -> None:
@@ -103,10 +103,10 @@ class WatchedCache:
         if not event.deleted:
             # Skip the event if `load` already read a newer value.
             if self._known.get(event.kv.key, 0) < event.kv.mod_revision:
-                self._take(event.kv)
+                self._store(event.kv)
         elif self._known.pop(event.kv.key, None) is not None:
             self._changed(event.kv.key, None)
 
-    def _take(self, kv: KeyValue) -> None:
+    def _store(self, kv: KeyValue) -> None:
         self._known[kv.key] = kv.mod_revision
         self._changed(kv.key, kv.value)

@@ -4,11 +4,11 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from gateway.domain.identity.iam import GROUP, POLICY, USER, IamRefused, Kind, Refusal
+from gateway.domain.identity.iam import GROUP, POLICY, USER, EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import ALL
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.identities import Entity
+from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import unpack_policy
 from gateway.metadata.identities.policy_versions import versions_of
 from gateway.minio_admin.caller import Caller
@@ -55,9 +55,9 @@ async def remove_policy(caller: Caller, asked: AdminRequest) -> None:
     await caller.demand("DeletePolicy", PolicyArn=arn)
     policy = await caller.found(POLICY, asked.argument("name"))
     if policy is not None:
-        if await caller.identities.attachments(policy):
-            raise IamRefused(
-                Refusal.DELETE_CONFLICT, "The policy is attached to somebody: detach it first."
+        if await caller.identities.count_attachments(policy):
+            raise IamError(
+                IamErrorCode.DELETE_CONFLICT, "The policy is attached to somebody: detach it first."
             )
         versions = versions_of(policy.record)
         for each in versions.newest_first:
@@ -92,7 +92,7 @@ async def list_policies(caller: Caller, asked: AdminRequest) -> Any:
     return told | {each.record.name: _document(each) for each in await caller.all_of(POLICY)}
 
 
-def _document(policy: Entity) -> Any:
+def _document(policy: IamEntity) -> Any:
     return json.loads(unpack_policy(policy.record.document))
 
 
@@ -129,9 +129,9 @@ def named_policies(text: str | None) -> list[str]:
 
 
 async def change_policies(
-    caller: Caller, kind: Kind, name: str, policies: Sequence[str], *, attaches: bool
+    caller: Caller, kind: EntityKind, name: str, policies: Sequence[str], *, attaches: bool
 ) -> list[str]:
-    """Attach or detach them, and tell their names. Raises IamRefused."""
+    """Attach or detach them, and tell their names. Raises IamError."""
     await caller.find(kind, name)
     for policy in policies:
         if attaches and policy in MINIO_POLICIES and await caller.found(POLICY, policy) is None:
@@ -142,24 +142,24 @@ async def change_policies(
     return list(policies)
 
 
-def _holder(user: object, group: object) -> tuple[Kind, str]:
+def _holder(user: object, group: object) -> tuple[EntityKind, str]:
     if isinstance(user, str) and user and not group:
         return USER, user
     if isinstance(group, str) and group and not user:
         return GROUP, group
-    raise IamRefused(Refusal.INVALID_INPUT, "The request names either a user or a group.")
+    raise IamError(IamErrorCode.INVALID_INPUT, "The request names either a user or a group.")
 
 
 def _names(policies: object) -> list[str]:
     if not isinstance(policies, list) or not all(isinstance(each, str) for each in policies):
-        raise IamRefused(Refusal.INVALID_INPUT, "The request names policies.")
+        raise IamError(IamErrorCode.INVALID_INPUT, "The request names policies.")
     return policies
 
 
 async def policy_entities(caller: Caller, asked: AdminRequest) -> Any:
     """Who has which policies."""
     await caller.demand("ListPolicies")
-    mappings: dict[Kind, list[tuple[str, list[str]]]] = {}
+    mappings: dict[EntityKind, list[tuple[str, list[str]]]] = {}
     for kind in (USER, GROUP):
         held = [
             (each.record.name, await grants.attached_policies(caller.identities, each))

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamError, IamErrorCode
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,18 +17,18 @@ class AdminRequest:
     now: str
 
     def argument(self, name: str) -> str:
-        """One that must be there. Raises IamRefused."""
+        """One that must be there. Raises IamError."""
         value = self.query.get(name)
         if not value:
-            raise IamRefused(Refusal.INVALID_INPUT, f"The request has no argument {name}.")
+            raise IamError(IamErrorCode.INVALID_INPUT, f"The request has no argument {name}.")
         return value
 
     def document(self) -> dict[str, Any]:
-        """The body as a JSON object. Raises IamRefused."""
+        """The body as a JSON object. Raises IamError."""
         try:
             told = json.loads(self.body)
         except (ValueError, RecursionError):
             told = None
         if not isinstance(told, dict):
-            raise IamRefused(Refusal.INVALID_INPUT, "The body is no JSON object.")
+            raise IamError(IamErrorCode.INVALID_INPUT, "The body is no JSON object.")
         return told

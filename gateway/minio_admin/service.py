@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
 from gateway.context import Context
-from gateway.domain.identity.iam import IamRefused
+from gateway.domain.identity.iam import IamError
 from gateway.failures import classify_failure
 from gateway.http.message import BodyTooLargeError, HttpRequest
 from gateway.iam.action import Wire
@@ -116,8 +116,8 @@ class MinioAdmin:
             return await self._answer(request, http)
         except ClientDisconnected:
             raise
-        except IamRefused as refused:
-            code, status = refused.refusal.value
+        except IamError as refused:
+            code, status = refused.code.value
             message = refused.message
         except Contended:
             code, status, message = "SlowDown", 503, "Others change the same just now."

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import GROUP, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import GROUP, USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET
-from gateway.metadata.identities.identities import Entity
+from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.records import AccessKeyRecord, decode
 from gateway.minio_admin.caller import Caller
 from gateway.minio_admin.policies import change_policies, named_policies
@@ -31,8 +31,8 @@ async def add_user(caller: Caller, asked: AdminRequest) -> None:
     if user is None:
         await caller.act("CreateUser", UserName=name)
     elif user.record.name != name:
-        raise IamRefused(
-            Refusal.ENTITY_ALREADY_EXISTS,
+        raise IamError(
+            IamErrorCode.ENTITY_ALREADY_EXISTS,
             f"There is a user {user.record.name}: names differ in more than case.",
         )
     elif name in user.record.access_keys:
@@ -40,7 +40,7 @@ async def add_user(caller: Caller, asked: AdminRequest) -> None:
         await caller.act("DeleteAccessKey", UserName=name, AccessKeyId=name)
     try:
         await caller.act("CreateAccessKey", UserName=name, AccessKeyId=name, SecretAccessKey=secret)
-    except IamRefused:
+    except IamError:
         if user is None:
             await caller.act("DeleteUser", UserName=name)
         raise
@@ -88,7 +88,7 @@ async def list_users(caller: Caller, asked: AdminRequest) -> Any:
     return await _told(caller, await caller.all_of(USER))
 
 
-async def _told(caller: Caller, users: Sequence[Entity]) -> dict[str, Any]:
+async def _told(caller: Caller, users: Sequence[IamEntity]) -> dict[str, Any]:
     wanted = {each for user in users for each in (*user.record.groups, *user.record.attached)}
     own = sorted(each for each in wanted if managed_policy(each) is None)
     found = await caller.identities.by_ids(caller.account_id, own)
@@ -136,15 +136,15 @@ async def update_group(caller: Caller, asked: AdminRequest) -> None:
             await caller.act("AddUserToGroup", GroupName=name, UserName=each)
         return
     if group is None:
-        raise iam.missing(GROUP, name)
+        raise iam.no_such_entity_error(GROUP, name)
     for each in members:
         await caller.act("RemoveUserFromGroup", GroupName=name, UserName=each)
     if members:
         return
     await caller.demand("DeleteGroup", GroupName=name)
     if await caller.identities.members(group):
-        raise IamRefused(
-            Refusal.DELETE_CONFLICT, f"The group {name} has members: remove them first."
+        raise IamError(
+            IamErrorCode.DELETE_CONFLICT, f"The group {name} has members: remove them first."
         )
     for _, arn in await grants.attached_policies(caller.identities, group):
         await caller.act("DetachGroupPolicy", GroupName=name, PolicyArn=arn)
@@ -180,5 +180,5 @@ def _state(status: object) -> str:
     return _STATES[str(status)]
 
 
-def _invalid(message: str) -> IamRefused:
-    return IamRefused(Refusal.INVALID_INPUT, message)
+def _invalid(message: str) -> IamError:
+    return IamError(IamErrorCode.INVALID_INPUT, message)

@@ -37,7 +37,7 @@ class BufferPool:
         self._count = count
         self._late_max = late_max
         self._late = 0
-        self._made = 0
+        self._allocated = 0
         self._free: list[memoryview] = []
         """A stack: the most recently used buffer is reused first."""
         self._unused = 0
@@ -46,13 +46,13 @@ class BufferPool:
         self._waiting: deque[asyncio.Future[memoryview]] = deque()
 
     @property
-    def wanted(self) -> bool:
+    def has_waiters(self) -> bool:
         """Whether any request is waiting for a buffer."""
         return any(not waiter.done() for waiter in self._waiting)
 
     async def acquire(self) -> memoryview:
         """Return a buffer, waiting in FIFO order while all are in use."""
-        buffer = None if self._waiting else self.acquire_now()
+        buffer = None if self._waiting else self.try_acquire()
         if buffer is not None:
             return buffer
         waiter: asyncio.Future[memoryview] = asyncio.get_running_loop().create_future()
@@ -66,23 +66,23 @@ class BufferPool:
                 self._waiting.remove(waiter)
             raise
 
-    def acquire_now(self) -> memoryview | None:
+    def try_acquire(self) -> memoryview | None:
         """Return a buffer without waiting, or None if none is available."""
         if self._free:
             return self._take_free()
-        if self._made < self._count + self._late:
-            self._made += 1
-            return _prefaulted(self.size_bytes)
+        if self._allocated < self._count + self._late:
+            self._allocated += 1
+            return _allocate_prefaulted(self.size_bytes)
         return None
 
-    def forget(self) -> None:
+    def abandon(self) -> None:
         """Write off an acquired buffer that will never be released, so that another can be
         allocated.
         """
-        self._made -= 1
-        self._make_for_waiting()
+        self._allocated -= 1
+        self._allocate_for_waiters()
 
-    def excuse(self) -> bool:
+    def mark_late(self) -> bool:
         """Mark an acquired buffer as late, which allows one extra buffer until `unmark_late`.
 
         Return False if too many buffers are late already.
@@ -90,21 +90,21 @@ class BufferPool:
         if self._late == self._late_max:
             return False
         self._late += 1
-        self._make_for_waiting()
+        self._allocate_for_waiters()
         return True
 
-    def expect(self) -> None:
+    def unmark_late(self) -> None:
         """Undo one `mark_late`, and free a surplus buffer if there is one."""
         self._late -= 1
-        if self._free and self._made > self._count + self._late:
+        if self._free and self._allocated > self._count + self._late:
             self._take_free()
-            self._made -= 1
+            self._allocated -= 1
 
     def release(self, buffer: memoryview) -> None:
         """Return a buffer to the pool. Its contents may be overwritten immediately."""
         assert len(buffer) == self.size_bytes
-        if self._made > self._count + self._late:
-            self._made -= 1
+        if self._allocated > self._count + self._late:
+            self._allocated -= 1
             return
         while self._waiting:
             waiter = self._waiting.popleft()
@@ -113,14 +113,14 @@ class BufferPool:
                 return
         self._free.append(buffer)
         if self._timer is None:
-            self._watch()
+            self._start_idle_timer()
 
     def _take_free(self) -> memoryview:
         buffer = self._free.pop()
         self._unused = min(self._unused, len(self._free))
         return buffer
 
-    def _watch(self) -> None:
+    def _start_idle_timer(self) -> None:
         self._unused = len(self._free)
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(UNUSED_SECONDS, self._drop_unused)
@@ -128,17 +128,17 @@ class BufferPool:
     def _drop_unused(self) -> None:
         self._timer = None
         del self._free[: self._unused]
-        self._made -= self._unused
+        self._allocated -= self._unused
         if self._free:
-            self._watch()
+            self._start_idle_timer()
 
-    def _make_for_waiting(self) -> None:
-        while self.wanted and (buffer := self.acquire_now()) is not None:
+    def _allocate_for_waiters(self) -> None:
+        while self.has_waiters and (buffer := self.try_acquire()) is not None:
             self.release(buffer)
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class BatchLayout:
     """The positions of stripes in a receive buffer, and of each shard's part in a region."""
 
     stripes: int
@@ -151,9 +151,9 @@ class Layout:
     """Space for one shard's part, a multiple of the block size."""
 
     @classmethod
-    def of(
+    def for_geometry(
         cls, geometry: Geometry, m: int, buffer_size_bytes: int, region_size_bytes: int
-    ) -> "Layout":
+    ) -> "BatchLayout":
         """Return the layout with as many stripes per batch as fit, and at least one."""
         slot = geometry.k * geometry.fragment_size_bytes
         regions = 1 if geometry.k == 1 else geometry.k + m
@@ -171,7 +171,7 @@ class Layout:
         return 0 if self.regions == 1 else index * self.part_size_bytes
 
 
-class WritingMemory:
+class WriteBuffers:
     """The pools for large writes: `buffers` receive bodies, and `regions` hold encoded shards.
 
     There are `count` buffers of two stripes each, and three quarters as many regions, each for the
@@ -179,7 +179,7 @@ class WritingMemory:
     only.
     """
 
-    def __init__(self, scheme: Scheme, count: int, before: "WritingMemory | None" = None) -> None:
+    def __init__(self, scheme: Scheme, count: int, before: "WriteBuffers | None" = None) -> None:
         """Size the pools for `scheme`, its reduced-width forms and everything that `before`
         fits.
         """
@@ -191,14 +191,16 @@ class WritingMemory:
         self.buffers: BufferPool = BufferPool(buffer, count, late_max)
         self.regions: BufferPool = BufferPool(region, max(1, count * 3 // 4))
 
-    def suits(self, scheme: Scheme) -> bool:
+    def fits(self, scheme: Scheme) -> bool:
         """Return whether the pools' buffers are large enough for this scheme."""
         buffer, region = _sizes_of(scheme)
         return buffer <= self.buffers.size_bytes and region <= self.regions.size_bytes
 
-    def layout(self, geometry: Geometry, m: int) -> Layout:
+    def layout(self, geometry: Geometry, m: int) -> BatchLayout:
         """Return the layout of a blob with this geometry in the pools' buffers."""
-        return Layout.of(geometry, m, self.buffers.size_bytes, self.regions.size_bytes)
+        return BatchLayout.for_geometry(
+            geometry, m, self.buffers.size_bytes, self.regions.size_bytes
+        )
 
 
 def _sizes_of(scheme: Scheme) -> tuple[int, int]:
@@ -214,7 +216,7 @@ def _region_size_bytes(k: int, m: int, stripe_size_bytes: int, stripes: int) -> 
     return regions * -(-part // BLOCK_SIZE_BYTES) * BLOCK_SIZE_BYTES
 
 
-def _prefaulted(size_bytes: int) -> memoryview:
+def _allocate_prefaulted(size_bytes: int) -> memoryview:
     """Allocate anonymous memory with its pages populated, so that first use causes no page
     faults.
     """

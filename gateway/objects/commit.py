@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from gateway.metadata.errors import GroupReclaimed, RelianceBroken
+from gateway.metadata.errors import CommitPreconditionFailed, GroupReclaimed
 from gateway.metadata.records import BlobRef, Record, encode
-from gateway.metadata.transactions.stored_blob import ShardsLeftBehind, Stored
+from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
 from gateway.objects.errors import NotEnoughDrives, PlacementChanged, WriteFellShort
-from gateway.objects.interface import Objects, Staged
+from gateway.objects.interface import Objects, StagedWrite
 from placement.errors import OutcomeUnknown
 
 ATTEMPTS_MAX = 6
@@ -19,12 +19,12 @@ T = TypeVar("T")
 
 async def commit_blob(
     objects: Objects,
-    staged: Staged,
+    staged: StagedWrite,
     owner_key: bytes,
     build: Callable[[BlobRef], R],
-    publish: Callable[[R, bytes, Stored], Awaitable[T]],
+    publish: Callable[[R, bytes, StoredBlob], Awaitable[T]],
     *,
-    along: bool = False,
+    use_carrier: bool = False,
 ) -> T:
     """Make a staged blob's shards durable, then publish the record that `build` creates for it.
 
@@ -33,7 +33,7 @@ async def commit_blob(
     new `BlobRef`) or its compares are renewed. The blob is discarded after a definite failure, but
     never after an unknown outcome.
     """
-    stored: Stored | None = None
+    stored: StoredBlob | None = None
     publishing = False
     last: Exception | None = None
     try:
@@ -41,8 +41,8 @@ async def commit_blob(
             record = build(staged.ref)
             value = encode(record)
             try:
-                if stored is None and along:
-                    stored = objects.commit_along(staged, owner_key, value)
+                if stored is None and use_carrier:
+                    stored = objects.defer_commit(staged, owner_key, value)
                 if stored is None:
                     stored = await objects.commit(staged, owner_key, value)
                 publishing = True
@@ -51,14 +51,14 @@ async def commit_blob(
                     "publish ignored the carrier"
                 )
                 return published
-            except ShardsLeftBehind as error:
+            except ShardsNotStored as error:
                 last = error
-                publishing, stored, along = False, None, False
+                publishing, stored, use_carrier = False, None, False
             except (WriteFellShort, GroupReclaimed) as error:
                 last = error
                 publishing, stored = False, None
                 staged = await objects.restage(staged)
-            except RelianceBroken as error:
+            except CommitPreconditionFailed as error:
                 last = error
                 publishing = False
                 if stored is None or error.key not in {c.key for c in stored.compares}:

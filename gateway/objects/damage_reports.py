@@ -6,13 +6,13 @@ import math
 from collections import OrderedDict
 from collections.abc import Mapping
 
-from gateway.domain.storage.read_plan import Ask
+from gateway.domain.storage.read_plan import ShardSource
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId
 from storage_node.interface import NodeInterface, ShardId
 
-REMEMBERED_MAX = 4096
-AGAIN_SECONDS = 600.0
+RECENT_REPORTS_MAX = 4096
+REPEAT_AFTER_SECONDS = 600.0
 """Minimum time before a shard is reported again. By then the report was lost, or the shard was
 damaged again.
 """
@@ -27,26 +27,26 @@ class DamageReports:
 
     def __init__(self, nodes: Mapping[str, NodeInterface]) -> None:
         self._nodes = nodes
-        self._remembered: OrderedDict[tuple[DriveId, ShardId], float] = OrderedDict()
+        self._reported_at: OrderedDict[tuple[DriveId, ShardId], float] = OrderedDict()
         self._running: set[asyncio.Task[None]] = set()
         self.sent = 0
         """Number of reports sent since startup."""
 
-    def report(self, ask: Ask, blob: BlobId) -> None:
+    def report(self, location: ShardSource, blob: BlobId) -> None:
         """Report in the background that a shard of the blob is missing or damaged at this
         location.
         """
-        what = (ask.drive, ShardId(blob, ask.index))
+        shard = (location.drive, ShardId(blob, location.index))
         now = asyncio.get_running_loop().time()
-        reported_at = self._remembered.get(what, -math.inf)
-        if now - reported_at < AGAIN_SECONDS or len(self._running) >= RUNNING_MAX:
+        reported_at = self._reported_at.get(shard, -math.inf)
+        if now - reported_at < REPEAT_AFTER_SECONDS or len(self._running) >= RUNNING_MAX:
             return
-        self._remembered[what] = now
-        self._remembered.move_to_end(what)
-        if len(self._remembered) > REMEMBERED_MAX:
-            self._remembered.popitem(last=False)
+        self._reported_at[shard] = now
+        self._reported_at.move_to_end(shard)
+        if len(self._reported_at) > RECENT_REPORTS_MAX:
+            self._reported_at.popitem(last=False)
         self.sent += 1
-        task = asyncio.create_task(self._send(ask.node, *what), name="report damage")
+        task = asyncio.create_task(self._send(location.node, *shard), name="report damage")
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 

@@ -26,7 +26,7 @@ from gateway.domain.storage.ciphertext import (
 from gateway.metadata.records import BlobRef
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.hashing import Hashing, NoHashing, hash_whole
-from gateway.objects.interface import Objects, Staged
+from gateway.objects.interface import Objects, StagedWrite
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
 from gateway.s3.message import Buffer, RequestBody, ResponseStream
@@ -59,7 +59,7 @@ class BlobCipher:
         try:
             return self._aead.decrypt(number.to_bytes(12, "big"), stored, _LABEL)
         except InvalidTag as error:
-            raise _damaged(number) from error
+            raise _authentication_error(number) from error
 
     def open_into(self, number: int, stored: Buffer, room: memoryview) -> None:
         """Decrypt block `number` into the start of a buffer. Raises BlobDamaged."""
@@ -67,7 +67,7 @@ class BlobCipher:
         try:
             self._aead.decrypt_into(number.to_bytes(12, "big"), stored, _LABEL, room)
         except InvalidTag as error:
-            raise _damaged(number) from error
+            raise _authentication_error(number) from error
 
     def seal_all(self, data: bytes) -> bytes:
         """Encrypt an entire small body."""
@@ -86,7 +86,7 @@ class BlobCipher:
         return b"".join(self.open(n, view[at : at + size]) for n, at in enumerate(starts))
 
 
-def _damaged(number: int) -> BlobDamaged:
+def _authentication_error(number: int) -> BlobDamaged:
     return BlobDamaged(f"block {number} of an encrypted blob failed authentication")
 
 
@@ -102,7 +102,7 @@ async def stage_body(
     *,
     group: GroupId | None = None,
     scheme: Scheme | None = None,
-) -> Staged:
+) -> StagedWrite:
     """Stage a body like `Objects.stage`, encrypting it if `cipher` is given.
 
     The digests are computed over the plaintext.
@@ -126,7 +126,7 @@ async def stage_encrypted_to_end(
     cipher: BlobCipher,
     *,
     scheme: Scheme | None = None,
-) -> Staged:
+) -> StagedWrite:
     """Encrypt and stage a body of unknown size, like `Objects.stage_to_end`."""
     sealing = EncryptingBody(body, cipher, digests)
     size_bytes = stored_size(size_bytes_max)
@@ -175,7 +175,7 @@ class EncryptingBody:
                     filled += self._take_spill(buffer[filled:])
                 self._number += 1
         if self._ended:
-            await self._settle()
+            await self._wait_for_hashing()
         return filled
 
     def _take_spill(self, buffer: memoryview) -> int:
@@ -196,7 +196,7 @@ class EncryptingBody:
         got = await self._body.read_into(scratch[:wanted])
         self._ended = got < wanted
         plain = scratch[:got]
-        await self._settle()
+        await self._wait_for_hashing()
         if got:
             loop = asyncio.get_running_loop()
             self._hashing = (
@@ -205,7 +205,7 @@ class EncryptingBody:
             )
         return plain
 
-    async def _settle(self) -> None:
+    async def _wait_for_hashing(self) -> None:
         """Wait for the hashing in progress."""
         hashing, self._hashing = self._hashing, ()
         for future in hashing:
@@ -243,7 +243,7 @@ async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> 
         for piece in pieces
     ]
     stream = await objects.read(stored)
-    groups = _opened(stream.chunks(), pieces)
+    groups = _decrypt_stream(stream.chunks(), pieces)
     return BlobStream(sum(piece.length for piece in pieces), await anext(groups), groups)
 
 
@@ -253,7 +253,7 @@ def _blocks(pieces: Sequence[EncryptedPiece]) -> Iterator[tuple[BlobCipher, Bloc
             yield piece.cipher, block
 
 
-async def _opened(
+async def _decrypt_stream(
     groups: AsyncIterator[Sequence[Buffer]], pieces: Sequence[EncryptedPiece]
 ) -> AsyncIterator[Sequence[Buffer]]:
     """Decrypt each group of chunks into a buffer that is reused for the next group.

@@ -37,7 +37,7 @@ class BlobDamaged(ObjectsError, DataUnreadable):
     """
 
 
-class BlobOutOfReach(BlobDamaged):
+class BlobUnavailable(BlobDamaged):
     """Fewer than k shards are readable, but offline, slow or recovering drives may hold the rest.
 
     The client may retry (503).

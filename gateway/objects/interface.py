@@ -13,14 +13,14 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from gateway.metadata.records import BlobRef
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.hashing import Hashing
 from gateway.s3.message import RequestBody, ResponseStream
 from placement.ids import GroupId
 from placement.schemes import Scheme, Schemes
 
 
-class Staged(Protocol):
+class StagedWrite(Protocol):
     """A blob that has been received but is not durable yet."""
 
     @property
@@ -53,7 +53,7 @@ class Objects(Protocol):
         *,
         group: GroupId | None = None,
         scheme: Scheme | None = None,
-    ) -> Staged:
+    ) -> StagedWrite:
         """Receive and hash `size_bytes` from the body, using a few buffers from a bounded pool."""
         ...
 
@@ -64,23 +64,25 @@ class Objects(Protocol):
         digests: Hashing,
         *,
         scheme: Scheme | None = None,
-    ) -> Staged:
-        """Receive a body of unknown size, up to `size_bytes_max`. `Staged.ref` has the actual
+    ) -> StagedWrite:
+        """Receive a body of unknown size, up to `size_bytes_max`. `StagedWrite.ref` has the actual
         size.
         """
         ...
 
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
-    ) -> Staged:
+    ) -> StagedWrite:
         """Stage a blob from memory, such as a manifest or a small body that is already hashed."""
         ...
 
-    async def commit(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored:
+    async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
         """Make all shards durable, with the group, owner key and record in their envelopes."""
         ...
 
-    def commit_along(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored | None:
+    def defer_commit(
+        self, staged: StagedWrite, owner_key: bytes, record: bytes
+    ) -> StoredBlob | None:
         """Defer storing the shards to `StoredBlob.carrier`, which sends them with the transaction.
 
         Return None unless one process receives both shards and metadata, and all drives are
@@ -88,21 +90,21 @@ class Objects(Protocol):
         """
         ...
 
-    async def restage(self, staged: Staged) -> Staged:
+    async def restage(self, staged: StagedWrite) -> StagedWrite:
         """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
 
         `commit_blob` calls this after `WriteFellShort` or `PlacementChanged`.
         """
         ...
 
-    async def renew(self, staged: Staged) -> Stored:
+    async def renew(self, staged: StagedWrite) -> StoredBlob:
         """Return fresh compares for a stored blob whose earlier compares no longer hold.
 
         Raises `PlacementChanged` if too few shards are where readers will look for them.
         """
         ...
 
-    async def discard(self, staged: Staged) -> None:
+    async def discard(self, staged: StagedWrite) -> None:
         """Delete a blob that no transaction refers to. Never call this after an unknown outcome."""
         ...
 
@@ -118,7 +120,7 @@ class Objects(Protocol):
         """Read and verify a small blob with one request. On None, use `read` or `read_bytes`."""
         ...
 
-    async def demand_shards(self, refs: Sequence[BlobRef]) -> None:
+    async def require_shards(self, refs: Sequence[BlobRef]) -> None:
         """Raise `BlobDamaged` if any of the blobs has too few shards left. No shard data is
         read.
         """

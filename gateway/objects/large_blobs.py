@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES
-from gateway.objects.buffers import Layout, WritingMemory
+from gateway.objects.buffers import BatchLayout, WriteBuffers
 from gateway.objects.errors import NotEnoughDrives, StoreFull
 from gateway.objects.hashing import Hashing
 from gateway.objects.staging import StagedFiles, geometry_of
@@ -28,7 +28,7 @@ from placement.fragment_binding import shard_seed, stripe_seed
 from storage_node.interface import Buffer, Outcome, StagedShard
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES, ShardFile
 
-Append = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
+AppendToShard = Callable[[int, Sequence[Buffer]], Awaitable[bool]]
 """Sends part of the shard with the given index to its node, and returns False on failure."""
 
 LATE_SECONDS = 20.0
@@ -50,7 +50,7 @@ LANES_MAX = 2
 
 
 @dataclass(frozen=True, slots=True)
-class Threads:
+class WriterThreads:
     """The thread pools that a large write uses."""
 
     coding: Executor
@@ -95,11 +95,11 @@ class LargeWriter:
         self,
         staged: StagedFiles,
         digests: Hashing,
-        memory: WritingMemory,
-        threads: Threads,
+        memory: WriteBuffers,
+        threads: WriterThreads,
         *,
         may_end_early: bool = False,
-        is_placed: bool = True,
+        bind_checksums: bool = True,
     ) -> None:
         """`bind_checksums` means that all readers support checksums bound to a fragment's
         position.
@@ -111,12 +111,12 @@ class LargeWriter:
         self._threads = threads
         self._geometry = geometry_of(staged.ref)
         self._codec: Codec = codec_for(staged.ref.k, staged.ref.m)
-        self._layout: Layout = memory.layout(self._geometry, staged.ref.m)
+        self._layout: BatchLayout = memory.layout(self._geometry, staged.ref.m)
         self._is_long = self._geometry.stripes > self._layout.stripes
         """Whether the blob exceeds one buffer. Its files are then written with direct I/O."""
-        is_placed = is_placed and self._geometry.stripes > 1
+        bind_checksums = bind_checksums and self._geometry.stripes > 1
         self._places = [
-            shard_seed(staged.ref.blob, index, staged.ref.k) if is_placed else None
+            shard_seed(staged.ref.blob, index, staged.ref.k) if bind_checksums else None
             for index in range(self._layout.regions)
         ]
         self._block = BLOCK_SIZE_BYTES if self._is_long else 1
@@ -127,13 +127,13 @@ class LargeWriter:
         self._lanes: deque[_Lane] = deque()
         self._abandoned: list[Future[None]] = []
         """Disk operations that are no longer awaited but may still be running."""
-        self._leaving: asyncio.Task[None] | None = None
+        self._cleanup_task: asyncio.Task[None] | None = None
         self.full: set[int] = set()
         """The failed shard indices whose drives were full."""
         self.remote: dict[int, memoryview] = {}
         """The current batch's parts for shards that must be sent to their nodes."""
 
-    async def receive(self, body: RequestBody, append: Append) -> None:
+    async def receive(self, body: RequestBody, append: AppendToShard) -> None:
         """Read the body to its end and write its shards.
 
         If the body may end early and does, the blob shrinks to its size. Raises the body's errors,
@@ -144,33 +144,33 @@ class LargeWriter:
         try:
             await self._open_files()
             stripe = 0
-            in_work: memoryview | None = None
+            encoding: memoryview | None = None
             received_bytes = 0
             while stripe < self._geometry.stripes:
-                buffer = next((one for one in buffers if one is not in_work), None)
+                buffer = next((one for one in buffers if one is not encoding), None)
                 if buffer is None:
-                    buffer = pool.acquire_now()
+                    buffer = pool.try_acquire()
                     if buffer is None:
-                        await self._finish(append)
+                        await self._finish_encoding(append)
                         buffer = buffers[0]
                     else:
                         buffers.append(buffer)
                 batch = await self._fill_in_time(body, buffer, stripe, buffers, append)
                 stripe += len(batch.sizes)
-                in_work = buffer
+                encoding = buffer
                 received_bytes += sum(batch.sizes)
-                await self._finish(append)
+                await self._finish_encoding(append)
                 if batch.ended:
                     self._shrink(received_bytes)
-                await self._begin(batch)
-            await self._finish(append)
-            await self._settle_all()
-            await self._write_ends()
+                await self._start_batch(batch)
+            await self._finish_encoding(append)
+            await self._finish_all_writes()
+            await self._write_tails()
             # Reading past the end processes the trailers and runs the body's final checks.
             extra = await body.read_into(buffers[0][:1])
             assert extra == 0, "the body is longer than its declared size"
         finally:
-            self._release_after(buffers)
+            self._release_when_idle(buffers)
 
     async def _open_files(self) -> None:
         """Open the shard files in a disk thread, because opening can hang on a stuck drive."""
@@ -194,7 +194,7 @@ class LargeWriter:
         buffer: memoryview,
         first: int,
         buffers: list[memoryview],
-        append: Append,
+        append: AppendToShard,
     ) -> _Batch:
         """Fill the buffer from the body, releasing other pooled memory if the client is slow.
 
@@ -208,7 +208,9 @@ class LargeWriter:
 
                 def idle() -> None:
                     nonlocal idling
-                    idling = loop.create_task(self._idle(buffer, buffers, append, filled, limit))
+                    idling = loop.create_task(
+                        self._release_while_slow(buffer, buffers, append, filled, limit)
+                    )
 
                 timer = loop.call_later(IDLE_SECONDS, idle)
                 try:
@@ -227,19 +229,19 @@ class LargeWriter:
             raise S3Error(ErrorCode.REQUEST_TIMEOUT) from error
         return batch
 
-    async def _idle(
+    async def _release_while_slow(
         self,
         buffer: memoryview,
         buffers: list[memoryview],
-        append: Append,
+        append: AppendToShard,
         filled: asyncio.Event,
         limit: asyncio.Timeout,
     ) -> None:
         """Release a slow request's regions and second buffer, and mark `buffer` late until it is
         full.
         """
-        await self._finish(append)
-        await self._settle_all()
+        await self._finish_encoding(append)
+        await self._finish_all_writes()
         pool = self._memory.buffers
         others = [one for one in buffers if one is not buffer]
         buffers[:] = [buffer]
@@ -247,52 +249,52 @@ class LargeWriter:
             pool.release(one)
         loop = asyncio.get_running_loop()
         end = loop.time() + FILL_SECONDS
-        excused = False
+        is_late = False
         try:
-            while not await _happens(filled, SLOW_SECONDS):
-                excused = excused or pool.excuse()
-                if loop.time() >= end and pool.wanted:
+            while not await _wait_for_event(filled, SLOW_SECONDS):
+                is_late = is_late or pool.mark_late()
+                if loop.time() >= end and pool.has_waiters:
                     limit.reschedule(loop.time())
         finally:
-            if excused:
-                pool.expect()
+            if is_late:
+                pool.unmark_late()
 
-    async def _begin(self, batch: _Batch) -> None:
+    async def _start_batch(self, batch: _Batch) -> None:
         """Start hashing and encoding a batch in threads."""
         while len(self._lanes) >= LANES_MAX:
-            await self._settle()
+            await self._finish_oldest_write()
         regions = self._memory.regions
-        region = regions.acquire_now()
+        region = regions.try_acquire()
         if region is None:
             # Release this request's regions before waiting, to avoid a deadlock.
-            await self._settle_all()
+            await self._finish_all_writes()
             region = await regions.acquire()
         lane = _Lane(region)
         self._lanes.append(lane)
         self._coding += (
             self._threads.coding.submit(self._hash, batch),
-            self._threads.coding.submit(self._code, batch, lane),
+            self._threads.coding.submit(self._encode, batch, lane),
         )
 
-    def _release_after(self, buffers: list[memoryview]) -> None:
+    def _release_when_idle(self, buffers: list[memoryview]) -> None:
         """Close the files and release the buffers once no thread is using them.
 
         Threads can still be running if the request was canceled.
         """
-        if self._again_after([*self._coding], buffers):
+        if self._defer_release([*self._coding], buffers):
             return
         while buffers:
             self._memory.buffers.release(buffers.pop())
         if self._lanes:
-            self._leaving = asyncio.get_running_loop().create_task(self._leave())
+            self._cleanup_task = asyncio.get_running_loop().create_task(self._clean_up_lanes())
             return
-        if self._again_after(self._abandoned, buffers):
+        if self._defer_release(self._abandoned, buffers):
             return
         for file in self._files.values():
             file.close()
         self._files.clear()
 
-    async def _leave(self) -> None:
+    async def _clean_up_lanes(self) -> None:
         """Free the regions that a failed request left in use.
 
         The wait for a stuck disk is limited, because failed requests would otherwise come to hold
@@ -300,9 +302,9 @@ class LargeWriter:
         """
         while self._lanes:
             await self._free_oldest()
-        self._release_after([])
+        self._release_when_idle([])
 
-    def _again_after(self, futures: Sequence[Future[None]], buffers: list[memoryview]) -> bool:
+    def _defer_release(self, futures: Sequence[Future[None]], buffers: list[memoryview]) -> bool:
         """If a future is still running, call `_release_when_idle` again after it and return
         True.
         """
@@ -310,7 +312,9 @@ class LargeWriter:
         if running is None:
             return False
         loop = asyncio.get_running_loop()
-        running.add_done_callback(lambda _: loop.call_soon_threadsafe(self._release_after, buffers))
+        running.add_done_callback(
+            lambda _: loop.call_soon_threadsafe(self._release_when_idle, buffers)
+        )
         return True
 
     def _free(self, lane: _Lane) -> None:
@@ -345,7 +349,7 @@ class LargeWriter:
         self._staged.ref = msgspec.structs.replace(self._staged.ref, size_bytes=size_bytes)
         self._geometry = geometry_of(self._staged.ref)
 
-    async def _finish(self, append: Append) -> None:
+    async def _finish_encoding(self, append: AppendToShard) -> None:
         """Wait until the current batch is encoded, then send its parts for remote shards."""
         if not self._coding:
             return
@@ -361,7 +365,7 @@ class LargeWriter:
             kind = StoreFull if self.full else NotEnoughDrives
             raise kind("too many drives failed while the body was written")
 
-    async def _send(self, append: Append) -> None:
+    async def _send(self, append: AppendToShard) -> None:
         """Send the current batch's parts for remote shards to all their nodes concurrently."""
         remote, self.remote = self.remote, {}
         indices = [index for index in remote if index not in self._staged.failed]
@@ -370,11 +374,11 @@ class LargeWriter:
             index for index, whole in zip(indices, sent, strict=True) if not whole
         )
 
-    async def _settle_all(self) -> None:
+    async def _finish_all_writes(self) -> None:
         while self._lanes:
-            await self._settle()
+            await self._finish_oldest_write()
 
-    async def _settle(self) -> None:
+    async def _finish_oldest_write(self) -> None:
         """Wait until the oldest batch is written, and free its region."""
         lane = self._lanes[0]
         await self._free_oldest()
@@ -384,14 +388,14 @@ class LargeWriter:
 
     async def _free_oldest(self) -> None:
         lane = self._lanes[0]
-        whole = await self._written(lane.writes)
+        whole = await self._wait_for_writes(lane.writes)
         self._lanes.popleft()
         if whole:
             self._free(lane)
         elif lane.region is not None:
-            self._memory.regions.forget()
+            self._memory.regions.abandon()
 
-    async def _written(self, writes: dict[Future[None], list[_Piece]]) -> bool:
+    async def _wait_for_writes(self, writes: dict[Future[None], list[_Piece]]) -> bool:
         """Wait for the writes, abandoning those on stuck disks. Return whether all finished."""
         count = sum(len(pieces) for pieces in writes.values())
         waiting = {asyncio.wrap_future(write): write for write in writes}
@@ -403,10 +407,10 @@ class LargeWriter:
             if 2 * late <= count:
                 break
         for future in left:
-            self._give_up(waiting[future], writes.pop(waiting[future]))
+            self._abandon_write(waiting[future], writes.pop(waiting[future]))
         return not left
 
-    def _give_up(self, write: Future[None], pieces: Sequence[_Piece]) -> None:
+    def _abandon_write(self, write: Future[None], pieces: Sequence[_Piece]) -> None:
         """Mark the drives of a hung write as failed.
 
         The kernel may still read the write's region, so the region is not reused.
@@ -414,7 +418,7 @@ class LargeWriter:
         self._staged.failed.update(piece.index for piece in pieces)
         self._abandoned.append(write)
 
-    async def _write_ends(self) -> None:
+    async def _write_tails(self) -> None:
         """Write each shard's final partial block."""
         end = self._geometry.shard_size_bytes
         pieces = [
@@ -425,7 +429,7 @@ class LargeWriter:
         lane = _Lane(None)
         self._lanes.append(lane)
         self._submit(lane, pieces, ends=True)
-        await self._settle()
+        await self._finish_oldest_write()
 
     # These run in threads
 
@@ -435,7 +439,7 @@ class LargeWriter:
             try:
                 file = ShardFile(shard.path, direct=self._is_long)
             except OSError as error:
-                self._note(index, error)
+                self._record_failure(index, error)
                 continue
             if self._files.setdefault(index, file) is not file:
                 file.close()  # this thread was slow, and another has opened the file
@@ -446,7 +450,7 @@ class LargeWriter:
             start = position * slot
             self._digests.update_md5(batch.buffer[start : start + size])
 
-    def _code(self, batch: _Batch, lane: _Lane) -> None:
+    def _encode(self, batch: _Batch, lane: _Lane) -> None:
         """Update the digests other than MD5, encode the batch and submit its disk writes."""
         region = lane.region
         assert region is not None
@@ -508,15 +512,15 @@ class LargeWriter:
             try:
                 write(piece.part, piece.offset)
             except OSError as error:
-                self._note(piece.index, error)
+                self._record_failure(piece.index, error)
 
-    def _note(self, index: int, error: OSError) -> None:
+    def _record_failure(self, index: int, error: OSError) -> None:
         self._staged.failed.add(index)
         if error.errno in NO_SPACE_ERRNOS:
             self.full.add(index)
 
 
-async def _happens(event: asyncio.Event, seconds: float) -> bool:
+async def _wait_for_event(event: asyncio.Event, seconds: float) -> bool:
     """Wait up to `seconds` for the event, and return whether it was set."""
     try:
         async with asyncio.timeout(seconds):

@@ -14,7 +14,7 @@ READ_NOW_SIZE_BYTES_MAX = 256 << 10
 
 
 @runtime_checkable
-class ReadsNow(Protocol):
+class LocalNodeReader(Protocol):
     """A client for a node on this host, which can read shards synchronously."""
 
     def get_now(self, reads: Sequence[GetShard]) -> tuple[Buffer | None, ...]:
@@ -33,10 +33,10 @@ class LocalSmallReader:
 
     def __init__(self, nodes: Mapping[str, NodeInterface], topology: Topology) -> None:
         self._nodes = nodes
-        self._known: dict[str, tuple[NodeInterface, ReadsNow | None]] = {}
+        self._known: dict[str, tuple[NodeInterface, LocalNodeReader | None]] = {}
         self._topology = topology
 
-    def _reader(self, name: str) -> ReadsNow | None:
+    def _reader(self, name: str) -> LocalNodeReader | None:
         """Return the node's client if it supports synchronous reads. The check is cached per
         client.
         """
@@ -45,7 +45,7 @@ class LocalSmallReader:
             return None
         known = self._known.get(name)
         if known is None or known[0] is not node:
-            known = self._known[name] = (node, node if isinstance(node, ReadsNow) else None)
+            known = self._known[name] = (node, node if isinstance(node, LocalNodeReader) else None)
         return known[1]
 
     def read(self, ref: BlobRef) -> bytes | None:
@@ -59,14 +59,14 @@ class LocalSmallReader:
         order = self._topology.read_orders(blob, ref.k + ref.m)[0]
         length = CHECKSUM_SIZE_BYTES + -(-size // ref.k)
         if ref.k == 1:
-            return self._copy(blob, order[: 1 + ref.m], length)
-        return self._stripe(ref, blob, order[: ref.k], length)
+            return self._read_copy(blob, order[: 1 + ref.m], length)
+        return self._read_stripe(ref, blob, order[: ref.k], length)
 
-    def _copy(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:
-        unwell = self._topology.unwell
+    def _read_copy(self, blob: BlobId, drives: Sequence[MapDrive], length: int) -> bytes | None:
+        unhealthy = self._topology.unhealthy
         for index, drive in enumerate(drives):
             node = self._reader(drive.node)
-            if node is None or drive.slot in unwell:
+            if node is None or drive.slot in unhealthy:
                 continue
             (data,) = node.get_now([GetShard(drive.drive_id, ShardId(blob, index), 0, length)])
             if data is None or len(data) != length:
@@ -77,16 +77,16 @@ class LocalSmallReader:
             return None
         return None
 
-    def _stripe(
+    def _read_stripe(
         self, ref: BlobRef, blob: BlobId, drives: Sequence[MapDrive], length: int
     ) -> bytes | None:
-        unwell = self._topology.unwell
+        unhealthy = self._topology.unhealthy
         name = drives[0].node
         node = self._reader(name)
         if node is None or len(drives) < ref.k:
             return None
         for drive in drives:
-            if drive.slot in unwell or drive.node != name:
+            if drive.slot in unhealthy or drive.node != name:
                 return None
         got = node.get_now(
             [GetShard(d.drive_id, ShardId(blob, i), 0, length) for i, d in enumerate(drives)]

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from gateway.domain.storage_classes import StoredAs
+from gateway.domain.storage_classes import BlobLayout
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, RecordError
 from gateway.objects.interface import Objects
 from placement.schemes import Scheme
@@ -42,15 +42,15 @@ async def body_blobs(record: ObjectRecord, objects: Objects) -> list[BlobRef]:
     return [part.data for part in await parts_of(record, objects)]
 
 
-async def ways_stored(record: ObjectRecord, objects: Objects) -> list[StoredAs]:
+async def blob_layouts(record: ObjectRecord, objects: Objects) -> list[BlobLayout]:
     """Return the scheme and size of each blob that holds the object's data."""
     return [
-        StoredAs(Scheme(ref.k, ref.m, ref.stripe_size_bytes), ref.size_bytes)
+        BlobLayout(Scheme(ref.k, ref.m, ref.stripe_size_bytes), ref.size_bytes)
         for ref in await body_blobs(record, objects)
     ]
 
 
-async def shown_parts(record: ObjectRecord, objects: Objects) -> tuple[PartRef, ...]:
+async def visible_parts(record: ObjectRecord, objects: Objects) -> tuple[PartRef, ...]:
     """Return the parts of an object that clients can see.
 
     A copy of a multipart object has none: it shares its source's blobs, but to S3 it is a single

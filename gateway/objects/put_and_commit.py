@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from gateway.metadata.transactions.stored_blob import ShardsLeftBehind
-from gateway.objects.small_blobs import whole_message
+from gateway.metadata.transactions.stored_blob import ShardsNotStored
+from gateway.objects.small_blobs import single_node_message
 from gateway.objects.staging import StagedBytes
 from placement.errors import OutcomeUnknown, PlacementError
 from placement.metastore.interface import Txn, TxnResult
@@ -21,26 +21,28 @@ class ShardsWithCommit:
     ) -> None:
         self.arrived = False
         self._staged = staged
-        self._puts, self._payload = whole_message(staged, envelope)
+        self._puts, self._payload = single_node_message(staged, envelope)
         self._joint = joint
 
     async def txn(self, txn: Txn) -> TxnResult:
         """Store the shards and run the transaction, recording which shards a discard must
         delete.
         """
-        seats = self._staged.plan.seats
+        targets = self._staged.plan.targets
         try:
             outcomes, result = await self._joint.put_and_commit(self._puts, self._payload, txn)
         except OutcomeUnknown:
             raise
         except PlacementError:
-            self._staged.stored = dict(enumerate(seats))  # they may have been stored
+            self._staged.stored = dict(enumerate(targets))  # they may have been stored
             raise
         if result is None:
             self._staged.stored = {
-                index: seats[index] for index, one in enumerate(outcomes) if one is _STORED
+                index: targets[index] for index, one in enumerate(outcomes) if one is _STORED
             }
-            raise ShardsLeftBehind(f"{len(self._staged.stored)} of {len(seats)} shards were stored")
-        self._staged.stored = dict(enumerate(seats))
+            raise ShardsNotStored(
+                f"{len(self._staged.stored)} of {len(targets)} shards were stored"
+            )
+        self._staged.stored = dict(enumerate(targets))
         self.arrived = True
         return result

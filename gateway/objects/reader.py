@@ -9,11 +9,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry, Step, steps_of
-from gateway.domain.storage.read_plan import Ask, ReadPlan, copy_to_ask
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry, ReadStep, steps_of
+from gateway.domain.storage.read_plan import ReadPlan, ShardSource, choose_copy
 from gateway.metadata.records import BlobRef
 from gateway.objects.counters import BlobCounts
-from gateway.objects.errors import BlobDamaged, BlobOutOfReach
+from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.staging import geometry_of
 from gateway.objects.topology import Topology
@@ -26,14 +26,14 @@ from storage_node.interface import Buffer, GetShard, NodeInterface, Outcome, Sha
 
 STEP_SIZE_BYTES = 2 << 20
 DEADLINE_SECONDS = 30.0
-ALONE_SIZE_BYTES_MIN = 128 << 10
+SEPARATE_REQUEST_SIZE_BYTES_MIN = 128 << 10
 """Shard reads of at least this size get one request each, so that drives respond independently and
 are timed separately.
 """
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class ReadContext:
     """The state that all blob readers of a process share.
 
     `report` is called for each missing or damaged shard, once the blob has been read without it.
@@ -42,32 +42,32 @@ class Surroundings:
     nodes: Mapping[str, NodeInterface]
     topology: Topology
     latency: ReadLatency
-    report: Callable[[Ask, BlobId], None]
+    report: Callable[[ShardSource, BlobId], None]
     counts: BlobCounts
 
 
 class BlobReader:
     """Reads one blob step by step, remembering which shard locations worked."""
 
-    def __init__(self, ref: BlobRef, surroundings: Surroundings) -> None:
+    def __init__(self, ref: BlobRef, context: ReadContext) -> None:
         self.geometry = geometry_of(ref)
         self._ref = ref
         self.blob = BlobId(ref.blob)
-        self._around = surroundings
-        topology = surroundings.topology
+        self._context = context
+        topology = context.topology
         orders = topology.read_orders(self.blob, ref.k + ref.m)
         loads, first = topology.loads, None
         if ref.k == 1:
-            first = copy_to_ask(orders[0][: 1 + ref.m], topology.unwell, loads)
-        self._plan = ReadPlan(ref.k, ref.m, orders, topology.unwell, loads.loaded, first or 0)
-        self._failed: set[Ask] = set()
+            first = choose_copy(orders[0][: 1 + ref.m], topology.unhealthy, loads)
+        self._plan = ReadPlan(ref.k, ref.m, orders, topology.unhealthy, loads.loaded, first or 0)
+        self._failed: set[ShardSource] = set()
         """Failures of the current step only, because a long read outlives node restarts and shard
         moves.
         """
-        self._bad: list[Ask] = []
+        self._bad: list[ShardSource] = []
         self._degraded = False
 
-    async def read(self, step: Step) -> list[Buffer]:
+    async def read(self, step: ReadStep) -> list[Buffer]:
         """Read one step and return its decoded data as a list of buffers.
 
         Raises `BlobDamaged` if fewer than k shards are readable, or its subclass `BlobUnavailable`
@@ -75,79 +75,81 @@ class BlobReader:
         may have been deleted.
         """
         self._failed.clear()
-        fragments = await _Fetch(self, step).run()
-        for ask in self._bad:
-            self._around.report(ask, self.blob)
+        fragments = await _StepFetch(self, step).run()
+        for location in self._bad:
+            self._context.report(location, self.blob)
         self._bad.clear()
-        if not self._degraded and (self._failed or self._rebuilds(step, fragments)):
+        if not self._degraded and (self._failed or self._needs_decoding(step, fragments)):
             self._degraded = True
-            self._around.counts.degraded_reads += 1
-        return plain_views(self.geometry, self._ref.m, step, fragments)
+            self._context.counts.degraded_reads += 1
+        return decode_step(self.geometry, self._ref.m, step, fragments)
 
-    def _rebuilds(self, step: Step, fragments: Mapping[int, memoryview]) -> bool:
+    def _needs_decoding(self, step: ReadStep, fragments: Mapping[int, memoryview]) -> bool:
         return self._ref.k > 1 and any(index not in fragments for index in step.indices)
 
-    def gone(self, ask: Ask, outcome: Outcome) -> None:
+    def record_failure(self, location: ShardSource, outcome: Outcome) -> None:
         """Record that a shard is missing or damaged at a location, or that its drive failed."""
-        self._plan.failed(ask)
-        self._failed.add(ask)
+        self._plan.record_failure(location)
+        self._failed.add(location)
         if outcome is Outcome.DRIVE_FAILED:
-            self._around.topology.note(ask.drive, outcome)
+            self._context.topology.record_outcome(location.drive, outcome)
         else:
-            self._bad.append(ask)
-            forget = getattr(self._around.nodes.get(ask.node), "forget", None)
+            self._bad.append(location)
+            forget = getattr(self._context.nodes.get(location.node), "forget", None)
             if forget is not None:  # only clients of local nodes cache locations
-                forget(ask.drive, ShardId(self.blob, ask.index))
+                forget(location.drive, ShardId(self.blob, location.index))
 
-    def late(self, ask: Ask) -> None:
+    def record_timeout(self, location: ShardSource) -> None:
         """Record that a shard read timed out.
 
         The drive is only marked slow. It may just be busy, and its node reports whether it is
         writable.
         """
-        self._plan.failed(ask)
-        self._failed.add(ask)
-        self._around.topology.note_slow(ask.drive)
+        self._plan.record_failure(location)
+        self._failed.add(location)
+        self._context.topology.record_slow(location.drive)
 
-    def unreadable(self, good_count: int) -> BlobDamaged:
+    def unreadable_error(self, good_count: int) -> BlobDamaged:
         """Return the error for a blob with only `good_count` readable shards after every
         attempt.
         """
         text = f"only {good_count} of the {self.geometry.k} required shards can be read"
-        away = {ask.drive for ask in self._failed} - {ask.drive for ask in self._bad}
-        away |= self._around.topology.away
-        if good_count + len(away) >= self.geometry.k:
-            return BlobOutOfReach(f"{text}; offline drives: {len(away)}")
+        offline = {location.drive for location in self._failed} - {
+            location.drive for location in self._bad
+        }
+        offline |= self._context.topology.offline
+        if good_count + len(offline) >= self.geometry.k:
+            return BlobUnavailable(f"{text}; offline drives: {len(offline)}")
         return BlobDamaged(text)
 
     async def search(self) -> None:
         """Search all drives of all nodes for the blob's shards."""
-        places: list[Ask] = []
-        for name, node in self._around.nodes.items():
+        locations: list[ShardSource] = []
+        for name, node in self._context.nodes.items():
             try:
                 (found,) = await node.locate([self.blob])
             except PeerUnavailable:
-                self._around.topology.note_node(name)
+                self._context.topology.record_unreachable(name)
                 continue
-            places += (Ask(info.shard.index, info.drive, name) for info in found)
-        self._plan.found(places, self._failed)
+            locations += (ShardSource(info.shard.index, info.drive, name) for info in found)
+        self._plan.add_search_results(locations, self._failed)
 
 
-class _Fetch:
+class _StepFetch:
     """Fetches the fragments for one step of a `BlobReader`, using spare shards where needed."""
 
-    def __init__(self, reader: BlobReader, step: Step) -> None:
+    def __init__(self, reader: BlobReader, step: ReadStep) -> None:
         self._reader = reader
         self._plan = reader._plan  # noqa: SLF001 — this class is part of BlobReader
-        self._around = reader._around  # noqa: SLF001
+        self._context = reader._context  # noqa: SLF001
         self._blob = reader.blob
         geometry = reader.geometry
         self._step = step
         self._offset = geometry.shard_offset(step.first)
         self._length = geometry.shard_offset(step.last) - self._offset
         self._fragments: dict[int, memoryview] = {}
-        self._pending: dict[asyncio.Task[Sequence[Buffer | Outcome]], tuple[Ask, ...]] = {}
-        self._resent: set[Ask] = set()
+        self._pending: dict[asyncio.Task[Sequence[Buffer | Outcome]], tuple[ShardSource, ...]] = {}
+        self._resent: set[ShardSource] = set()
 
     async def run(self) -> dict[int, memoryview]:
         """Return verified data by shard index, for the step's data shards or for any k shards."""
@@ -158,117 +160,121 @@ class _Fetch:
         deadline = started + DEADLINE_SECONDS
         try:
             while True:
-                asks = plan.next_asks()
-                self._send(asks)
+                locations = plan.next_reads()
+                self._send(locations)
                 if plan.done:
                     break
                 if plan.outstanding:  # `_pending` may also hold abandoned requests
                     await self._wait(deadline)
-                elif asks:
+                elif locations:
                     continue  # all completed synchronously, some failing: try spares
-                elif plan.wants_search:
+                elif plan.needs_search:
                     await self._reader.search()
                     deadline = loop.time() + DEADLINE_SECONDS
                 else:
-                    raise self._reader.unreadable(plan.good_count)
+                    raise self._reader.unreadable_error(plan.good_count)
         finally:
             plan.abandon()
             for task in self._pending:
                 task.cancel()
             # A canceled task keeps its frames, which would keep this object and its data alive.
             self._pending.clear()
-        self._around.latency.add(loop.time() - started)
+        self._context.latency.add(loop.time() - started)
         return self._fragments
 
-    def _send(self, asks: Sequence[Ask]) -> None:
-        if self._length >= ALONE_SIZE_BYTES_MIN:
-            for ask in asks:
-                self._send_to(ask.node, (ask,))
+    def _send(self, locations: Sequence[ShardSource]) -> None:
+        if self._length >= SEPARATE_REQUEST_SIZE_BYTES_MIN:
+            for location in locations:
+                self._send_to(location.node, (location,))
             return
-        by_node: dict[str, list[Ask]] = {}
-        for ask in asks:
-            by_node.setdefault(ask.node, []).append(ask)
+        by_node: dict[str, list[ShardSource]] = {}
+        for location in locations:
+            by_node.setdefault(location.node, []).append(location)
         for node, group in by_node.items():
             self._send_to(node, tuple(group))
 
-    def _send_to(self, node: str, asks: tuple[Ask, ...]) -> None:
-        port = self._around.nodes.get(node)
-        if port is None:
-            for ask in asks:
-                self._reader.gone(ask, Outcome.DRIVE_FAILED)
+    def _send_to(self, node: str, locations: tuple[ShardSource, ...]) -> None:
+        client = self._context.nodes.get(node)
+        if client is None:
+            for location in locations:
+                self._reader.record_failure(location, Outcome.DRIVE_FAILED)
             return
-        reads = self._reads(asks)
-        now = getattr(port, "get_now", None)
-        if now is not None and not self._resent:
-            got = now(reads)
+        reads = self._build_requests(locations)
+        get_now = getattr(client, "get_now", None)
+        if get_now is not None and not self._resent:
+            got = get_now(reads)
             rest = []
-            for ask, data in zip(asks, got, strict=True):
+            for location, data in zip(locations, got, strict=True):
                 if data is None:
-                    rest.append(ask)
+                    rest.append(location)
                 else:
-                    self._take(ask, data)
+                    self._handle_response(location, data)
             if not rest:
                 return
-            asks = tuple(rest)
-            reads = self._reads(asks)
-        task = asyncio.ensure_future(self._timed(port, reads))
-        self._pending[task] = asks
+            locations = tuple(rest)
+            reads = self._build_requests(locations)
+        task = asyncio.ensure_future(self._timed_get(client, reads))
+        self._pending[task] = locations
 
-    async def _timed(
-        self, port: NodeInterface, reads: Sequence[GetShard]
+    async def _timed_get(
+        self, client: NodeInterface, reads: Sequence[GetShard]
     ) -> Sequence[Buffer | Outcome]:
         """Read shards from a node, and record the load and latency of each drive."""
-        loads, loop = self._around.topology.loads, asyncio.get_running_loop()
+        loads, loop = self._context.topology.loads, asyncio.get_running_loop()
         for read in reads:
-            loads.begun(read.drive, read.length)
-        began, answered = loop.time(), False
+            loads.record_start(read.drive, read.length)
+        began, completed = loop.time(), False
         try:
-            answers = await port.get(reads)
-            answered = True
-            return answers
+            responses = await client.get(reads)
+            completed = True
+            return responses
         finally:
             seconds = loop.time() - began
             for read in reads:
-                loads.ended(read.drive, read.length, seconds, answered=answered)
+                loads.record_end(read.drive, read.length, seconds, completed=completed)
 
-    def _reads(self, asks: Sequence[Ask]) -> list[GetShard]:
+    def _build_requests(self, locations: Sequence[ShardSource]) -> list[GetShard]:
         return [
-            GetShard(ask.drive, ShardId(self._blob, ask.index), self._offset, self._length)
-            for ask in asks
+            GetShard(
+                location.drive, ShardId(self._blob, location.index), self._offset, self._length
+            )
+            for location in locations
         ]
 
     async def _wait(self, deadline: float) -> None:
         loop = asyncio.get_running_loop()
-        fresh = any(ask not in self._resent for asks in self._pending.values() for ask in asks)
+        fresh = any(
+            location not in self._resent
+            for locations in self._pending.values()
+            for location in locations
+        )
         left = max(deadline - loop.time(), 0.001)
-        timeout = min(self._around.latency.late_after_seconds, left) if fresh else left
+        timeout = min(self._context.latency.late_after_seconds, left) if fresh else left
         done, _ = await asyncio.wait(
             self._pending, timeout=timeout, return_when=asyncio.FIRST_COMPLETED
         )
         for task in done:
-            asks = self._pending.pop(task)
+            locations = self._pending.pop(task)
             try:
-                answers = task.result()
-            except (
-                ResponseTimeout
-            ):  # raised at the deadline, or later for an abandoned read
-                for ask in asks:
-                    if ask in self._plan.outstanding:
-                        self._reader.late(ask)
+                responses = task.result()
+            except ResponseTimeout:  # raised at the deadline, or later for an abandoned read
+                for location in locations:
+                    if location in self._plan.outstanding:
+                        self._reader.record_timeout(location)
                 continue
             except PeerUnavailable:
-                self._around.topology.note_node(asks[0].node)
-                for ask in asks:
-                    self._reader.gone(ask, Outcome.DRIVE_FAILED)
+                self._context.topology.record_unreachable(locations[0].node)
+                for location in locations:
+                    self._reader.record_failure(location, Outcome.DRIVE_FAILED)
                 continue
-            for ask, answer in zip(asks, answers, strict=True):
-                self._take(ask, answer)
+            for location, response in zip(locations, responses, strict=True):
+                self._handle_response(location, response)
         if not done:
             if fresh:
                 self._hedge()
             else:
-                for ask in self._plan.outstanding:
-                    self._reader.late(ask)
+                for location in self._plan.outstanding:
+                    self._reader.record_timeout(location)
 
     def _hedge(self) -> None:
         """Mark the outstanding reads as late, so that spare shards are requested.
@@ -276,36 +282,36 @@ class _Fetch:
         Late reads that shared a request are resent separately, so that one slow drive does not
         delay the others.
         """
-        for asks in list(self._pending.values()):
-            for ask in asks:
-                if ask in self._resent:
+        for locations in list(self._pending.values()):
+            for location in locations:
+                if location in self._resent:
                     continue
-                self._resent.add(ask)
-                self._plan.overdue(ask)
-                if len(asks) > 1:
-                    self._send_to(ask.node, (ask,))
+                self._resent.add(location)
+                self._plan.record_late(location)
+                if len(locations) > 1:
+                    self._send_to(location.node, (location,))
 
-    def _take(self, ask: Ask, answer: Buffer | Outcome) -> None:
-        if ask not in self._plan.outstanding:
+    def _handle_response(self, location: ShardSource, response: Buffer | Outcome) -> None:
+        if location not in self._plan.outstanding:
             return
-        if isinstance(answer, Outcome):
-            self._reader.gone(ask, answer)
+        if isinstance(response, Outcome):
+            self._reader.record_failure(location, response)
             return
-        view = memoryview(answer)
-        place = shard_seed(self._reader.blob, ask.index, self._reader.geometry.k)
-        if verified(self._reader.geometry, self._step, view, place):
-            self._fragments[ask.index] = view
-            self._plan.succeeded(ask)
-            if ask in self._resent:
+        view = memoryview(response)
+        place = shard_seed(self._reader.blob, location.index, self._reader.geometry.k)
+        if has_valid_checksums(self._reader.geometry, self._step, view, place):
+            self._fragments[location.index] = view
+            self._plan.record_success(location)
+            if location in self._resent:
                 return
             for other in self._plan.outstanding:
                 if other in self._resent:
-                    self._around.topology.note_slow(other.drive)
+                    self._context.topology.record_slow(other.drive)
         else:
-            self._reader.gone(ask, Outcome.DAMAGED)
+            self._reader.record_failure(location, Outcome.DAMAGED)
 
 
-def verified(geometry: Geometry, step: Step, run: memoryview, place: int) -> bool:
+def has_valid_checksums(geometry: Geometry, step: ReadStep, run: memoryview, place: int) -> bool:
     """Return whether a shard's data for a step is complete and matches its checksums.
 
     `place` binds the checksums to the shard (`placement.fragment_binding`).
@@ -324,8 +330,8 @@ def verified(geometry: Geometry, step: Step, run: memoryview, place: int) -> boo
     return len(run) == position
 
 
-def plain_views(
-    geometry: Geometry, m: int, step: Step, fragments: Mapping[int, memoryview]
+def decode_step(
+    geometry: Geometry, m: int, step: ReadStep, fragments: Mapping[int, memoryview]
 ) -> list[Buffer]:
     """Return a step's data from verified shards, decoding only the missing data fragments."""
     k = geometry.k
@@ -372,7 +378,7 @@ class BlobStream:
     @classmethod
     def of(cls, data: bytes) -> "BlobStream":
         """Return a stream over bytes in memory."""
-        return cls(len(data), (data,), _nothing())
+        return cls(len(data), (data,), _empty_stream())
 
     async def chunks(self) -> AsyncIterator[Sequence[Buffer]]:
         """Yield groups of buffers in order. Raises `BlobDamaged` if the rest cannot be read."""
@@ -383,19 +389,19 @@ class BlobStream:
             yield group
 
 
-async def groups_of(
-    pieces: Sequence[tuple[BlobRef, int, int]], surroundings: Surroundings
+async def read_ranges(
+    pieces: Sequence[tuple[BlobRef, int, int]], context: ReadContext
 ) -> AsyncIterator[Sequence[Buffer]]:
     """Yield the data of (blob, offset, length) ranges, one read step at a time."""
     for ref, offset, length in pieces:
         if length == 0:
             continue
-        reader = BlobReader(ref, surroundings)
+        reader = BlobReader(ref, context)
         for step in steps_of(reader.geometry, offset, length, STEP_SIZE_BYTES):
             yield await reader.read(step)
 
 
-async def _nothing() -> AsyncIterator[Sequence[Buffer]]:
+async def _empty_stream() -> AsyncIterator[Sequence[Buffer]]:
     none: tuple[Sequence[Buffer], ...] = ()
     for group in none:
         yield group

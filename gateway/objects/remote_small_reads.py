@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 
-from gateway.domain.storage.read_plan import copy_to_ask
+from gateway.domain.storage.read_plan import choose_copy
 from gateway.metadata.records import BlobRef
 from gateway.objects.read_latency import ReadLatency
 from gateway.objects.topology import Topology
@@ -31,7 +31,7 @@ class RemoteSmallReader:
             return None
         topology, blob = self._topology, BlobId(ref.blob)
         order = topology.read_orders(blob, 1 + ref.m)[0][: 1 + ref.m]
-        index = copy_to_ask(order, topology.unwell, topology.loads)
+        index = choose_copy(order, topology.unhealthy, topology.loads)
         if index is None:
             return None
         drive = order[index]
@@ -40,19 +40,19 @@ class RemoteSmallReader:
             return None
         length = CHECKSUM_SIZE_BYTES + ref.size_bytes
         loads, loop = topology.loads, asyncio.get_running_loop()
-        loads.begun(drive.drive_id, length)
-        began, answered = loop.time(), False
+        loads.record_start(drive.drive_id, length)
+        began, completed = loop.time(), False
         try:
             async with asyncio.timeout(self._latency.late_after_seconds):
                 (data,) = await node.get(
                     [GetShard(drive.drive_id, ShardId(blob, index), 0, length)]
                 )
-            answered = True
+            completed = True
         except (PeerUnavailable, TimeoutError):
             return None
         finally:
             seconds = loop.time() - began
-            loads.ended(drive.drive_id, length, seconds, answered=answered)
+            loads.record_end(drive.drive_id, length, seconds, completed=completed)
         self._latency.add(seconds)
         if isinstance(data, Outcome) or len(data) != length:
             return None

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 
 from gateway.metadata.records import BlobRef
-from gateway.objects.errors import BlobDamaged, BlobOutOfReach
+from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.objects.topology import Topology
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
@@ -15,7 +15,7 @@ NODE_SECONDS_MAX = 5.0
 """A node that takes longer than this to respond counts as offline."""
 
 
-async def demand_shards(
+async def require_shards(
     refs: Sequence[BlobRef], nodes: Mapping[str, NodeInterface], topology: Topology
 ) -> None:
     """Raise `BlobDamaged` if any of the blobs has fewer than k shards left.
@@ -25,10 +25,10 @@ async def demand_shards(
     """
     unique = [*{ref.blob: ref for ref in refs if ref.size_bytes}.values()]
     for start in range(0, len(unique), BLOBS_PER_CALL):
-        await _Look(nodes, topology, unique[start : start + BLOBS_PER_CALL]).demand()
+        await _ShardSearch(nodes, topology, unique[start : start + BLOBS_PER_CALL]).run()
 
 
-class _Look:
+class _ShardSearch:
     """Searches the nodes for the shards of a batch of blobs."""
 
     def __init__(
@@ -36,61 +36,61 @@ class _Look:
     ) -> None:
         self._nodes = nodes
         self._topology = topology
-        self._lacking = refs
+        self._incomplete = refs
         self._found: dict[bytes, set[int]] = {ref.blob: set() for ref in refs}
 
-    async def demand(self) -> None:
+    async def run(self) -> None:
         """Raise `BlobDamaged` unless k shards of every blob in the batch are found."""
         # Query all nodes twice, because a shard can move between nodes during a pass.
-        for names in (self._homes(), self._nodes, self._nodes):
-            await self._ask(names)
-            if not self._lacking:
+        for names in (self._expected_nodes(), self._nodes, self._nodes):
+            await self._query_nodes(names)
+            if not self._incomplete:
                 return
         topology = self._topology
-        for ref in self._lacking:
+        for ref in self._incomplete:
             good = len(self._found[ref.blob])
             if good + len(topology.recovering) >= ref.k:
                 continue  # recovering drives do not know all their shards yet
             text = f"only {good} of the {ref.k} required shards are left"
-            if good + len(topology.away) >= ref.k:
-                raise BlobOutOfReach(f"{text}; offline drives: {len(topology.away)}")
+            if good + len(topology.offline) >= ref.k:
+                raise BlobUnavailable(f"{text}; offline drives: {len(topology.offline)}")
             raise BlobDamaged(text)
 
-    def _homes(self) -> set[str]:
+    def _expected_nodes(self) -> set[str]:
         """Return the nodes that should hold the shards, skipping unhealthy drives as a write
         would.
         """
         names: set[str] = set()
-        unwell = self._topology.unwell
-        for ref in self._lacking:
+        unhealthy = self._topology.unhealthy
+        for ref in self._incomplete:
             width = ref.k + ref.m
             order = self._topology.read_orders(BlobId(ref.blob), width)[0]
-            names.update([drive.node for drive in order if drive.slot not in unwell][:width])
+            names.update([drive.node for drive in order if drive.slot not in unhealthy][:width])
         return names & self._nodes.keys()
 
-    async def _ask(self, names: Collection[str]) -> None:
+    async def _query_nodes(self, names: Collection[str]) -> None:
         """Query the nodes concurrently, and stop once every blob has enough shards."""
-        refs = self._lacking
+        refs = self._incomplete
         blobs = [BlobId(ref.blob) for ref in refs]
-        unusable = self._topology.away - self._topology.recovering
-        tasks = [asyncio.create_task(self._located(name, blobs)) for name in names]
+        unusable = self._topology.offline - self._topology.recovering
+        tasks = [asyncio.create_task(self._locate(name, blobs)) for name in names]
         try:
-            for answer in asyncio.as_completed(tasks):
-                for ref, infos in zip(refs, await answer, strict=False):
+            for response in asyncio.as_completed(tasks):
+                for ref, infos in zip(refs, await response, strict=False):
                     self._found[ref.blob].update(
                         [info.shard.index for info in infos if info.drive not in unusable]
                     )
-                self._lacking = [ref for ref in refs if len(self._found[ref.blob]) < ref.k]
-                if not self._lacking:
+                self._incomplete = [ref for ref in refs if len(self._found[ref.blob]) < ref.k]
+                if not self._incomplete:
                     return
         finally:
             for task in tasks:
                 task.cancel()
 
-    async def _located(self, name: str, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardInfo]]:
+    async def _locate(self, name: str, blobs: Sequence[BlobId]) -> Sequence[Sequence[ShardInfo]]:
         try:
             async with asyncio.timeout(NODE_SECONDS_MAX):
                 return await self._nodes[name].locate(blobs)
         except (PeerUnavailable, TimeoutError):
-            self._topology.note_node(name)
+            self._topology.record_unreachable(name)
             return ()

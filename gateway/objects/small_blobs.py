@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from gateway.domain.storage.write_plan import replacements
+from gateway.domain.storage.write_plan import replacement_drives
 from gateway.objects.staging import StagedBytes
 from gateway.objects.topology import Topology
 from placement.cluster_map import MapDrive
@@ -34,48 +34,48 @@ async def put_small(
     """
     plan = staged.plan
     shards = _Shards(staged, envelope)
-    seats = dict(enumerate(plan.seats))
-    results = await _put(seats, shards, nodes, topology)
-    if list(results.values()).count(Outcome.STORED) == len(seats):
-        staged.stored = seats
-        return set(seats)
+    targets = dict(enumerate(plan.targets))
+    results = await _put(targets, shards, nodes, topology)
+    if list(results.values()).count(Outcome.STORED) == len(targets):
+        staged.stored = targets
+        return set(targets)
     tried: set[DriveId] = set()
-    staged.displaced = tuple(
-        drive.slot for index, drive in seats.items() if results[index] is not Outcome.STORED
+    staged.failed_slots = tuple(
+        drive.slot for index, drive in targets.items() if results[index] is not Outcome.STORED
     )
     for _ in range(ROUNDS_MAX):
-        failed = _note(results, seats, staged, topology)
-        tried.update(drive.drive_id for drive in seats.values())
+        failed = _record_outcomes(results, targets, staged, topology)
+        tried.update(drive.drive_id for drive in targets.values())
         order = topology.write_order(BlobId(staged.ref.blob))
-        seats = replacements(plan, failed, order, topology.writable, tried)
-        if not seats:
+        targets = replacement_drives(plan, failed, order, topology.writable, tried)
+        if not targets:
             break
-        results = await _put(seats, shards, nodes, topology)
+        results = await _put(targets, shards, nodes, topology)
     else:
-        _note(results, seats, staged, topology)
+        _record_outcomes(results, targets, staged, topology)
     return set(staged.stored)
 
 
-def whole_message(staged: StagedBytes, envelope: Callable[[int], bytes]) -> "Message":
+def single_node_message(staged: StagedBytes, envelope: Callable[[int], bytes]) -> "Message":
     """Return the message with all of a blob's shards, for a plan whose drives are on one node."""
     plan = staged.plan
-    return _Shards(staged, envelope).message(range(plan.scheme.width), plan.seats)
+    return _Shards(staged, envelope).message(range(plan.scheme.width), plan.targets)
 
 
-def _note(
+def _record_outcomes(
     results: Mapping[int, Outcome],
-    seats: Mapping[int, MapDrive],
+    targets: Mapping[int, MapDrive],
     staged: StagedBytes,
     topology: Topology,
 ) -> set[int]:
     """Record the stored shards, report failures to the topology, and return the failed indices."""
     failed = set()
     for index, outcome in results.items():
-        drive = seats[index]
+        drive = targets[index]
         if outcome is Outcome.STORED:
             staged.stored[index] = drive
         else:
-            topology.note(drive.drive_id, outcome)
+            topology.record_outcome(drive.drive_id, outcome)
             failed.add(index)
     return failed
 
@@ -99,17 +99,17 @@ class _Shards:
         """Build the message that stores these shards on one node. Identical copies are sent
         once.
         """
-        blob, envelope, seats = self._blob, self._envelope, zip(indices, drives, strict=True)
+        blob, envelope, targets = self._blob, self._envelope, zip(indices, drives, strict=True)
         if self._copy is not None:
             length = sum(map(len, self._copy))
             return [
                 PutShard(drive.drive_id, blob, index, envelope(index), 0, length)
-                for index, drive in seats
+                for index, drive in targets
             ], self._copy
         puts: list[PutShard] = []
         payload: list[Buffer] = []
         offset = 0
-        for index, drive in seats:
+        for index, drive in targets:
             fragment = self._fragments[index]
             length = CHECKSUM_SIZE_BYTES + len(fragment)
             payload += (checksum_bytes(fragment), fragment)
@@ -123,19 +123,19 @@ Message = tuple[list[PutShard], list[Buffer]]
 
 
 async def _put(
-    seats: Mapping[int, MapDrive],
+    targets: Mapping[int, MapDrive],
     shards: _Shards,
     nodes: Mapping[str, NodeInterface],
     topology: Topology,
 ) -> dict[int, Outcome]:
     """Send the shards concurrently, in one message per node, and return the outcomes by index."""
     by_node: dict[str, list[int]] = {}
-    for index, drive in seats.items():
+    for index, drive in targets.items():
         by_node.setdefault(drive.node, []).append(index)
     results: dict[int, Outcome] = {}
 
     async def on_node(name: str, indices: list[int]) -> None:
-        message = shards.message(indices, [seats[index] for index in indices])
+        message = shards.message(indices, [targets[index] for index in indices])
         outcomes = await _send(name, message, nodes, topology)
         results.update(zip(indices, outcomes, strict=True))
 
@@ -157,5 +157,5 @@ async def _send(
         try:
             return await node.put(puts, payload)
         except PeerUnavailable:
-            topology.note_node(name)
+            topology.record_unreachable(name)
     return [Outcome.DRIVE_FAILED] * len(puts)

@@ -5,9 +5,9 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 
 from gateway.domain.storage.write_plan import WritePlan
 from gateway.metadata.records import BlobRef
-from gateway.objects.buffers import WritingMemory
+from gateway.objects.buffers import WriteBuffers
 from gateway.objects.hashing import Hashing
-from gateway.objects.large_blobs import LargeWriter, Threads
+from gateway.objects.large_blobs import LargeWriter, WriterThreads
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.objects.topology import Topology
 from gateway.s3.message import RequestBody
@@ -27,7 +27,7 @@ class FileWrites:
     """Opens, writes, commits and aborts the shard files of large blobs on the nodes."""
 
     def __init__(
-        self, nodes: Mapping[str, NodeInterface], topology: Topology, threads: Threads
+        self, nodes: Mapping[str, NodeInterface], topology: Topology, threads: WriterThreads
     ) -> None:
         self._nodes = nodes
         self._topology = topology
@@ -39,21 +39,21 @@ class FileWrites:
         Return None if a drive fails. The failure is recorded, so the caller can make a new plan.
         """
         blob = BlobId(ref.blob)
-        opened: list[StagedShard | Outcome] = [Outcome.DRIVE_FAILED] * len(plan.seats)
+        opened: list[StagedShard | Outcome] = [Outcome.DRIVE_FAILED] * len(plan.targets)
 
         async def on_node(name: str, indices: Sequence[int]) -> None:
-            wanted = [(plan.seats[i].drive_id, ShardId(blob, i)) for i in indices]
-            answers = await self._nodes[name].open(wanted)
-            for index, answer in zip(indices, answers, strict=True):
-                opened[index] = answer
+            wanted = [(plan.targets[i].drive_id, ShardId(blob, i)) for i in indices]
+            responses = await self._nodes[name].open(wanted)
+            for index, response in zip(indices, responses, strict=True):
+                opened[index] = response
 
-        await self._each_node(_by_node(plan, range(len(plan.seats))), on_node)
+        await self._each_node(_by_node(plan, range(len(plan.targets))), on_node)
         shards: list[StagedShard] = []
-        for index, answer in enumerate(opened):
-            if isinstance(answer, Outcome):
-                self._topology.note(plan.seats[index].drive_id, answer)
+        for index, response in enumerate(opened):
+            if isinstance(response, Outcome):
+                self._topology.record_outcome(plan.targets[index].drive_id, response)
             else:
-                shards.append(answer)
+                shards.append(response)
         if len(shards) == len(opened):
             return tuple(shards)
         await self._drop(plan, shards)
@@ -64,7 +64,7 @@ class FileWrites:
         staged: StagedFiles,
         body: RequestBody,
         digests: Hashing,
-        memory: WritingMemory,
+        memory: WriteBuffers,
         *,
         may_end_early: bool = False,
     ) -> None:
@@ -75,21 +75,21 @@ class FileWrites:
             memory,
             self._threads,
             may_end_early=may_end_early,
-            is_placed=self._topology.map.binds_fragments,
+            bind_checksums=self._topology.map.binds_fragments,
         )
-        whole = False
+        succeeded = False
         try:
             await writer.receive(body, self._appender(staged))
             if staged.failed:
                 # These files will never be committed, and a full drive needs the space.
                 left_out = [shard for shard in staged.shards if shard.shard.index in staged.failed]
                 await self._drop(staged.plan, left_out)
-            whole = True
+            succeeded = True
         finally:
             for index in staged.failed:
-                drive = staged.plan.seats[index].drive_id
-                self._topology.note(drive, writer.outcome_of(index))
-            if not whole:
+                drive = staged.plan.targets[index].drive_id
+                self._topology.record_outcome(drive, writer.outcome_of(index))
+            if not succeeded:
                 await asyncio.shield(self.abort(staged))
 
     async def commit(self, staged: StagedFiles, envelope: Callable[[int], bytes]) -> set[int]:
@@ -98,24 +98,24 @@ class FileWrites:
         """
         length = geometry_of(staged.ref).shard_size_bytes
         plan = staged.plan
-        outcomes = dict.fromkeys(range(len(plan.seats)), Outcome.DRIVE_FAILED)
+        outcomes = dict.fromkeys(range(len(plan.targets)), Outcome.DRIVE_FAILED)
         alive = [i for i in outcomes if i not in staged.failed]
 
         async def on_node(name: str, indices: Sequence[int]) -> None:
             commits = [
-                CommitShard(plan.seats[i].drive_id, staged.shards[i].token, envelope(i), length)
+                CommitShard(plan.targets[i].drive_id, staged.shards[i].token, envelope(i), length)
                 for i in indices
             ]
-            answers = await self._nodes[name].commit(commits)
-            outcomes.update(zip(indices, answers, strict=True))
+            responses = await self._nodes[name].commit(commits)
+            outcomes.update(zip(indices, responses, strict=True))
 
         await self._each_node(_by_node(plan, alive), on_node)
         for index in alive:
             if outcomes[index] is Outcome.STORED:
-                staged.stored[index] = plan.seats[index]
+                staged.stored[index] = plan.targets[index]
             else:
                 staged.failed.add(index)
-                self._topology.note(plan.seats[index].drive_id, outcomes[index])
+                self._topology.record_outcome(plan.targets[index].drive_id, outcomes[index])
         return set(staged.stored)
 
     async def abort(self, staged: StagedFiles) -> None:
@@ -138,11 +138,11 @@ class FileWrites:
     ) -> Callable[[int, Sequence[Buffer]], Coroutine[object, object, bool]]:
         async def append(index: int, buffers: Sequence[Buffer]) -> bool:
             shard = staged.shards[index]
-            node = staged.plan.seats[index].node
+            node = staged.plan.targets[index].node
             try:
                 outcome = await self._nodes[node].append(shard.drive, shard.token, buffers)
             except PeerUnavailable:
-                self._topology.note_node(node)
+                self._topology.record_unreachable(node)
                 return False
             return outcome in (Outcome.DONE, Outcome.STORED)
 
@@ -159,7 +159,7 @@ class FileWrites:
             try:
                 await on_node(name, indices)
             except PeerUnavailable:
-                self._topology.note_node(name)
+                self._topology.record_unreachable(name)
 
         if len(by_node) == 1:
             ((name, indices),) = by_node.items()
@@ -173,5 +173,5 @@ class FileWrites:
 def _by_node(plan: WritePlan, indices: Sequence[int]) -> dict[str, list[int]]:
     grouped: dict[str, list[int]] = {}
     for index in indices:
-        grouped.setdefault(plan.seats[index].node, []).append(index)
+        grouped.setdefault(plan.targets[index].node, []).append(index)
     return grouped

@@ -22,14 +22,14 @@ class StagedBytes:
     ref: BlobRef
     group: GroupId
     plan: WritePlan
-    placed: Compare
+    map_compare: Compare
     """The compare for the cluster map that `plan` is based on."""
     data: bytes
-    wanted: Scheme | None = None
+    requested_scheme: Scheme | None = None
     """The requested scheme, or None for the default."""
     stored: dict[int, MapDrive] = field(default_factory=dict)
     """The drive on which `commit` stored each shard. It differs from the plan after a failure."""
-    displaced: tuple[Slot, ...] = ()
+    failed_slots: tuple[Slot, ...] = ()
     """The planned drives that failed. They get damage marks even if another drive took the
     shard.
     """
@@ -44,10 +44,10 @@ class StagedFiles:
     ref: BlobRef
     group: GroupId
     plan: WritePlan
-    placed: Compare
+    map_compare: Compare
     """The compare for the cluster map that `plan` is based on."""
     shards: tuple[StagedShard, ...]
-    wanted: Scheme | None = None
+    requested_scheme: Scheme | None = None
     failed: set[int] = field(default_factory=set)
     stored: dict[int, MapDrive] = field(default_factory=dict)
     """The drive on which each shard was committed."""

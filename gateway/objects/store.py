@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from gateway.domain.storage.write_plan import WritePlan, judge
+from gateway.domain.storage.write_plan import WritePlan, check_quorum
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.bodies import StartedBody, StreamBody
-from gateway.objects.buffers import WritingMemory
+from gateway.objects.buffers import WriteBuffers
 from gateway.objects.counters import BlobCounts
 from gateway.objects.damage_reports import DamageReports
 from gateway.objects.errors import (
@@ -20,14 +20,14 @@ from gateway.objects.errors import (
     WriteFellShort,
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_whole
-from gateway.objects.interface import Staged
-from gateway.objects.large_blobs import Threads
+from gateway.objects.interface import StagedWrite
+from gateway.objects.large_blobs import WriterThreads
 from gateway.objects.local_small_reads import LocalSmallReader
 from gateway.objects.put_and_commit import ShardsWithCommit
 from gateway.objects.read_latency import ReadLatency
-from gateway.objects.reader import BlobStream, Surroundings, groups_of
+from gateway.objects.reader import BlobStream, ReadContext, read_ranges
 from gateway.objects.remote_small_reads import RemoteSmallReader
-from gateway.objects.shard_presence import demand_shards
+from gateway.objects.shard_presence import require_shards
 from gateway.objects.small_blobs import put_small
 from gateway.objects.staged_files import FileWrites
 from gateway.objects.staging import (
@@ -62,7 +62,7 @@ DISK_THREADS = 64
 hang on a stuck drive.
 """
 _BLOB_ID_SIZE_BYTES = 16
-_IDS_AT_ONCE = 32
+_IDS_PER_BATCH = 32
 
 
 class ObjectStore:
@@ -91,14 +91,14 @@ class ObjectStore:
         self._randomness = randomness
         self._joint = joint
         self._buffers = buffers
-        self._memory: WritingMemory | None = None
+        self._memory: WriteBuffers | None = None
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="blob")
         self._disk_threads = ThreadPoolExecutor(DISK_THREADS, thread_name_prefix="disk")
         self._damage = DamageReports(nodes)
         self.counts = BlobCounts()
         latency = ReadLatency()
-        self._around = Surroundings(nodes, topology, latency, self._damage.report, self.counts)
-        self._files = FileWrites(nodes, topology, Threads(self._threads, self._disk_threads))
+        self._read_context = ReadContext(nodes, topology, latency, self._damage.report, self.counts)
+        self._files = FileWrites(nodes, topology, WriterThreads(self._threads, self._disk_threads))
         self._ids = b""
         self._local_reads = LocalSmallReader(nodes, topology)
         self._remote_reads = RemoteSmallReader(nodes, topology, latency)
@@ -124,16 +124,16 @@ class ObjectStore:
         *,
         group: GroupId | None = None,
         scheme: Scheme | None = None,
-    ) -> Staged:
+    ) -> StagedWrite:
         """Receive and hash `size_bytes` from the body. Raises its errors and `NotEnoughDrives`."""
-        blob, plan, placed = self._plan(size_bytes, scheme)
+        blob, plan, map_compare = self._plan(size_bytes, scheme)
         ref = _ref(blob, plan, size_bytes)
         if not _fits_memory(ref):
             return await self._stage_files(body, size_bytes, digests, group, scheme)
         data = await body.read_all(size_bytes)
         assert len(data) == size_bytes, "a body shorter than its declared size must raise"
         await hash_whole(digests, data, self._threads)
-        return StagedBytes(ref, group or GroupId(blob), plan, placed, data, scheme)
+        return StagedBytes(ref, group or GroupId(blob), plan, map_compare, data, scheme)
 
     async def stage_to_end(
         self,
@@ -142,7 +142,7 @@ class ObjectStore:
         digests: Hashing,
         *,
         scheme: Scheme | None = None,
-    ) -> Staged:
+    ) -> StagedWrite:
         """Receive a body of unknown size, up to `size_bytes_max`. Raises the errors of `stage`."""
         start = bytearray(min(size_bytes_max, MEMORY_SIZE_BYTES_MAX) + 1)
         count = await body.read_into(memoryview(start))
@@ -157,68 +157,74 @@ class ObjectStore:
 
     async def stage_bytes(
         self, data: bytes, *, group: GroupId | None = None, scheme: Scheme | None = None
-    ) -> Staged:
+    ) -> StagedWrite:
         """Stage a blob whose data is in memory."""
-        blob, plan, placed = self._plan(len(data), scheme, group)
+        blob, plan, map_compare = self._plan(len(data), scheme, group)
         ref = _ref(blob, plan, len(data))
         if _fits_memory(ref):
-            return StagedBytes(ref, group or GroupId(blob), plan, placed, data, scheme)
+            return StagedBytes(ref, group or GroupId(blob), plan, map_compare, data, scheme)
         return await self._stage_files(
             StreamBody(BlobStream.of(data)), len(data), NoHashing(), group, scheme
         )
 
-    async def restage(self, staged: Staged) -> Staged:
+    async def restage(self, staged: StagedWrite) -> StagedWrite:
         """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
 
         Raises `NotEnoughDrives`.
         """
-        blob = _own(staged)
+        blob = _as_staged_blob(staged)
         if isinstance(blob, StagedBytes):
-            fresh = await self.stage_bytes(blob.data, group=_group_of(blob), scheme=blob.wanted)
+            fresh = await self.stage_bytes(
+                blob.data, group=_group_of(blob), scheme=blob.requested_scheme
+            )
         else:
             try:
                 stream = await self.read([(blob.ref, 0, blob.ref.size_bytes)])
                 body = StreamBody(stream)
                 fresh = await self._stage_files(
-                    body, blob.ref.size_bytes, NoHashing(), _group_of(blob), blob.wanted
+                    body, blob.ref.size_bytes, NoHashing(), _group_of(blob), blob.requested_scheme
                 )
             except BlobDamaged as error:
                 raise NotEnoughDrives("too many drives failed during the write") from error
         await self.discard(blob)
         return fresh
 
-    async def commit(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored:
+    async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
         """Make all shards durable, and write damage marks for any drives that were skipped.
 
         Raises `WriteFellShort` if the blob can be restaged, `NotEnoughDrives` if it is lost, or
         `MetastoreUnavailable`.
         """
-        blob = _own(staged)
+        blob = _as_staged_blob(staged)
         blob.window = blob.window or self._topology.window_compare
         envelope = self._envelopes(blob, owner_key, record)
         if isinstance(blob, StagedBytes):
             stored = await put_small(blob, envelope, self._nodes, self._topology)
         else:
             stored = await self._files.commit(blob, envelope)
-        return await self._judged(blob, stored)
+        return await self._require_quorum(blob, stored)
 
-    def commit_along(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored | None:
+    def defer_commit(
+        self, staged: StagedWrite, owner_key: bytes, record: bytes
+    ) -> StoredBlob | None:
         """Defer storing a small blob's shards to its transaction, or return None if not
         possible.
         """
-        blob, joint = _own(staged), self._joint
+        blob, joint = _as_staged_blob(staged), self._joint
         if joint is None or not isinstance(blob, StagedBytes):
             return None
         plan = blob.plan
-        if plan.node != joint.node or plan.left_out or blob.stored:
+        if plan.node != joint.node or plan.skipped_slots or blob.stored:
             return None
-        if plan.narrow:
+        if plan.reduced_width:
             self.counts.degraded_writes += 1
         carrier = ShardsWithCommit(blob, self._envelopes(blob, owner_key, record), joint)
         blob.window = self._topology.window_compare
-        return Stored(blob.ref, (blob.placed, blob.window), (), plan.narrow, carrier)
+        return StoredBlob(
+            blob.ref, (blob.map_compare, blob.window), (), plan.reduced_width, carrier
+        )
 
-    async def renew(self, staged: Staged) -> Stored:
+    async def renew(self, staged: StagedWrite) -> StoredBlob:
         """Re-evaluate stored shards under the current map, after a commit's compares failed.
 
         Raises `PlacementChanged` if the partition's drive order changed or too few shards are where
@@ -226,7 +232,7 @@ class ObjectStore:
         drive. Also raises it if the write window has closed, because the shards may have been
         swept.
         """
-        blob = _own(staged)
+        blob = _as_staged_blob(staged)
         self._topology.forget_marks(
             [
                 keys.damage(self._topology.partition(BlobId(blob.ref.blob)), d.slot)
@@ -236,22 +242,22 @@ class ObjectStore:
         await self._topology.refresh()
         if blob.window is None or not self._topology.is_open(blob.window):
             raise PlacementChanged("the write took too long")
-        homes = [drive.drive_id for drive in blob.plan.homes]
-        order = self._topology.write_order(BlobId(blob.ref.blob), len(homes))
-        if [drive.drive_id for drive in order[: len(homes)]] != homes:
+        preferred = [drive.drive_id for drive in blob.plan.preferred]
+        order = self._topology.write_order(BlobId(blob.ref.blob), len(preferred))
+        if [drive.drive_id for drive in order[: len(preferred)]] != preferred:
             raise PlacementChanged("the cluster map has moved the blob to other drives")
-        blob.placed = self._topology.map_compare
+        blob.map_compare = self._topology.map_compare
         # Ignore shards on draining drives: the rebalance may already have scanned them.
-        takers = {drive.drive_id for drive in order}
-        stored = {i for i, drive in blob.stored.items() if drive.drive_id in takers}
+        eligible = {drive.drive_id for drive in order}
+        stored = {i for i, drive in blob.stored.items() if drive.drive_id in eligible}
         try:
-            return await self._judged(blob, stored, marks_in_commit=True)
+            return await self._require_quorum(blob, stored, marks_in_commit=True)
         except NotEnoughDrives as error:
             raise PlacementChanged("the cluster map changed during the write") from error
 
-    async def discard(self, staged: Staged) -> None:
+    async def discard(self, staged: StagedWrite) -> None:
         """Delete a blob that no transaction refers to. Unreachable shards are left to the sweep."""
-        blob = _own(staged)
+        blob = _as_staged_blob(staged)
         if isinstance(blob, StagedFiles):
             await self._files.abort(blob)
         by_node: dict[str, list[tuple[DriveId, ShardId]]] = {}
@@ -263,7 +269,7 @@ class ObjectStore:
             try:
                 await self._nodes[name].delete(shards)
             except PeerUnavailable:
-                self._topology.note_node(name)
+                self._topology.record_unreachable(name)
 
     # Reading
 
@@ -275,7 +281,7 @@ class ObjectStore:
         if found is not None:
             return found
         parts: list[Buffer] = []
-        async for group in groups_of([(ref, 0, ref.size_bytes)], self._around):
+        async for group in read_ranges([(ref, 0, ref.size_bytes)], self._read_context):
             parts += group
         return b"".join(parts)
 
@@ -287,9 +293,9 @@ class ObjectStore:
         """Read a replicated blob from one copy, or return None if that copy is not good."""
         return await self._remote_reads.read(ref)
 
-    async def demand_shards(self, refs: Sequence[BlobRef]) -> None:
+    async def require_shards(self, refs: Sequence[BlobRef]) -> None:
         """Raise `BlobDamaged` if any of the blobs has too few shards left."""
-        await demand_shards(refs, self._nodes, self._topology)
+        await require_shards(refs, self._nodes, self._topology)
 
     async def read(self, pieces: Sequence[tuple[BlobRef, int, int]]) -> ResponseStream:
         """Stream the (blob, offset, length) ranges, with the first step already read and verified.
@@ -299,7 +305,7 @@ class ObjectStore:
         total = sum(length for _, _, length in pieces)
         if total == 0:
             return BlobStream.of(b"")
-        groups = groups_of(pieces, self._around)
+        groups = read_ranges(pieces, self._read_context)
         try:
             return BlobStream(total, await anext(groups), groups)
         except BlobDamaged:
@@ -308,7 +314,7 @@ class ObjectStore:
             await self._topology.refresh()
             if self._topology.map_revision == known:
                 raise
-        groups = groups_of(pieces, self._around)
+        groups = read_ranges(pieces, self._read_context)
         return BlobStream(total, await anext(groups), groups)
 
     # Internals
@@ -323,14 +329,14 @@ class ObjectStore:
         """
         if not self._ids:
             # One system call for many ids.
-            self._ids = self._randomness.token(_BLOB_ID_SIZE_BYTES * _IDS_AT_ONCE)
+            self._ids = self._randomness.token(_BLOB_ID_SIZE_BYTES * _IDS_PER_BATCH)
         blob = BlobId(self._ids[:_BLOB_ID_SIZE_BYTES])
         self._ids = self._ids[_BLOB_ID_SIZE_BYTES:]
         if group is not None and group.endswith(SNAPSHOT_ID_SUFFIX):
             blob = BlobId(blob[: -len(SNAPSHOT_ID_SUFFIX)] + SNAPSHOT_ID_SUFFIX)
         plan = self._topology.plan_write(blob, size_bytes, scheme)
         if plan is None:
-            raise _too_few(self._topology, scheme)
+            raise _too_few_drives_error(self._topology, scheme)
         return blob, plan, self._topology.map_compare
 
     async def _stage_files(
@@ -347,17 +353,17 @@ class ObjectStore:
         one.
         """
         for _ in range(len(self._topology.map.drives) + 1):
-            blob, plan, placed = self._plan(size_bytes, scheme, group)
+            blob, plan, map_compare = self._plan(size_bytes, scheme, group)
             ref = _ref(blob, plan, size_bytes)
             shards = await self._files.open(ref, plan)
             if shards is not None:
-                staged = StagedFiles(ref, group or GroupId(blob), plan, placed, shards, scheme)
-                memory = self._writing_memory(plan.scheme)
+                staged = StagedFiles(ref, group or GroupId(blob), plan, map_compare, shards, scheme)
+                memory = self._write_buffers(plan.scheme)
                 await self._files.receive(
                     staged, body, digests, memory, may_end_early=may_end_early
                 )
                 return staged
-        raise _too_few(self._topology, scheme)
+        raise _too_few_drives_error(self._topology, scheme)
 
     def _envelopes(
         self, blob: StagedBlob, owner_key: bytes, record: bytes
@@ -378,9 +384,9 @@ class ObjectStore:
         )
         return make_envelope_encoder(envelope)
 
-    async def _judged(
+    async def _require_quorum(
         self, blob: StagedBlob, stored: Collection[int], *, marks_in_commit: bool = False
-    ) -> Stored:
+    ) -> StoredBlob:
         """Check that enough shards were stored, and return the requirements for the commit.
 
         Damage marks are normally written here, so that the commit only compares them. With
@@ -388,24 +394,24 @@ class ObjectStore:
         """
         plan = blob.plan
         assert blob.window is not None, "commit() sets the write window first"
-        displaced = blob.displaced if isinstance(blob, StagedBytes) else ()
-        if len(stored) == plan.scheme.width and not plan.left_out and not displaced:
-            if plan.narrow:
+        displaced = blob.failed_slots if isinstance(blob, StagedBytes) else ()
+        if len(stored) == plan.scheme.width and not plan.skipped_slots and not displaced:
+            if plan.reduced_width:
                 self.counts.degraded_writes += 1
-            return Stored(blob.ref, (blob.placed, blob.window), (), plan.narrow)
+            return StoredBlob(blob.ref, (blob.map_compare, blob.window), (), plan.reduced_width)
         if not marks_in_commit:
             self.counts.degraded_writes += 1
-        verdict = judge(plan, stored)
-        if not verdict.commits:
+        quorum = check_quorum(plan, stored)
+        if not quorum.can_commit:
             text = f"{len(stored)} of {blob.plan.scheme.width} shards were stored"
             if len(stored) >= blob.ref.k or isinstance(blob, StagedBytes):
                 raise WriteFellShort(text)
             raise NotEnoughDrives(text)
-        compares = [blob.placed, blob.window]
+        compares = [blob.map_compare, blob.window]
         puts: list[Put] = []
         # Also mark a drive whose shard went elsewhere: the shard must move back, and may exist on
         # both.
-        slots = tuple(dict.fromkeys((*verdict.marks, *displaced)))
+        slots = tuple(dict.fromkeys((*quorum.marks, *displaced)))
         if slots and self._marks_damage:
             partition = self._topology.partition(BlobId(blob.ref.blob))
             if marks_in_commit:
@@ -413,20 +419,20 @@ class ObjectStore:
             else:
                 marks = await self._topology.ensure_marks(partition, slots)
                 compares += map(exists, marks)
-        return Stored(blob.ref, tuple(compares), tuple(puts), plan.narrow)
+        return StoredBlob(blob.ref, tuple(compares), tuple(puts), plan.reduced_width)
 
-    def _writing_memory(self, scheme: Scheme) -> WritingMemory:
+    def _write_buffers(self, scheme: Scheme) -> WriteBuffers:
         """Return the pools for large writes, creating them on first use or if `scheme` needs more
         room.
 
         Writes in progress keep their old pools.
         """
-        if self._memory is None or not self._memory.suits(scheme):
-            self._memory = WritingMemory(scheme, self._buffers, self._memory)
+        if self._memory is None or not self._memory.fits(scheme):
+            self._memory = WriteBuffers(scheme, self._buffers, self._memory)
         return self._memory
 
 
-def _own(staged: Staged) -> StagedBlob:
+def _as_staged_blob(staged: StagedWrite) -> StagedBlob:
     assert isinstance(staged, StagedBytes | StagedFiles), "staged by another store"
     return staged
 
@@ -454,7 +460,7 @@ def _fits_memory(ref: BlobRef) -> bool:
     return CHECKSUM_SIZE_BYTES + -(-ref.size_bytes // ref.k) <= SEGMENT_SHARD_SIZE_BYTES_MAX
 
 
-def _too_few(topology: Topology, scheme: Scheme | None) -> NotEnoughDrives:
+def _too_few_drives_error(topology: Topology, scheme: Scheme | None) -> NotEnoughDrives:
     wanted = scheme or topology.map.scheme
     kind = StoreFull if topology.lacks_room else NotEnoughDrives
     return kind(f"{len(topology.writable)} drives are writable, which is too few for {wanted}")

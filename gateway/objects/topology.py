@@ -47,7 +47,7 @@ POLL_SECONDS = 1.0
 POLL_SECONDS_MAX = 3.0
 """A node that takes longer than this to report counts as offline."""
 RETRY_SECONDS = 0.5
-UPDATE_SECONDS = 60.0
+UPGRADE_REMINDER_SECONDS = 60.0
 """Interval between log messages saying that this program is too old for the cluster map."""
 PLANS_MAX = 1 << 14
 MARKS_MAX = 1 << 16
@@ -59,7 +59,7 @@ MARK = b"\x01"
 _MAPS = b"m/"
 _CURRENT = Range(keys.MAP_CURRENT)
 _WINDOWS = Range(keys.WINDOWS, prefix_end(keys.WINDOWS), keys_only=True)
-_MAPS_A_READ = 64
+_MAPS_PER_READ = 64
 _WRITABLE = (DriveCondition.UP, DriveCondition.RECOVERING)
 
 
@@ -101,9 +101,9 @@ class Topology:
         self._writable: frozenset[Slot] = frozenset()
         self._recovering: frozenset[DriveId] = frozenset()
         self._lost: frozenset[DriveId] = frozenset()
-        self._takers = 0
+        self._writable_count = 0
         """The number of writable drives that the newest map places shards on."""
-        self._unwell: frozenset[Slot] = frozenset()
+        self._unhealthy: frozenset[Slot] = frozenset()
         self._plans: dict[tuple[Partition, bool, Scheme | None], WritePlan] = {}
         self._marks: set[bytes] = set()
         self._tasks: list[asyncio.Task[None]] = []
@@ -167,12 +167,12 @@ class Topology:
         return self._writable
 
     @property
-    def unwell(self) -> frozenset[Slot]:
+    def unhealthy(self) -> frozenset[Slot]:
         """The slots of the drives that reads should avoid: failed, unreadable or slow ones."""
-        return self._unwell
+        return self._unhealthy
 
     @property
-    def away(self) -> frozenset[DriveId]:
+    def offline(self) -> frozenset[DriveId]:
         """The drives in the map that are known to be partly or completely unreadable."""
         return frozenset(
             drive.drive_id
@@ -225,7 +225,7 @@ class Topology:
         if plan is not None:
             return plan
         target = scheme_for(scheme or self._current.map.scheme, size_bytes)
-        fitting = widest_that_fits(target, self._takers)
+        fitting = widest_that_fits(target, self._writable_count)
         if fitting is None:
             return None
         if len(self._plans) >= PLANS_MAX:
@@ -247,7 +247,7 @@ class Topology:
 
     # Observations from reads and writes
 
-    def note(self, drive: DriveId, outcome: Outcome) -> None:
+    def record_outcome(self, drive: DriveId, outcome: Outcome) -> None:
         """Record an operation's outcome on a drive, so that failed and full drives are avoided."""
         if outcome is Outcome.DRIVE_FAILED:
             self._failed_at[drive] = self._clock.monotonic()
@@ -255,9 +255,9 @@ class Topology:
             self._full_at[drive] = self._clock.monotonic()
         else:
             return
-        self._recount()
+        self._recompute_health()
 
-    def note_node(self, node: str) -> None:
+    def record_unreachable(self, node: str) -> None:
         """Record that a node is unreachable, so that its drives are avoided until it reports
         again.
         """
@@ -265,12 +265,12 @@ class Topology:
         for drive in self._current.map.drives:
             if drive.node == node:
                 self._failed_at[drive.drive_id] = now
-        self._recount()
+        self._recompute_health()
 
-    def note_slow(self, drive: DriveId) -> None:
+    def record_slow(self, drive: DriveId) -> None:
         """Record a slow read, so that reads prefer other drives for `SLOW_SECONDS`."""
         self._slow_until[drive] = self._clock.monotonic() + SLOW_SECONDS
-        self._recount()
+        self._recompute_health()
 
     # Damage marks
 
@@ -308,25 +308,25 @@ class Topology:
         for table in (self._conditions, self._failed_at, self._full_at, self._slow_until):
             for drive in [drive for drive in table if drive not in known]:
                 del table[drive]
-        self.loads.settle(known)
-        self._recount()
+        self.loads.decay(known)
+        self._recompute_health()
 
     async def _poll_node(self, name: str, node: NodeInterface) -> None:
-        asked_at = self._clock.monotonic()
+        requested_at = self._clock.monotonic()
         try:
             async with asyncio.timeout(POLL_SECONDS_MAX):
                 reports = await node.reports()
         except (PeerUnavailable, TimeoutError):
-            self.note_node(name)
+            self.record_unreachable(name)
             return
         for report in reports:
             if self._served_elsewhere(name, report.drive):
                 continue
             self._conditions[report.drive] = report.condition
-            self.loads.told(report.drive, report.busy)
-            if self._failed_at.get(report.drive, asked_at) < asked_at:
+            self.loads.record_busy(report.drive, report.busy)
+            if self._failed_at.get(report.drive, requested_at) < requested_at:
                 del self._failed_at[report.drive]
-            if self._full_at.get(report.drive, asked_at) < asked_at:
+            if self._full_at.get(report.drive, requested_at) < requested_at:
                 del self._full_at[report.drive]
 
     def _served_elsewhere(self, node: str, drive: DriveId) -> bool:
@@ -382,7 +382,7 @@ class Topology:
         while True:
             for epoch in wanted & known.keys():
                 wanted.update(known[epoch].lineage)
-            missing = sorted(wanted - known.keys())[:_MAPS_A_READ]
+            missing = sorted(wanted - known.keys())[:_MAPS_PER_READ]
             if not missing:
                 return {epoch: known[epoch] for epoch in wanted}
             for kv in await self._metastore.get_many([keys.map_epoch(e) for e in missing]):
@@ -401,14 +401,14 @@ class Topology:
     ) -> None:
         self._stored = (newest, *earlier)
         self._by_epoch = {**by_epoch, newest.epoch: newest}
-        self._place()
-        self._recount(changed=True)
+        self._rebuild_placements()
+        self._recompute_health(changed=True)
 
-    def _place(self) -> None:
+    def _rebuild_placements(self) -> None:
         """Rebuild the placement tables for the nodes that now serve the drives, reusing unchanged
         ones.
         """
-        newest, *earlier = [self._as_served(stored) for stored in self._stored]
+        newest, *earlier = [self._with_current_nodes(stored) for stored in self._stored]
         known = (
             list(self._earlier) if self._placement is None else [self._placement, *self._earlier]
         )
@@ -422,7 +422,7 @@ class Topology:
         ancestors = [self._by_epoch[epoch] for epoch in cluster.lineage]
         return Placement(cluster, ancestors, known[0] if known else None)
 
-    def _as_served(self, stored: ClusterMap) -> ClusterMap:
+    def _with_current_nodes(self, stored: ClusterMap) -> ClusterMap:
         if self._view is None:
             return stored
         drives = self._view.drives
@@ -436,14 +436,14 @@ class Topology:
 
     def _members_changed(self) -> None:
         before = self._current
-        self._place()
-        self._recount(changed=before is not self._current)
+        self._rebuild_placements()
+        self._recompute_health(changed=before is not self._current)
 
-    def _recount(self, *, changed: bool = False) -> None:
+    def _recompute_health(self, *, changed: bool = False) -> None:
         """Recompute the sets of drives by health, and drop cached write plans if they are stale."""
         now = self._clock.monotonic()
         writable = set()
-        unwell = set()
+        unhealthy = set()
         recovering = set()
         lost = set()
         for drive in self._current.map.drives:
@@ -455,17 +455,17 @@ class Topology:
                 writable.add(drive.slot)
             slow = self._slow_until.get(drive.drive_id, 0.0) > now
             if condition not in READABLE or failed or slow:
-                unwell.add(drive.slot)
+                unhealthy.add(drive.slot)
             if registered and condition is DriveCondition.RECOVERING:
                 recovering.add(drive.drive_id)
             elif registered and condition in LOST:
                 lost.add(drive.drive_id)
         if changed or writable != self._writable:
             self._writable = frozenset(writable)
-            takers = [drive for drive in self._current.map.drives if takes_writes(drive)]
-            self._takers = len([drive for drive in takers if drive.slot in writable])
+            eligible = [drive for drive in self._current.map.drives if takes_writes(drive)]
+            self._writable_count = len([drive for drive in eligible if drive.slot in writable])
             self._plans.clear()
-        self._unwell = frozenset(unwell)
+        self._unhealthy = frozenset(unhealthy)
         self._recovering, self._lost = frozenset(recovering), frozenset(lost)
 
     async def _follow(self) -> None:
@@ -479,7 +479,7 @@ class Topology:
                         await self._load()
             except NewerFormat as error:
                 _log.error("%s", error)
-                await self._clock.sleep(UPDATE_SECONDS)
+                await self._clock.sleep(UPGRADE_REMINDER_SECONDS)
             except (MetastoreUnavailable, Compacted, PeerUnavailable) as error:
                 _log.info("the watch of the cluster map ended: %s", error)
             await self._clock.sleep(RETRY_SECONDS)

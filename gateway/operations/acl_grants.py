@@ -212,7 +212,7 @@ async def look_up_accounts(
     A deleted account is shown by its account ID. The caller's own account needs no read.
     """
     other_ids = sorted(set(account_ids) - {caller.account_id})
-    records = await context.metadata.accounts.many(other_ids)
+    records = await context.metadata.accounts.get_many(other_ids)
     accounts = {
         account_id: AccountDisplay(record.canonical_id, record.name)
         if record
@@ -237,7 +237,7 @@ def acl_elements(
     owner: str, grants: acl.Grants | None, accounts: Mapping[str, AccountDisplay]
 ) -> list[str]:
     """Render the child elements of an AccessControlPolicy, with group grants first."""
-    effective = acl.effective(grants, owner)
+    effective = acl.effective_grants(grants, owner)
     ordered = sorted(effective, key=lambda grant: grant[0] not in acl.GROUPS)
     lines = [_grant_element(grantee, permission, accounts) for grantee, permission in ordered]
     return [

@@ -2,9 +2,9 @@
 
 from collections.abc import Callable
 
-from gateway.domain.encryption import EncryptionRefused, Refusal
+from gateway.domain.encryption import EncryptionError, EncryptionErrorCode
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.domain.tags import TagRefused, TooManyTags
+from gateway.domain.tags import TagError, TooManyTags
 from gateway.kms import interface as kms
 from gateway.metadata import errors as metadata
 from gateway.metadata.keys import unescape
@@ -54,7 +54,7 @@ def _quota_exceeded(error: metadata.QuotaExceeded) -> S3Error:
     return S3Error(ErrorCode.QUOTA_EXCEEDED, str(error))
 
 
-def _invalid_tag(error: TagRefused) -> S3Error:
+def _invalid_tag(error: TagError) -> S3Error:
     details = {"TagKey": error.key} if error.key else {}
     return S3Error(ErrorCode.INVALID_TAG, error.reason, details=details)
 
@@ -64,20 +64,20 @@ def _too_many_tags(error: TooManyTags) -> S3Error:
 
 
 _ENCRYPTION_ERROR_CODES = {
-    Refusal.INVALID_ARGUMENT: ErrorCode.INVALID_ARGUMENT,
-    Refusal.INVALID_REQUEST: ErrorCode.INVALID_REQUEST,
-    Refusal.INVALID_ALGORITHM: ErrorCode.INVALID_ENCRYPTION_ALGORITHM,
-    Refusal.ACCESS_DENIED: ErrorCode.ACCESS_DENIED,
-    Refusal.NOT_OFFERED: ErrorCode.NOT_IMPLEMENTED,
-    Refusal.MALFORMED_XML: ErrorCode.MALFORMED_XML,
+    EncryptionErrorCode.INVALID_ARGUMENT: ErrorCode.INVALID_ARGUMENT,
+    EncryptionErrorCode.INVALID_REQUEST: ErrorCode.INVALID_REQUEST,
+    EncryptionErrorCode.INVALID_ALGORITHM: ErrorCode.INVALID_ENCRYPTION_ALGORITHM,
+    EncryptionErrorCode.ACCESS_DENIED: ErrorCode.ACCESS_DENIED,
+    EncryptionErrorCode.NOT_IMPLEMENTED: ErrorCode.NOT_IMPLEMENTED,
+    EncryptionErrorCode.MALFORMED_XML: ErrorCode.MALFORMED_XML,
 }
 
 
-def _encryption_error(error: EncryptionRefused) -> S3Error:
+def _encryption_error(error: EncryptionError) -> S3Error:
     details = {}
     if error.argument:
         details = {"ArgumentName": error.argument, "ArgumentValue": error.value}
-    return S3Error(_ENCRYPTION_ERROR_CODES[error.refusal], error.message, details=details)
+    return S3Error(_ENCRYPTION_ERROR_CODES[error.code], error.message, details=details)
 
 
 def _no_such_master_key(error: kms.KeyNotFound) -> S3Error:
@@ -95,9 +95,9 @@ def _unavailable(message: str) -> Callable[..., S3Error]:
 
 ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     # Client errors
-    TagRefused: _invalid_tag,
+    TagError: _invalid_tag,
     TooManyTags: _too_many_tags,
-    EncryptionRefused: _encryption_error,
+    EncryptionError: _encryption_error,
     kms.KeyNotFound: _no_such_master_key,
     kms.KeyServiceDenied: ErrorCode.ACCESS_DENIED,
     kms.KeyServiceUnavailable: _unavailable("The key service cannot be reached."),
@@ -119,8 +119,8 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.BucketBusy: ErrorCode.OPERATION_ABORTED,
     metadata.Contended: ErrorCode.SLOW_DOWN,
     metadata.GarbageBacklogged: ErrorCode.SLOW_DOWN,
-    metadata.RelianceBroken: ErrorCode.OPERATION_ABORTED,
-    metadata.PresumptionBroken: ErrorCode.OPERATION_ABORTED,
+    metadata.CommitPreconditionFailed: ErrorCode.OPERATION_ABORTED,
+    metadata.NewKeyPredictionFailed: ErrorCode.OPERATION_ABORTED,
     metadata.GroupReclaimed: ErrorCode.SERVICE_UNAVAILABLE,
     # Accounts are managed on the admin port, so the caller's can be deleted mid-request
     metadata.NoSuchAccount: ErrorCode.ACCESS_DENIED,
@@ -131,7 +131,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     metadata.DestinationInvalid: ErrorCode.INVALID_REQUEST,
     metadata.DestinationExists: ErrorCode.OPERATION_ABORTED,
     metadata.NoSuchDestination: ErrorCode.INVALID_ARGUMENT,
-    metadata.SealBroken: ErrorCode.INTERNAL_ERROR,
+    metadata.UnsealFailed: ErrorCode.INTERNAL_ERROR,
     metadata.MetadataError: ErrorCode.INTERNAL_ERROR,
     ObjectRecordDamaged: lambda _: S3Error(
         ErrorCode.INTERNAL_ERROR,
@@ -163,7 +163,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     ),
     objects.WriteFellShort: ErrorCode.SERVICE_UNAVAILABLE,
     objects.PlacementChanged: ErrorCode.SERVICE_UNAVAILABLE,
-    objects.BlobOutOfReach: _unavailable(
+    objects.BlobUnavailable: _unavailable(
         "Too many drives that hold this object are offline. It can be read when they are back "
         "online."
     ),

@@ -11,19 +11,19 @@ from gateway.context import Context
 from gateway.domain.storage_classes import (
     STANDARD,
     ClassNotMapped,
-    Kept,
-    kept_as,
-    stays_put,
-    why_not_offered,
+    StorageChoice,
+    already_has_scheme,
+    choose_storage,
+    unsupported_reason,
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
-from gateway.objects.manifest import ways_stored
+from gateway.objects.manifest import blob_layouts
 from gateway.s3.errors import ErrorCode, S3Error
 
 STORAGE_CLASS: Final = "x-amz-storage-class"
 _REQUESTED: Final = "StorageClassRequested"
-_DEFAULT_STORAGE: Final = Kept()
+_DEFAULT_STORAGE: Final = StorageChoice()
 
 
 def parse_storage_class(headers: Mapping[str, str]) -> str:
@@ -34,7 +34,7 @@ def parse_storage_class(headers: Mapping[str, str]) -> str:
     name = headers.get(STORAGE_CLASS)
     if name is None or name == STANDARD:
         return ""
-    reason = why_not_offered(name)
+    reason = unsupported_reason(name)
     if reason is not None:
         details = {"Header": STORAGE_CLASS, _REQUESTED: name}
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.", details=details)
@@ -43,20 +43,20 @@ def parse_storage_class(headers: Mapping[str, str]) -> str:
     return name
 
 
-def resolve_storage(context: Context, entry: BucketEntry, storage_class: str) -> Kept:
+def resolve_storage(context: Context, entry: BucketEntry, storage_class: str) -> StorageChoice:
     """Return the storage class and scheme for a new object. Raises InvalidStorageClass."""
     bucket_scheme = entry.record.scheme
     if not storage_class and bucket_scheme is None:
         return _DEFAULT_STORAGE
     try:
-        return kept_as(storage_class, bucket_scheme, context.objects.schemes)
+        return choose_storage(storage_class, bucket_scheme, context.objects.schemes)
     except ClassNotMapped:
         raise S3Error(
             ErrorCode.INVALID_STORAGE_CLASS, details={_REQUESTED: storage_class}
         ) from None
 
 
-async def shares_scheme(context: Context, storage: Kept, source: ObjectRecord) -> bool:
+async def shares_scheme(context: Context, storage: StorageChoice, source: ObjectRecord) -> bool:
     """Return whether the source's blobs already use the copy's scheme. Raises BlobDamaged."""
-    blobs = await ways_stored(source, context.objects)
-    return stays_put(storage, source.scheme, blobs, context.objects.schemes)
+    blobs = await blob_layouts(source, context.objects)
+    return already_has_scheme(storage, source.scheme, blobs, context.objects.schemes)

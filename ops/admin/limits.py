@@ -10,7 +10,7 @@ import msgspec
 from gateway.domain.encryption import AES256
 from gateway.domain.quotas import NOTHING, Quota
 from gateway.metadata import keys
-from gateway.metadata.buckets.buckets import entry_of
+from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
     BucketBusy,
@@ -21,11 +21,11 @@ from gateway.metadata.errors import (
 )
 from gateway.metadata.limit_changes import (
     change_settings,
-    quota_at,
+    read_quota,
+    read_usage,
     set_account_quota,
     set_bucket_quota,
     store_settings,
-    usage_of,
 )
 from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.records import AccountRecord, decode
@@ -134,7 +134,7 @@ class Limits:
         start = keys.bucket(after) + b"\x00" if after else keys.BUCKETS
         request = Range(start, prefix_end(keys.BUCKETS), limit=BUCKETS_A_PAGE)
         page = await _answered(self._metadata.metastore.range(request))
-        entries = [entry_of(kv.key[len(keys.BUCKETS) :].decode(), kv) for kv in page.kvs]
+        entries = [decode_bucket_entry(kv.key[len(keys.BUCKETS) :].decode(), kv) for kv in page.kvs]
         usages = await self._values([keys.usage(each.bucket_id) for each in entries])
         quotas = await self._values([keys.bucket_quota(each.bucket_id) for each in entries])
         views = [
@@ -156,10 +156,10 @@ class Limits:
 
     async def bucket(self, name: str) -> BucketView:
         """One bucket. What the keeper does not follow is counted now."""
-        entry = await _answered(self._metadata.buckets.read_unasked(name))
+        entry = await _answered(self._metadata.buckets.read_unchecked(name))
         key = keys.bucket_quota(entry.bucket_id)
-        quota = await _answered(quota_at(self._metadata, key))
-        usage = await _answered(usage_of(self._metadata, entry.bucket_id))
+        quota = await _answered(read_quota(self._metadata, key))
+        usage = await _answered(read_usage(self._metadata, entry.bucket_id))
         held = await self._counted(entry) if usage is None else _followed(usage)
         return _view(entry, quota, held)
 
@@ -177,15 +177,15 @@ class Limits:
     async def set_bucket_quota(self, name: str, limit: Limit | None) -> BucketView:
         """Give it one, or (None) take it away."""
         await _answered(set_bucket_quota(self._metadata, name, _quota(limit)))
-        entry = await _answered(self._metadata.buckets.read_unasked(name))
+        entry = await _answered(self._metadata.buckets.read_unchecked(name))
         return _view(entry, _quota(limit), None)
 
     async def bucket_quota(self, name: str) -> BucketView:
         """The bucket with its quota, and what it holds if the keeper follows it."""
-        entry = await _answered(self._metadata.buckets.read_unasked(name))
+        entry = await _answered(self._metadata.buckets.read_unchecked(name))
         key = keys.bucket_quota(entry.bucket_id)
-        quota = await _answered(quota_at(self._metadata, key))
-        usage = await _answered(usage_of(self._metadata, entry.bucket_id))
+        quota = await _answered(read_quota(self._metadata, key))
+        usage = await _answered(read_usage(self._metadata, entry.bucket_id))
         return _view(entry, quota, None if usage is None else _followed(usage))
 
     async def set_account_quota(self, name: str, limit: Limit | None) -> AccountView:
@@ -195,9 +195,9 @@ class Limits:
 
     async def account_quota(self, name: str) -> AccountView:
         """An account's quota and what its counted buckets hold."""
-        record: AccountRecord = await _answered(self._metadata.accounts.named(name))
+        record: AccountRecord = await _answered(self._metadata.accounts.get_by_name_or_id(name))
         key = keys.account_quota(record.account_id)
-        quota = await _answered(quota_at(self._metadata, key))
+        quota = await _answered(read_quota(self._metadata, key))
         held = NOTHING
         for usage in self._metadata.quotas.usage.values():
             if usage.owner == record.account_id:

@@ -15,7 +15,7 @@ from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import BUCKET_ID_SIZE_BYTES
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, decode
-from gateway.metadata.unreadable import record_in_place
+from gateway.metadata.unreadable import record_or_placeholder
 from gateway.objects.errors import BlobDamaged
 from gateway.objects.manifest import decode_parts
 from ops.admin.errors import invalid_cursor, no_such_bucket, unavailable
@@ -226,7 +226,7 @@ def _batched(bucket: str, kvs: Sequence[KeyValue]) -> Iterator[Batch]:
     batch: list[Version] = []
     blobs = 0
     for kv in kvs:
-        version = Version(bucket, kv, record_in_place(kv.key, kv.value))
+        version = Version(bucket, kv, record_or_placeholder(kv.key, kv.value))
         if version.record.delete_marker:
             continue
         own = BATCH_BLOBS if version.record.manifest is not None else 1 + len(version.record.parts)

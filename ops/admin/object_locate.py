@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from gateway.domain.versions import VersionAsked, version_asked, version_bytes, version_text
+from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes, version_text
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BlobRef, RecordError
-from gateway.metadata.unreadable import demand_readable, entry_in_place
+from gateway.metadata.unreadable import entry_or_placeholder, require_readable
 from gateway.objects.errors import ObjectsError
 from ops.admin.errors import AdminError, invalid_cursor, no_such_bucket, unavailable
 from ops.keeper.repair.shard_scan import blobs_of
@@ -98,7 +98,7 @@ class ObjectShards:
     async def _version(self, bucket: str, key: str, version_id: str) -> ObjectEntry:
         (kv,) = await self._clients.metastore.get_many([keys.bucket(bucket)])
         try:
-            entry = self._clients.metadata.buckets.remember(bucket, kv)
+            entry = self._clients.metadata.buckets.cache_entry(bucket, kv)
             found = await self._find(entry, key, version_id)
         except NoSuchBucket as error:
             raise no_such_bucket(bucket) from error
@@ -125,7 +125,7 @@ class ObjectShards:
                 )
             )
         try:
-            demand_readable(found)
+            require_readable(found)
         except RecordError as error:
             raise AdminError(
                 500, "InternalError", f"{error}.", "record_damaged", bucket=bucket, key=key
@@ -134,7 +134,7 @@ class ObjectShards:
 
     async def _find(self, entry: BucketEntry, key: str, version_id: str) -> ObjectEntry | None:
         if version_id:
-            if version_asked(version_id) is not VersionAsked.NAMED:
+            if classify_version_id(version_id) is not VersionIdKind.NAMED:
                 raise AdminError(
                     400,
                     "InvalidArgument",
@@ -146,7 +146,7 @@ class ObjectShards:
             return await versions.find(entry, key, version_bytes(version_id))
         object_key = entry.object_key(key)
         (kv,) = await self._clients.metastore.get_many([object_key])
-        return entry_in_place(object_key, kv)
+        return entry_or_placeholder(object_key, kv)
 
     async def _refs(self, version: ObjectEntry) -> list[BlobRef]:
         try:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 from gateway.metadata import keys
-from gateway.metadata.snapshots import is_copied
+from gateway.metadata.snapshots import is_included
 from ops.admin.observations import NodeSurveyor
 from ops.build import EARLIER_RELEASE
 from ops.config.process_settings import ClusterSettings
@@ -80,4 +80,4 @@ async def _rewrite_page(etcd: EtcdMetastore, page: Range) -> tuple[int, bytes | 
 
 def _is_long_lived(kv: KeyValue) -> bool:
     """Return False for leases, queues and progress records, which their owners replace soon anyway."""
-    return is_copied(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)
+    return is_included(kv.key) and not kv.lease and not kv.key.startswith(_QUEUES)

@@ -52,7 +52,7 @@ class RemotesOfStore:
         """`account` is a name or an id. Raises AdminError."""
         try:
             account_id = (
-                (await self._accounts.named(account)).account_id
+                (await self._accounts.get_by_name_or_id(account)).account_id
                 if account
                 else await self._whose(name)
             )

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from gateway.domain.storage_classes import why_not_mapped
+from gateway.domain.storage_classes import unmappable_reason
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
 from gateway.metadata.records import BucketRecord
@@ -32,7 +32,7 @@ class StorageSchemes:
 
     async def set_class(self, name: str, scheme: str) -> dict[str, Any]:
         """Give a storage class a scheme. Raises AdminError."""
-        reason = why_not_mapped(name)
+        reason = unmappable_reason(name)
         if reason is not None:
             raise AdminError(400, "InvalidInput", f"{reason}.", "invalid_storage_class", name=name)
         wanted = _parsed(scheme)
@@ -65,7 +65,7 @@ class StorageSchemes:
     async def bucket(self, name: str) -> dict[str, Any]:
         """The scheme of a bucket's STANDARD objects. Raises AdminError."""
         try:
-            entry = await self._clients.metadata.buckets.read_unasked(name)
+            entry = await self._clients.metadata.buckets.read_unchecked(name)
         except NoSuchBucket as error:
             raise no_such_bucket(name) from error
         return await self._of_bucket(entry)
@@ -82,7 +82,7 @@ class StorageSchemes:
             return msgspec.structs.replace(record, scheme=named)
 
         try:
-            entry = await self._clients.metadata.buckets.change_unasked(name, change)
+            entry = await self._clients.metadata.buckets.change_unchecked(name, change)
         except NoSuchBucket as error:
             raise no_such_bucket(name) from error
         except BucketBusy as error:

@@ -14,9 +14,9 @@ from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
-from gateway.metadata.transactions.retry import Applied, Transactions
-from gateway.metadata.transactions.stored_blob import Carrier, Stored
-from gateway.objects.interface import Staged
+from gateway.metadata.transactions.retry import Transactions, TxnOutcome
+from gateway.metadata.transactions.stored_blob import ShardCarrier, StoredBlob
+from gateway.objects.interface import StagedWrite
 from gateway.objects.staging import StagedBytes
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
@@ -45,15 +45,15 @@ BUCKET: Final[BucketEntry] = _CanaryBucketEntry(
     record=BucketRecord(bucket_id=_BUCKET_ID, owner=OWNER.account_id, region="", created_ms=0),
     mod_revision=0,  # commits compare that the bucket's key is absent
     bucket_id=_BUCKET_ID,
-    plain_owner=OWNER.account_id,
+    fast_path_owner=OWNER.account_id,
 )
 
 
 class _CanaryBuckets(Buckets):
-    def remember(self, name: str, found: KeyValue | None) -> BucketEntry:
+    def cache_entry(self, name: str, found: KeyValue | None) -> BucketEntry:
         return BUCKET
 
-    async def guess(self, name: str) -> BucketEntry:
+    async def get_cached_or_read(self, name: str) -> BucketEntry:
         return BUCKET
 
 
@@ -65,7 +65,7 @@ class CanaryTransactions(Transactions):
 
     deleted_blob = b""
 
-    async def _run(self, txn: Txn, carrier: Carrier | None) -> Applied:
+    async def _run(self, txn: Txn, carrier: ShardCarrier | None) -> TxnOutcome:
         entry = keys.garbage(self.deleted_blob)
         writes = tuple(op for op in txn.success if not (isinstance(op, Put) and op.key == entry))
         return await super()._run(Txn(txn.compares, writes, txn.failure), carrier)
@@ -97,17 +97,19 @@ class CanaryObjects(ObjectStore):
         joint: PutAndCommitClient | None,
     ) -> None:
         super().__init__(nodes, topology, clock, randomness, joint=joint, marks_damage=False)
-        self._last: Staged | None = None
+        self._last: StagedWrite | None = None
 
-    async def commit(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored:
+    async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
         """Remember the blob, then store its shards."""
         self._last = staged
         return await super().commit(staged, owner_key, record)
 
-    def commit_along(self, staged: Staged, owner_key: bytes, record: bytes) -> Stored | None:
+    def defer_commit(
+        self, staged: StagedWrite, owner_key: bytes, record: bytes
+    ) -> StoredBlob | None:
         """Remember the blob, then prepare to send its shards with the transaction."""
         self._last = staged
-        return super().commit_along(staged, owner_key, record)
+        return super().defer_commit(staged, owner_key, record)
 
     async def delete_last_blob(self) -> bytes:
         """Delete the last blob's shards. Return its id, or b"" if a shard may be left."""
@@ -116,7 +118,7 @@ class CanaryObjects(ObjectStore):
             return b""
         is_gone = True
         # A shard may also have reached a drive that did not answer in time.
-        for index, drive in dict.fromkeys([*blob.stored.items(), *enumerate(blob.plan.seats)]):
+        for index, drive in dict.fromkeys([*blob.stored.items(), *enumerate(blob.plan.targets)]):
             shard = (drive.drive_id, ShardId(BlobId(blob.ref.blob), index))
             try:
                 (outcome,) = await self._nodes[drive.node].delete([shard])

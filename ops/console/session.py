@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from gateway.metadata.errors import SealBroken
+from gateway.metadata.errors import UnsealFailed
 from gateway.metadata.sealing import SealingKey
 from placement.runtime.clock import Clock, Randomness
 
@@ -97,5 +97,5 @@ class Sessions:
         try:
             opened = self._sealing.open(urlsafe_b64decode(cookie), belongs_to)
             return msgspec.msgpack.decode(opened, type=kind)
-        except (binascii.Error, ValueError, SealBroken, msgspec.MsgspecError):
+        except (binascii.Error, ValueError, UnsealFailed, msgspec.MsgspecError):
             return None

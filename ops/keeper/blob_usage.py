@@ -5,7 +5,7 @@ from enum import Enum
 from gateway.metadata import keys
 from gateway.metadata.multipart import uploads
 from gateway.metadata.records import BlobRef, RecordError, decode
-from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_passed, place_of
+from gateway.metadata.snapshots import SnapshotPart, SnapshotState, has_passed, parse_part_key
 from gateway.metadata.transactions.blob_groups import claim
 from placement.ids import BlobId
 from placement.metastore.interface import Metastore, Put, Txn, unchanged
@@ -36,7 +36,7 @@ async def usage_of(
     envelope: ShardEnvelope,
     *,
     now_ms: int,
-    table_names: uploads.TableNames | None = None,
+    table_names: uploads.PartTableCheck | None = None,
 ) -> Usage:
     """Ask the metadata, linearizably. What a damaged record may name is in use."""
     try:
@@ -49,7 +49,7 @@ async def _usage_of(
     metastore: Metastore,
     envelope: ShardEnvelope,
     now_ms: int,
-    table_names: uploads.TableNames | None,
+    table_names: uploads.PartTableCheck | None,
 ) -> Usage:
     group, blob = keys.garbage(envelope.group), keys.garbage(envelope.blob)
     queued_group, queued_blob = await metastore.get_many([group, blob])
@@ -97,7 +97,7 @@ async def _unnamed_part(metastore: Metastore, envelope: ShardEnvelope) -> Txn | 
         if named is not None and decode(SnapshotPart, named.value).data.blob == envelope.blob:
             return None
         state = decode(SnapshotState, standing.value)
-        if not has_passed(state, *place_of(envelope.owner_key)):
+        if not has_passed(state, *parse_part_key(envelope.owner_key)):
             return None
     except (RecordError, ValueError):
         return None

@@ -133,7 +133,7 @@ class Duties:
     def readable(self) -> frozenset[DriveId]:
         """Drives of the map that can be read from: full and draining ones too."""
         topology = self._clients.topology
-        return frozenset(d.drive_id for d in topology.map.drives) - topology.away
+        return frozenset(d.drive_id for d in topology.map.drives) - topology.offline
 
     def snapshot_told(self) -> dict[str, float]:
         """What the snapshot duty tells, whether a rebuild waits to be confirmed, and whether the

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.errors import RelianceBroken
+from gateway.metadata.errors import CommitPreconditionFailed
 from gateway.metadata.records import (
     BlobRef,
     GarbageRecord,
@@ -24,22 +24,22 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.snapshots import (
     CHANGES,
+    COMPLETE_SNAPSHOTS_KEPT,
     PAGES,
     PART_SIZE_BYTES,
-    WHOLE_KEPT,
-    Change,
+    KeyChange,
     SnapshotPart,
     SnapshotState,
     age_of,
     digest_of,
     encode_changes,
-    first_kept,
-    is_copied,
     is_due,
-    place_of,
+    is_included,
+    oldest_number_to_keep,
+    parse_part_key,
     size_of,
 )
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
 from gateway.objects.interface import Objects
@@ -111,7 +111,7 @@ class _Pending:
     last: int
     since: float
     as_of_ms: int
-    changes: list[Change]
+    changes: list[KeyChange]
     size_bytes: int = 0
 
 
@@ -306,7 +306,7 @@ class Snapshot:
         parts = pages_under(self._metastore, keys.SNAPSHOT_PARTS, page_keys=1000, keys_only=True)
         async for page in parts:
             if page.kvs:
-                number, _ = place_of(page.kvs[-1].key)
+                number, _ = parse_part_key(page.kvs[-1].key)
         return number
 
     async def _note(self, state: SnapshotState, revision: int, pending: _Pending) -> None:
@@ -370,7 +370,7 @@ class Snapshot:
                 read = [
                     (event.kv.key, None if event.deleted or event.kv.lease else event.kv.value)
                     for event in batch.events
-                    if is_copied(event.kv.key)
+                    if is_included(event.kv.key)
                 ]
                 pending.changes += read
                 pending.size_bytes += size_of(read)
@@ -414,7 +414,7 @@ class Snapshot:
         whole = has_all_keys and pending.last >= state.paged_revision
         kept = state.kept
         if whole and not state.whole:
-            kept = (*kept, state.number)[-WHOLE_KEPT:]
+            kept = (*kept, state.number)[-COMPLETE_SNAPSHOTS_KEPT:]
         after = msgspec.structs.replace(
             state,
             logged=pending.last,
@@ -434,14 +434,14 @@ class Snapshot:
 
     async def _write_page(self, state: SnapshotState, revision: int, *, ends: bool) -> None:
         """It rests between reads while clients are served, unless this process ends."""
-        found: list[Change] = []
+        found: list[KeyChange] = []
         cursor, size_bytes, more = state.cursor or _FIRST_KEY, 0, True
         read_at = state.logged
         while more and size_bytes < PART_SIZE_BYTES:
             began = self._clock.monotonic()
             page = await self._metastore.range(Range(cursor, EVERYTHING_AFTER, limit=PAGE_KEYS))
-            read: list[Change] = [
-                (kv.key, kv.value) for kv in page.kvs if not kv.lease and is_copied(kv.key)
+            read: list[KeyChange] = [
+                (kv.key, kv.value) for kv in page.kvs if not kv.lease and is_included(kv.key)
             ]
             found += read
             size_bytes += size_of(read)
@@ -466,7 +466,7 @@ class Snapshot:
         state: SnapshotState,
         revision: int,
         kind: str,
-        changes: list[Change],
+        changes: list[KeyChange],
         last_revision: int,
         after: SnapshotState,
     ) -> None:
@@ -502,7 +502,7 @@ class Snapshot:
                 data=ref,
             )
 
-        async def publish(made: SnapshotPart, value: bytes, stored: Stored) -> SnapshotState:
+        async def publish(made: SnapshotPart, value: bytes, stored: StoredBlob) -> SnapshotState:
             blob = made.data.blob
             changes_before = blob if kind == CHANGES else state.changes_before
             standing = msgspec.structs.replace(after, before=blob, changes_before=changes_before)
@@ -524,12 +524,12 @@ class Snapshot:
             if not matches(compare, kv):
                 if compare.key == keys.SNAPSHOT:
                     break
-                raise RelianceBroken(compare.key)
+                raise CommitPreconditionFailed(compare.key)
         raise _Overtaken("another keeper goes on with it")
 
     async def _prune(self, state: SnapshotState) -> bool:
         """Queue the parts of snapshots that are not kept any more as garbage, a few at a time."""
-        end = keys.snapshot_parts(first_kept(state))
+        end = keys.snapshot_parts(oldest_number_to_keep(state))
         page = await self._metastore.range(Range(keys.SNAPSHOT_PARTS, end, limit=PRUNED_AT_ONCE))
         if not page.kvs:
             return False

@@ -4,11 +4,11 @@ cannot replace a newer count."""
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from gateway.metadata.limit_records import GarbageWaiting, UsageRecord
+from gateway.metadata.limit_records import GarbageCountRecord, UsageRecord
 from gateway.metadata.records import RecordError, decode, encode
 from placement.metastore.interface import KeyValue, Metastore, Put, Txn, unchanged
 
-Count = UsageRecord | GarbageWaiting
+Count = UsageRecord | GarbageCountRecord
 
 
 class Publication(NamedTuple):

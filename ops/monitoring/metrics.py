@@ -13,7 +13,7 @@ from prometheus_client.core import (
 )
 from prometheus_client.registry import Collector
 
-from gateway.domain.storage.garbage_backlog import ENTRIES_SLOWED
+from gateway.domain.storage.garbage_backlog import ENTRIES_BEFORE_SLOWDOWN
 from gateway.metrics import LATENCY_BOUNDS_SECONDS, Histogram, RequestCounts
 from ops.canary.metrics import canary_families
 from ops.canary.result import CanaryResult
@@ -167,7 +167,7 @@ def _families(counts: StoreCounts) -> Iterator[Metric]:
     yield _gauge(
         "ostraka_garbage_slowed_from",
         "The garbage at which overwrites and deletes are slowed down. At twice as much they are refused.",
-        ENTRIES_SLOWED,
+        ENTRIES_BEFORE_SLOWDOWN,
     )
     lifecycle = CounterMetricFamily(
         "ostraka_lifecycle_records",

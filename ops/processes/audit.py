@@ -19,7 +19,7 @@ def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | No
         return None
 
     def requester_of(access_key: str) -> str:
-        identity = clients.metadata.identity_now(access_key) if access_key else None
+        identity = clients.metadata.cached_identity(access_key) if access_key else None
         return "" if identity is None else identity.principal.arn
 
     if is_webhook(place):

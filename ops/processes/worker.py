@@ -140,7 +140,7 @@ def _counts_handler(
         blobs = clients.objects.counts
         counts.degraded_reads, counts.degraded_writes = blobs.degraded_reads, blobs.degraded_writes
         backlog = clients.metadata.transactions.backlog
-        counts.slowed_commits, counts.refused_commits = backlog.slowed, backlog.refused
+        counts.slowed_commits, counts.refused_commits = backlog.slowed, backlog.rejected
         counts.drive_reads = {
             drive.hex(): DriveReads(read.reads, read.read_bytes, read.seconds)
             for drive, read in clients.direct_reads.items()

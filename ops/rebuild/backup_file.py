@@ -17,7 +17,13 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, decode
-from gateway.metadata.snapshots import Change, SnapshotPart, copied, decode_changes, digest_of
+from gateway.metadata.snapshots import (
+    KeyChange,
+    SnapshotPart,
+    decode_changes,
+    digest_of,
+    filter_included,
+)
 from ops.errors import Refused
 from ops.rebuild.from_drives import read_draft_map
 from ops.rebuild.restore import require_cluster_key
@@ -136,7 +142,7 @@ class BackupFile:
         except (KeyError, OSError, EOFError, tarfile.TarError) as error:
             raise Refused(f"the backup is damaged or truncated: {name} cannot be read") from error
 
-    def changes(self) -> Iterator[list[Change]]:
+    def changes(self) -> Iterator[list[KeyChange]]:
         """Yield batches of changes to apply in order: the metadata, then the records of its
         parts.
         """
@@ -145,7 +151,7 @@ class BackupFile:
                 data = self.read(f"parts/{index}")
                 if digest_of(data).hex() != part.digest:
                     raise Refused(f"part {index} of the metadata in the backup is damaged")
-                yield copied(decode_changes(data))
+                yield filter_included(decode_changes(data))
             records = [bytes.fromhex(part.record) for part in self.manifest.parts]
             yield [(_part_key(record), record) for record in records]
         except (RecordError, ValueError) as error:

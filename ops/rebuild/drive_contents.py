@@ -8,7 +8,7 @@ from gateway.domain.storage.ranges import Geometry, steps_of
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
-from gateway.objects.reader import plain_views, verified
+from gateway.objects.reader import decode_step, has_valid_checksums
 from placement.errors import PeerUnavailable
 from placement.fragment_binding import shard_seed
 from placement.ids import BlobId, DriveId
@@ -207,7 +207,9 @@ async def read_blob(
             except PeerUnavailable:
                 body = Outcome.DRIVE_FAILED
             place = shard_seed(ref.blob, holder.index, ref.k)
-            if isinstance(body, Outcome) or not verified(geometry, step, memoryview(body), place):
+            if isinstance(body, Outcome) or not has_valid_checksums(
+                geometry, step, memoryview(body), place
+            ):
                 bad.add(holder)
             else:
                 good[holder.index] = memoryview(body)
@@ -216,5 +218,5 @@ async def read_blob(
                 f"only {len(good)} of the {ref.k} shards needed for blob {ref.blob.hex()} are "
                 "readable"
             )
-        parts += plain_views(geometry, ref.m, step, good)
+        parts += decode_step(geometry, ref.m, step, good)
     return b"".join(parts)

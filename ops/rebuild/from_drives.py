@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, RecordError, decode
-from gateway.metadata.snapshots import SnapshotPart, copied, decode_changes
+from gateway.metadata.snapshots import SnapshotPart, decode_changes, filter_included
 from ops.errors import Refused
 from ops.rebuild.drive_contents import read_part
 from ops.rebuild.restore import NewestSnapshot, Reporter, part_records, require_cluster_key
@@ -47,7 +47,7 @@ async def fill_draft(
     revision = plan.end.last_revision
     for number, part in enumerate(plan.parts, 1):
         data = await read_part(part, found.holders[part.data.blob], nodes)
-        draft.apply(copied(decode_changes(data)), revision)
+        draft.apply(filter_included(decode_changes(data)), revision)
         if number % REPORT_EVERY_PARTS == 0:
             report(f"read {number} of {len(plan.parts)} metadata parts from the drives")
     draft.apply(part_records(plan, found), revision)

@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, Record, decode, encode
-from gateway.metadata.snapshots import is_copied
+from gateway.metadata.snapshots import is_included
 from ops.config.process_settings import ClusterSettings
 from ops.errors import Refused
 from ops.rebuild.restore import BATCH_KEYS, BATCH_SIZE_BYTES, Reporter, clear_metadata
@@ -497,4 +497,4 @@ def _is_migrated(kv: KeyValue) -> bool:
     """
     if kv.lease or kv.key in _RESERVED_KEYS:
         return False
-    return is_copied(kv.key) or kv.key.startswith(keys.SNAPSHOT_PARTS)
+    return is_included(kv.key) or kv.key.startswith(keys.SNAPSHOT_PARTS)

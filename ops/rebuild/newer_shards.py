@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from gateway.domain.storage_classes import SchemeOf, StoredAs, is_narrow
+from gateway.domain.storage_classes import BlobLayout, RecordedScheme, has_reduced_width
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError
@@ -29,7 +29,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.snapshots import RebuiltRecord, digest_of
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
 from ops.errors import Refused
 from ops.keeper.blob_usage import Usage, usage_of
@@ -260,7 +260,7 @@ async def _recover_object(clients: Clients, bucket: BucketEntry, item: Unrecorde
     # Skip the map check: the shards are already stored, and repair moves them to their preferred
     # drives.
     narrow = _has_reduced_width(clients, record.scheme, record.data)
-    stored = Stored(record.data, (), (), narrow)
+    stored = StoredBlob(record.data, (), (), narrow)
     await clients.metadata.commits.commit(
         bucket, record_key, record, stored=stored, previous=present
     )
@@ -274,7 +274,7 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     part = decode(PartRecord, item.envelope.record)
     upload_key = item.envelope.owner_key
     upload_id = UploadId(item.envelope.group)
-    finished_key = keys.finished(upload_key)
+    finished_key = keys.finished_upload(upload_key)
     found, finished, object_ = await clients.metastore.get_many(
         [upload_key, finished_key, keys.object_of_upload(upload_key)]
     )
@@ -309,12 +309,12 @@ async def _recover_part(clients: Clients, bucket: BucketEntry, item: UnrecordedW
     return "" if done.succeeded else "another part has the same number, or the part was discarded"
 
 
-def _has_reduced_width(clients: Clients, named: SchemeOf | None, data: BlobRef) -> bool:
+def _has_reduced_width(clients: Clients, named: RecordedScheme | None, data: BlobRef) -> bool:
     """Return whether the blob was written at reduced width, which the record in a shard does not
     say.
     """
-    blob = StoredAs(Scheme(data.k, data.m, data.stripe_size_bytes), data.size_bytes)
-    return is_narrow(named, blob, clients.objects.schemes)
+    blob = BlobLayout(Scheme(data.k, data.m, data.stripe_size_bytes), data.size_bytes)
+    return has_reduced_width(named, blob, clients.objects.schemes)
 
 
 def _describe_write(

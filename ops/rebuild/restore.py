@@ -13,11 +13,11 @@ from typing import Final
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, RecordError, decode, encode
 from gateway.metadata.snapshots import (
-    Change,
+    KeyChange,
     RebuiltRecord,
     SnapshotPart,
     decode_changes,
-    is_copied,
+    is_included,
 )
 from ops.errors import Refused
 from ops.keeper.gc.orphan_ledger import accept_orphans
@@ -332,7 +332,7 @@ async def _apply(
         data = await read_part(part, found.holders[part.data.blob], nodes)
         changes = decode_changes(data)
         reserved.update((key, value) for key, value in changes if key in _RESERVED_KEYS)
-        own = [c for c in changes if c[0] not in _RESERVED_KEYS and is_copied(c[0])]
+        own = [c for c in changes if c[0] not in _RESERVED_KEYS and is_included(c[0])]
         await put_changes(metastore, own)
         count += len(own)
         if position % 100 == 0 or position == len(plan.parts):
@@ -364,7 +364,7 @@ def require_cluster_key(value: bytes | None, cluster_key: bytes) -> None:
         )
 
 
-def part_records(plan: RestorePlan, found: FoundParts) -> list[Change]:
+def part_records(plan: RestorePlan, found: FoundParts) -> list[KeyChange]:
     """Return the metadata records of the parts that were found, so that repair maintains their
     shards.
 
@@ -376,7 +376,7 @@ def part_records(plan: RestorePlan, found: FoundParts) -> list[Change]:
     return [(key, encode(part)) for key, part in named.items()]
 
 
-async def put_changes(metastore: Metastore, changes: Sequence[Change]) -> None:
+async def put_changes(metastore: Metastore, changes: Sequence[KeyChange]) -> None:
     """Apply changes in order, in bounded batches. The last change of a key in a batch wins."""
     batch: dict[bytes, bytes | None] = {}
     size_bytes = 0

@@ -240,7 +240,7 @@ def _commit_stats(shared: "BatchStats") -> dict[str, CommitFacts]:
 
 async def _wait_for_settings(clients: Clients) -> Clients:
     """Wait indefinitely until the store's settings and quotas are loaded, which writes need."""
-    while not await clients.metadata.quotas.mirror.loaded(LOAD_SECONDS):
+    while not await clients.metadata.quotas.mirror.wait_loaded(LOAD_SECONDS):
         logging.getLogger("ostraka.cluster").warning(
             "waiting for the store's settings: they cannot be read from the metadata yet"
         )

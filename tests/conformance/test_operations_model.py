@@ -5,7 +5,7 @@ import re
 import pytest
 from botocore.session import get_session
 
-from gateway.domain.access import OF_OBJECTS
+from gateway.domain.access import EXISTING_OBJECT_ACTIONS
 from gateway.operation import ResourceKind, RouteMatch
 from gateway.operations.registry import OPERATIONS
 from gateway.s3.unsupported_headers import _ACCEPTED_VALUES
@@ -119,10 +119,10 @@ def test_every_header_of_the_offered_operations_is_handled_or_refused() -> None:
 
 
 def test_an_object_that_is_missing_is_told_only_to_those_who_may_list() -> None:
-    """`OF_OBJECTS` has the actions on an object that must be there."""
+    """`EXISTING_OBJECT_ACTIONS` has the actions on an object that must be there."""
     makes_or_ends_it = {
         *("s3:PutObject", "s3:DeleteObject"),
         *("s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"),
     }
     actions = {row.permission for row in OPERATIONS if row.match.resource is ResourceKind.OBJECT}
-    assert actions - OF_OBJECTS - makes_or_ends_it == set()
+    assert actions - EXISTING_OBJECT_ACTIONS - makes_or_ends_it == set()

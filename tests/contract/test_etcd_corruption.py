@@ -7,7 +7,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
-from gateway.metadata.transactions.blob_groups import garbage_of
+from gateway.metadata.transactions.blob_groups import garbage_write
 from ops.admin.record_checksums import add_checksums
 from ops.config.process_settings import ClusterSettings
 from ops.keeper.gc.garbage import Garbage
@@ -123,7 +123,7 @@ def test_garbage_is_not_deleted_because_one_member_has_lost_a_reference(three_me
             three_members,
             Put(copy, source.value),
             Put(keys.reference(record.group, copy), b""),
-            garbage_of(source.key, record, 0),
+            garbage_write(source.key, record, 0),
         )
         flip_bit(three_members, 0, keys.REFERENCES + record.group)
         async with client_of_first_member(three_members) as store:

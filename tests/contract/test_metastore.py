@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 import uvloop
 
-from gateway.metadata.store import ReadsNow
+from gateway.metadata.store import SyncMetastore
 from placement.errors import (
     Compacted,
     DuplicateKey,
@@ -161,7 +161,7 @@ def test_get_many_answers_in_the_order_asked_with_repetition(play: Play) -> None
 
 def test_a_guarded_read_tells_the_guards_revision(play: Play) -> None:
     async def scene(store: Metastore) -> None:
-        if not isinstance(store, ReadsNow):
+        if not isinstance(store, SyncMetastore):
             return  # what lies behind a network cannot be read without waiting
         read = store.get_guarded_now
         assert read(b"k", b"guard") == (0, None, None)
@@ -179,7 +179,7 @@ def test_a_guarded_read_tells_the_guards_revision(play: Play) -> None:
 
 def test_a_guarded_scan_tells_the_guards_revision(play: Play) -> None:
     async def scene(store: Metastore) -> None:
-        if not isinstance(store, ReadsNow):
+        if not isinstance(store, SyncMetastore):
             return
         scan = store.scan_guarded_now
         for name in (b"k1", b"k2", b"k3", b"l"):

@@ -177,7 +177,7 @@ def test_another_account_sees_nothing_of_an_upload(s3: Any, other_s3: Any, bucke
 PAGES: dict[str, float] = {
     "gateway.operations.multipart.listing.PARTS_MAX": 20,
     "gateway.metadata.multipart.uploads.PAGE_RECORDS": 15,
-    "gateway.metadata.multipart.upload_commits.BLOBS_A_GARBAGE_ENTRY": 10,
+    "gateway.metadata.multipart.upload_commits.BLOBS_PER_GARBAGE_ENTRY": 10,
 }
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from gateway.domain.storage.new_key_prediction import ENOUGH_WHERE_READS_ARE_CHEAP
+from gateway.domain.storage.new_key_prediction import LOCAL_NEW_KEY_THRESHOLD
 from tests.functional.conftest import error_of
 from tests.support.store_process import StoreProcess
 
@@ -327,7 +327,7 @@ def test_user_metadata_outside_ascii_comes_back_as_encoded_words(
 
 def test_an_overwrite_after_many_new_keys_is_as_any_other(s3: Any, bucket: str) -> None:
     # Enough for every worker to presume that the next key is new, too.
-    for number in range(3 * ENOUGH_WHERE_READS_ARE_CHEAP):
+    for number in range(3 * LOCAL_NEW_KEY_THRESHOLD):
         s3.put_object(Bucket=bucket, Key=f"key-{number}", Body=b"first")
     for number in range(8):
         s3.put_object(Bucket=bucket, Key=f"key-{number}", Body=b"second", Metadata={"n": "2"})

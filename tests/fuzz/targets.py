@@ -10,14 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from gateway.domain.identity.iam import IamRefused
+from gateway.domain.identity.iam import IamError
 from gateway.domain.policy.access_request import AccessRequest, Caller
-from gateway.domain.policy.actions import refuse_unknown_actions
+from gateway.domain.policy.actions import reject_unknown_actions
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
 from gateway.domain.policy.public_access import is_public
-from gateway.domain.transitions import why_refused
+from gateway.domain.transitions import find_transition_error
 from gateway.http.chunked import ChunkedDecoder as HttpChunkedDecoder
 from gateway.http.error_responses import InvalidHttpError
 from gateway.http.proxy_protocol import read_proxy_header
@@ -92,7 +92,7 @@ def _tolerant(parse: Callable[[bytes], object]) -> Callable[[bytes], None]:
             _answer(error)
         except MalformedPolicy as error:
             str(error).encode()
-        except (IamRefused, InvalidHttpError):
+        except (IamError, InvalidHttpError):
             return
 
     return feed
@@ -122,7 +122,7 @@ def _policy(data: bytes) -> None:
             continue
     for policy in policies:
         _judge(policy)
-        refuse_unknown_actions(policy)
+        reject_unknown_actions(policy)
 
 
 _DOCUMENTS: Final[tuple[Callable[[bytes], object], ...]] = (
@@ -158,7 +158,7 @@ def _lifecycle(data: bytes) -> None:
     )
     assert [lifecycle_rule(fields) for fields in again] == rules
     for rule in rules:
-        why_refused(rule)
+        find_transition_error(rule)
 
 
 def _cors(data: bytes) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from gateway.http.message import HttpRequest
-from gateway.objects.errors import BlobDamaged, BlobOutOfReach
+from gateway.objects.errors import BlobDamaged, BlobUnavailable
 from gateway.operations.error_map import to_s3_error
 from gateway.operations.keepalive_responses import KeepaliveStream
 from gateway.s3.errors import ClientDisconnected, ErrorCode
@@ -155,7 +155,7 @@ async def _serve(
             answer = replace(answer, status=_STATUSES[answer.code])
     except ClientDisconnected:
         pass
-    except BlobOutOfReach:
+    except BlobUnavailable:
         pass  # too many drives are away
     except Exception as error:  # an error within a body cuts the connection
         if gateway.process.loop.time() - began < BODY_SECONDS:

@@ -229,7 +229,7 @@ class GatewayLife:
     async def _live(self) -> None:
         self.clients = clients = await connect(self.process, self._network, self._etcd)
         if self._presumes:
-            clients.metadata.newness = NewKeyPrediction(enough=0)
+            clients.metadata.new_key_prediction = NewKeyPrediction(threshold=0)
         context = Context(
             metadata=clients.metadata,
             objects=clients.objects,

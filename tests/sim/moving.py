@@ -67,7 +67,7 @@ def objects_move(world: World) -> None:
         def change(record: BucketRecord) -> BucketRecord:
             return msgspec.structs.replace(record, lifecycle=rules)
 
-        await self.observer.metadata.buckets.change_unasked(BUCKET, change)
+        await self.observer.metadata.buckets.change_unchecked(BUCKET, change)
 
     async def sent(
         self: Client,
@@ -112,7 +112,7 @@ def moves_ignore_what_they_replace(world: World) -> None:
 def moves_keep_the_old_bytes_out_of_the_garbage(world: World) -> None:
     """What an object leaves behind is not queued."""
     objects_move(world)
-    ops.keeper.repair.scheme_change.end_of = lambda *_: ()
+    ops.keeper.repair.scheme_change.release_writes = lambda *_: ()
 
 
 RULES: dict[str, Callable[[World], None]] = {

@@ -5,11 +5,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from gateway.domain.storage.write_plan import scheme_for
-from gateway.domain.storage_classes import scheme_named
+from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, UploadRecord
 from gateway.metadata.records import decode as decode_record
-from gateway.metadata.snapshots import is_copied
+from gateway.metadata.snapshots import is_included
 from ops.errors import Refused
 from ops.keeper.repair.shard_scan import blobs
 from ops.rebuild.restore import RebuildIdentity, restore
@@ -74,7 +74,7 @@ async def unfinished(world: "World") -> str | None:
     for prefix, what in (
         (keys.GARBAGE, "garbage"),
         (keys.DAMAGE, "damage marks"),
-        (keys.NARROW, "narrow objects"),
+        (keys.REDUCED_WIDTH, "narrow objects"),
     ):
         found = await etcd.range(Range(prefix, prefix_end(prefix), keys_only=True))
         if found.kvs and (prefix != keys.GARBAGE or world.waits_for_tombstones):
@@ -130,7 +130,7 @@ async def _narrow_for_good(world: "World") -> str | None:
         found = await etcd.range(Range(prefix, prefix_end(prefix)))
         for kv in found.kvs:
             record = decode_record(ObjectRecord, kv.value)
-            wanted = scheme_named(record.scheme) or default
+            wanted = scheme_from_record(record.scheme) or default
             for ref in refs_in(kv.key, kv.value):
                 if ref.k < scheme_for(wanted, ref.size_bytes).k:
                     return f"blob {ref.blob.hex()} of {kv.key!r} is {ref.k}+{ref.m} and stays so"
@@ -171,7 +171,7 @@ async def untold(world: "World") -> str | None:
 async def _copied(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     own = (CLUSTER, keys.REBUILT)
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
-    return {kv.key: kv.value for kv in found.kvs if is_copied(kv.key) and kv.key not in own}
+    return {kv.key: kv.value for kv in found.kvs if is_included(kv.key) and kv.key not in own}
 
 
 def check_history(world: "World") -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import LEGACY, MalformedPolicy
-from gateway.domain.policy.principals import refuse_nobody
+from gateway.domain.policy.principals import reject_malformed_principals
 
 ACCESS_KEYS_MAX: Final = 2
 """Maximum number of access keys per user or account root. Two allow rotation."""
@@ -36,7 +36,7 @@ _COLONS_OF_ARN: Final = 5
 _SID: Final = re.compile(r"[0-9A-Za-z]*")
 
 
-class Refusal(Enum):
+class IamErrorCode(Enum):
     """IAM's error codes, each with its HTTP status."""
 
     NO_SUCH_ENTITY = ("NoSuchEntity", 404)
@@ -54,20 +54,20 @@ class Refusal(Enum):
     PROVIDER_UNREACHABLE = ("IDPCommunicationError", 400)
     MISSING_TOKEN = ("MissingAuthenticationToken", 403)
     PACKED_POLICY_TOO_LARGE = ("PackedPolicyTooLarge", 400)
-    NOT_POSSIBLE = ("UnmodifiableEntity", 400)
+    UNMODIFIABLE_ENTITY = ("UnmodifiableEntity", 400)
 
 
-class IamRefused(Exception):
+class IamError(Exception):
     """An IAM request was rejected and changed nothing. `message` is sent to the client."""
 
-    def __init__(self, refusal: Refusal, message: str) -> None:
+    def __init__(self, code: IamErrorCode, message: str) -> None:
         super().__init__(message)
-        self.refusal = refusal
+        self.code = code
         self.message = message
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class EntityKind:
     """A type of IAM entity, such as user or role, and its limits.
 
     `letter` identifies the type in keys and records, `word` in ARNs, and `title` in the names of
@@ -85,18 +85,18 @@ class Kind:
     """Maximum number of entities of this type per account."""
 
 
-USER: Final = Kind("u", "user", "User", "AIDA", 64, 2048, 5000)
-GROUP: Final = Kind("g", "group", "Group", "AGPA", 128, 5120, 300)
-ROLE: Final = Kind("r", "role", "Role", "AROA", 64, 10_240, 1000)
-POLICY: Final = Kind("p", "policy", "Policy", "ANPA", 128, 0, 1500)
-PROVIDER: Final = Kind("o", "oidc-provider", "OpenIDConnectProvider", "OIDC", 255, 0, 100)
+USER: Final = EntityKind("u", "user", "User", "AIDA", 64, 2048, 5000)
+GROUP: Final = EntityKind("g", "group", "Group", "AGPA", 128, 5120, 300)
+ROLE: Final = EntityKind("r", "role", "Role", "AROA", 64, 10_240, 1000)
+POLICY: Final = EntityKind("p", "policy", "Policy", "ANPA", 128, 0, 1500)
+PROVIDER: Final = EntityKind("o", "oidc-provider", "OpenIDConnectProvider", "OIDC", 255, 0, 100)
 KINDS: Final = {kind.letter: kind for kind in (USER, GROUP, ROLE, POLICY, PROVIDER)}
 CLIENTS_MAX: Final = 100
 """Maximum number of client ids per provider."""
 THUMBPRINTS_MAX: Final = 5
 
 
-def arn(account_id: str, kind: Kind, path: str, name: str) -> str:
+def arn(account_id: str, kind: EntityKind, path: str, name: str) -> str:
     """Return the ARN of an IAM entity."""
     return f"arn:aws:iam::{account_id}:{kind.word}{path}{name}"
 
@@ -132,39 +132,41 @@ def provider_in_arn(text: str, account_id: str) -> str | None:
     return text.removeprefix(head) if text.startswith(head) else None
 
 
-def name_in_arn(text: str, account_id: str, kind: Kind) -> str | None:
+def name_in_arn(text: str, account_id: str, kind: EntityKind) -> str | None:
     """Return the entity name in an ARN, or None if the ARN is not of this account and kind."""
     head = f"arn:aws:iam::{account_id}:{kind.word}/"
     return text.rpartition("/")[2] if text.startswith(head) else None
 
 
-def missing(kind: Kind, name: str) -> IamRefused:
+def no_such_entity_error(kind: EntityKind, name: str) -> IamError:
     """Return the NoSuchEntity error for an entity, with AWS's message."""
-    return IamRefused(Refusal.NO_SUCH_ENTITY, f"The {kind.word} with name {name} cannot be found.")
-
-
-def exists_already(kind: Kind, name: str) -> IamRefused:
-    """Return the EntityAlreadyExists error for an entity, with AWS's message."""
-    return IamRefused(
-        Refusal.ENTITY_ALREADY_EXISTS, f"{kind.title} with name {name} already exists."
+    return IamError(
+        IamErrorCode.NO_SUCH_ENTITY, f"The {kind.word} with name {name} cannot be found."
     )
 
 
-def not_authorized(caller_arn: str, permission: str, resource: str) -> IamRefused:
+def already_exists_error(kind: EntityKind, name: str) -> IamError:
+    """Return the EntityAlreadyExists error for an entity, with AWS's message."""
+    return IamError(
+        IamErrorCode.ENTITY_ALREADY_EXISTS, f"{kind.title} with name {name} already exists."
+    )
+
+
+def access_denied_error(caller_arn: str, permission: str, resource: str) -> IamError:
     """Return the AccessDenied error for an IAM action, with AWS's message."""
-    return IamRefused(
-        Refusal.ACCESS_DENIED,
+    return IamError(
+        IamErrorCode.ACCESS_DENIED,
         f"User: {caller_arn} is not authorized to perform: {permission} on resource: {resource}",
     )
 
 
-def over_quota(what: str, quota: int) -> IamRefused:
+def limit_exceeded_error(what: str, quota: int) -> IamError:
     """Return the LimitExceeded error for an IAM quota, with AWS's message."""
-    return IamRefused(Refusal.LIMIT_EXCEEDED, f"Cannot exceed quota for {what}: {quota}")
+    return IamError(IamErrorCode.LIMIT_EXCEEDED, f"Cannot exceed quota for {what}: {quota}")
 
 
-def demand_removable(
-    kind: Kind,
+def require_deletable(
+    kind: EntityKind,
     *,
     access_keys: int,
     inline: int,
@@ -179,19 +181,19 @@ def demand_removable(
         (inline, "must delete policies first"),
         (attached, "must detach all policies first"),
         (groups, "must remove users from group first"),
-        (members, _OF_MEMBERS.get(kind.letter, "")),
+        (members, _HAS_MEMBERS_MESSAGES.get(kind.letter, "")),
     ):
         if count:
-            raise IamRefused(Refusal.DELETE_CONFLICT, f"Cannot delete entity, {what}.")
+            raise IamError(IamErrorCode.DELETE_CONFLICT, f"Cannot delete entity, {what}.")
     if other_versions:
-        raise IamRefused(
-            Refusal.DELETE_CONFLICT,
+        raise IamError(
+            IamErrorCode.DELETE_CONFLICT,
             "This policy has more than one version. Before you delete a policy, you must delete the "
             "policy's versions. The default version is deleted with the policy.",
         )
 
 
-_OF_MEMBERS: Final = {
+_HAS_MEMBERS_MESSAGES: Final = {
     GROUP.letter: "must remove users from group first",
     POLICY.letter: "must detach from all entities first",
 }
@@ -202,11 +204,11 @@ def policy_size(document: str) -> int:
     return len("".join(document.split()))
 
 
-def check_inline(kind: Kind, sizes: int) -> None:
+def check_inline(kind: EntityKind, sizes: int) -> None:
     """Raise LimitExceeded if the total size of an entity's inline policies is over the limit."""
     if sizes > kind.inline_size_max:
-        raise IamRefused(
-            Refusal.LIMIT_EXCEEDED,
+        raise IamError(
+            IamErrorCode.LIMIT_EXCEEDED,
             f"Maximum policy size of {kind.inline_size_max} bytes exceeded for {kind.word}",
         )
 
@@ -219,38 +221,38 @@ def read_identity_policy(document: str) -> Policy:
     try:
         policy = read_policy(document.encode(), with_principals=False)
     except MalformedPolicy as error:
-        raise IamRefused(Refusal.MALFORMED_POLICY, error.of_identity) from error
+        raise IamError(IamErrorCode.MALFORMED_POLICY, error.identity_message) from error
     for statement in policy.statements:
         if _SID.fullmatch(statement.sid) is None:
-            raise IamRefused(
-                Refusal.MALFORMED_POLICY,
+            raise IamError(
+                IamErrorCode.MALFORMED_POLICY,
                 "Statement IDs (SID) must be alpha-numeric. Check that your input satisfies the"
                 " regular expression [0-9A-Za-z]*",
             )
         for resource in statement.resources:
             if resource.text != "*" and resource.text.count(":") < _COLONS_OF_ARN:
-                raise IamRefused(Refusal.MALFORMED_POLICY, LEGACY)
+                raise IamError(IamErrorCode.MALFORMED_POLICY, LEGACY)
     return policy
 
 
 def read_trust_policy(document: str) -> Policy:
     """Parse a role's trust policy. Raises IamError (MalformedPolicyDocument)."""
     if policy_size(document) > TRUST_POLICY_SIZE_MAX:
-        raise over_quota("ACLSizePerRole", TRUST_POLICY_SIZE_MAX)
+        raise limit_exceeded_error("ACLSizePerRole", TRUST_POLICY_SIZE_MAX)
     try:
         policy = read_policy(document.encode(), with_principals=True, with_resources=False)
     except MalformedPolicy as error:
-        raise IamRefused(Refusal.MALFORMED_POLICY, str(error)) from error
+        raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
     for statement in policy.statements:
         if statement.principals is not None:
             try:
-                refuse_nobody(statement.principals)
+                reject_malformed_principals(statement.principals)
             except MalformedPolicy as error:
-                raise IamRefused(Refusal.MALFORMED_POLICY, str(error)) from error
+                raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
         for action in statement.actions:
             if not action.text.lower().startswith("sts:"):
-                raise IamRefused(
-                    Refusal.MALFORMED_POLICY,
+                raise IamError(
+                    IamErrorCode.MALFORMED_POLICY,
                     "AssumeRole policy may only specify STS AssumeRole actions.",
                 )
     return policy

@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamError, IamErrorCode
 
 VERSIONS_MAX: Final = 5
 VERSION_ID: Final = re.compile(r"v[1-9][0-9]*(\.[A-Za-z0-9-]*)?")
@@ -41,7 +41,7 @@ class PolicyVersions:
 
     default: PolicyVersion
     others: tuple[PolicyVersion, ...] = ()
-    made: int = 1
+    highest_number: int = 1
 
     @property
     def newest_first(self) -> tuple[PolicyVersion, ...]:
@@ -57,15 +57,15 @@ class PolicyVersions:
         (LimitExceeded).
         """
         if 1 + len(self.others) >= VERSIONS_MAX:
-            raise IamRefused(
-                Refusal.LIMIT_EXCEEDED,
+            raise IamError(
+                IamErrorCode.LIMIT_EXCEEDED,
                 f"A managed policy can have up to {VERSIONS_MAX} versions. Before you create a new "
                 "version, you must delete an existing version.",
             )
-        new = PolicyVersion(self.made + 1, now_ms, document)
+        new = PolicyVersion(self.highest_number + 1, now_ms, document)
         if as_default:
             return PolicyVersions(new, (*self.others, self.default), new.number)
-        return replace(self, others=(*self.others, new), made=new.number)
+        return replace(self, others=(*self.others, new), highest_number=new.number)
 
     def with_default(self, chosen: PolicyVersion) -> "PolicyVersions":
         """Return a copy in which `chosen` is the default version."""
@@ -79,7 +79,7 @@ class PolicyVersions:
         default.
         """
         if version == self.default:
-            raise IamRefused(
-                Refusal.DELETE_CONFLICT, "Cannot delete the default version of a policy."
+            raise IamError(
+                IamErrorCode.DELETE_CONFLICT, "Cannot delete the default version of a policy."
             )
         return replace(self, others=tuple(each for each in self.others if each != version))

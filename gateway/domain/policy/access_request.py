@@ -43,11 +43,11 @@ def root_arn(account_id: str) -> str:
     return f"arn:aws:iam::{account_id}:root"
 
 
-ANYBODY = Caller("", "")
+ANONYMOUS_CALLER = Caller("", "")
 """The caller of unsigned requests."""
 
 
-class Facts(Protocol):
+class ConditionKeySource(Protocol):
     """Supplies the values of a request's condition keys."""
 
     def values(self, key: str) -> Sequence[str] | None:
@@ -65,9 +65,9 @@ class AccessRequest:
     caller: Caller
     action: str
     resource: str
-    facts: Facts
+    condition_keys: ConditionKeySource
 
     def variable(self, name: str) -> str | None:
         """Return the value of a policy variable, or None unless its key has exactly one value."""
-        found = self.facts.values(name)
+        found = self.condition_keys.values(name)
         return found[0] if found is not None and len(found) == 1 else None

@@ -70,7 +70,7 @@ S3_ACTIONS: Final = frozenset(
 )
 
 
-def refuse_unknown_actions(policy: Policy) -> None:
+def reject_unknown_actions(policy: Policy) -> None:
     """Raise MalformedPolicy if an action pattern matches no S3 action.
 
     Use this only on new policies. Stored policies must keep their meaning.

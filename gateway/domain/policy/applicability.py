@@ -12,7 +12,7 @@ from typing import Final
 from gateway.domain.policy.actions import S3_ACTIONS
 from gateway.domain.policy.document import Policy, Statement
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.domain.policy.principals import refuse_nobody
+from gateway.domain.policy.principals import reject_malformed_principals
 from gateway.domain.policy.wildcards import Pattern
 
 ACTION_WITHOUT_RESOURCE: Final = "Action does not apply to any resource(s) in statement"
@@ -20,19 +20,19 @@ CONDITION_WITHOUT_ACTION: Final = (
     "Conditions do not apply to combination of actions and resources in statement"
 )
 
-_OF_OBJECTS: Final = re.compile(
+_OBJECT_ACTION: Final = re.compile(
     r"s3:(?:(?:Get|Put|Delete|List|Replicate|Restore|Update)Object\w*|AbortMultipartUpload"
     r"|BypassGovernanceRetention|InitiateReplication|ListMultipartUploadParts"
     r"|ObjectOwnerOverrideToBucketOwner|ReplicateDelete|ReplicateTags)"
 )
-_OF_NEITHER: Final = re.compile(
+_NON_BUCKET_ACTION: Final = re.compile(
     r"s3:\w*(?:AccessGrant|AccessPoint|AccountPublicAccessBlock|AllMyBuckets|DataAccess|Job"
     r"|StorageLens)\w*"
 )
 """Matches actions whose resource is neither a bucket nor an object."""
 
 _COLONS_OF_ARN: Final = 5
-_OF_A_REGION: Final = re.compile(r"arn:[^:]+:s3:(?!\*?:\*?:)")
+_REGIONAL_ARN: Final = re.compile(r"arn:[^:]+:s3:(?!\*?:\*?:)")
 """Matches S3 ARNs with a region or account, which bucket and object ARNs never have."""
 
 _WRITES: Final = frozenset({"BypassGovernanceRetention", "PutObject"})
@@ -100,7 +100,7 @@ _ACTIONS_OF_KEYS: Final[dict[str, frozenset[str]]] = {
 """The actions that support each S3 condition key. Unlisted keys work with every action."""
 
 
-def refuse_mismatches(policy: Policy) -> None:
+def reject_inapplicable_statements(policy: Policy) -> None:
     """Raise MalformedPolicy if a statement can never apply.
 
     That is the case if an action fits none of the resources, a condition key does not fit an
@@ -109,26 +109,26 @@ def refuse_mismatches(policy: Policy) -> None:
     """
     for statement in policy.statements:
         if statement.principals is not None:
-            refuse_nobody(statement.principals)
-        if any(_OF_A_REGION.match(resource.text) for resource in statement.resources):
+            reject_malformed_principals(statement.principals)
+        if any(_REGIONAL_ARN.match(resource.text) for resource in statement.resources):
             raise MalformedPolicy("Policy has invalid resource")
-        if not statement.other_actions:
+        if not statement.negates_actions:
             _check_resources(statement)
             _check_conditions(statement)
 
 
 def _check_resources(statement: Statement) -> None:
-    if statement.other_resources:
+    if statement.negates_resources:
         return
-    reached = tuple(map(_reach, statement.resources))
+    reached = tuple(map(_resource_types, statement.resources))
     bucket = any(of_bucket for of_bucket, _ in reached)
     objects = any(of_objects for _, of_objects in reached)
     for pattern in statement.actions:
-        if not any(_applies(action, bucket, objects) for action in _meant(pattern)):
+        if not any(_applies(action, bucket, objects) for action in _matching_actions(pattern)):
             raise MalformedPolicy(ACTION_WITHOUT_RESOURCE)
 
 
-def _reach(resource: Pattern) -> tuple[bool, bool]:
+def _resource_types(resource: Pattern) -> tuple[bool, bool]:
     """Return whether a resource pattern can match the bucket, and whether it can match an object.
 
     A wildcard or variable in the bucket name can match either.
@@ -140,9 +140,9 @@ def _reach(resource: Pattern) -> tuple[bool, bool]:
 
 
 def _applies(action: str, bucket: bool, objects: bool) -> bool:
-    if _OF_OBJECTS.fullmatch(action):
+    if _OBJECT_ACTION.fullmatch(action):
         return objects
-    return bucket and not _OF_NEITHER.fullmatch(action)
+    return bucket and not _NON_BUCKET_ACTION.fullmatch(action)
 
 
 def _check_conditions(statement: Statement) -> None:
@@ -152,11 +152,13 @@ def _check_conditions(statement: Statement) -> None:
         if known is None:
             continue
         for pattern in statement.actions:
-            if not any(action.removeprefix("s3:") in known for action in _meant(pattern)):
+            if not any(
+                action.removeprefix("s3:") in known for action in _matching_actions(pattern)
+            ):
                 raise MalformedPolicy(CONDITION_WITHOUT_ACTION)
 
 
-def _meant(pattern: Pattern) -> Iterator[str]:
+def _matching_actions(pattern: Pattern) -> Iterator[str]:
     """Yield the S3 actions that a pattern matches."""
     if pattern.text in S3_ACTIONS:
         yield pattern.text

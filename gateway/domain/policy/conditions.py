@@ -10,8 +10,8 @@ from typing import Final
 
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.errors import LEGACY, SYNTAX, MalformedPolicy
-from gateway.domain.policy.operators import OPERATORS, Operator, Wanted, boolean
-from gateway.domain.policy.wildcards import folded_key
+from gateway.domain.policy.operators import OPERATORS, Operator, ValueMatcher, parse_boolean
+from gateway.domain.policy.wildcards import normalize_condition_key
 
 _INVALID_KEY: Final = "Policy has an invalid condition key"
 WITHOUT_VENDOR: Final = "Actions/Conditions must be prefaced by a vendor, e.g., iam, sdb, ec2, etc."
@@ -54,24 +54,24 @@ class Condition:
     operator: str
     key: str
     values: tuple[str, ...]
-    wanted: tuple[Wanted, ...] = ()
+    matchers: tuple[ValueMatcher, ...] = ()
     negated: bool = False
     if_exists: bool = False
     every: bool = False
     some: bool = False
     presence: bool | None = None
 
-    def holds(self, question: AccessRequest) -> bool:
+    def holds(self, request: AccessRequest) -> bool:
         """Return whether the request satisfies this condition."""
-        found = question.facts.values(self.key)
+        found = request.condition_keys.values(self.key)
         if self.presence is not None:
             return (not found) is self.presence
         if not found:
             if self.if_exists or self.every:
                 return True
             return self.negated and not self.some
-        lookup = question.variable
-        agree = (any(each.matches(value, lookup) for each in self.wanted) for value in found)
+        lookup = request.variable
+        agree = (any(each.matches(value, lookup) for each in self.matchers) for value in found)
         if self.every:
             return all(matched is not self.negated for matched in agree)
         if self.some:
@@ -94,12 +94,14 @@ def read_conditions(
             raise MalformedPolicy("Invalid policy syntax.")
         for key, values in keys.items():
             of_s3 = key.lower().startswith("s3:")
-            name = condition_key(key) if foreign and not of_s3 else _known_key(key)
-            conditions.append(_read(operator, name, texts(values), variables=variables))
+            name = condition_key(key) if foreign and not of_s3 else _validate_known_key(key)
+            conditions.append(
+                _read(operator, name, parse_condition_values(values), variables=variables)
+            )
     return tuple(conditions)
 
 
-def texts(values: object) -> tuple[str, ...]:
+def parse_condition_values(values: object) -> tuple[str, ...]:
     """Convert a JSON scalar or list of scalars to strings. Raises MalformedPolicy."""
     listed: Sequence[object] = values if isinstance(values, list) else (values,)
     if len(listed) > VALUES_MAX:
@@ -124,7 +126,7 @@ def _read(operator: str, key: str, values: tuple[str, ...], *, variables: bool) 
         name = name.partition(":")[2]
     if name == "Null":
         try:
-            (presence,) = {boolean(value) for value in values}
+            (presence,) = {parse_boolean(value) for value in values}
         except ValueError:
             raise MalformedPolicy("Invalid condition value for operator Null") from None
         return Condition(operator, key, values, presence=presence)
@@ -133,19 +135,19 @@ def _read(operator: str, key: str, values: tuple[str, ...], *, variables: bool) 
     if rule is None:
         raise MalformedPolicy(f"Invalid Condition type : {operator}")
     try:
-        wanted = tuple(rule.read(value, variables) for value in values)
+        matchers = tuple(rule.read(value, variables) for value in values)
     except (ValueError, OverflowError):
         if name.lower().removesuffix("ifexists").endswith("ipaddress"):
             raise MalformedPolicy("Invalid IP address in Conditions") from None
-        of_identity = LEGACY if name.lower().startswith("date") else SYNTAX
+        identity_message = LEGACY if name.lower().startswith("date") else SYNTAX
         raise MalformedPolicy(
-            f"Invalid condition value for operator {operator}", of_identity
+            f"Invalid condition value for operator {operator}", identity_message
         ) from None
     return Condition(
         operator,
         key,
         values,
-        wanted,
+        matchers,
         negated=rule.negated,
         if_exists=if_exists,
         every=every,
@@ -162,10 +164,10 @@ def condition_key(key: str) -> str:
     service, colon, plain = key.rpartition(":") if slash else name.partition(":")
     if not colon or not plain or not service:
         raise MalformedPolicy(_INVALID_KEY, WITHOUT_VENDOR)
-    return folded_key(key)
+    return normalize_condition_key(key)
 
 
-def _known_key(key: str) -> str:
+def _validate_known_key(key: str) -> str:
     name, slash, rest = key.partition("/")
     name = name.lower()
     service, colon, plain = name.partition(":")

@@ -42,10 +42,10 @@ class Statement:
     allows: bool
     principals: Principals | None
     actions: tuple[Pattern, ...]
-    other_actions: bool
+    negates_actions: bool
     """Whether `actions` came from NotAction, so that the statement covers all other actions."""
     resources: tuple[Pattern, ...]
-    other_resources: bool
+    negates_resources: bool
     """Whether `resources` came from NotResource, so that the statement covers all other
     resources.
     """
@@ -66,12 +66,12 @@ def read_bucket_policy(text: bytes, bucket: str) -> Policy:
     policy = read_policy(text, with_principals=True)
     for statement in policy.statements:
         for resource in statement.resources:
-            if not _is_of_bucket(resource.text, bucket):
+            if not _refers_to_bucket(resource.text, bucket):
                 raise MalformedPolicy("Policy has invalid resource")
     return policy
 
 
-def _is_of_bucket(resource: str, bucket: str) -> bool:
+def _refers_to_bucket(resource: str, bucket: str) -> bool:
     """Return whether a resource pattern can refer to this bucket or its objects."""
     if resource == "*":
         return True
@@ -119,7 +119,7 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
     return Policy(statements)
 
 
-def bound_to(policy: Policy, ids: Mapping[str, str]) -> Policy:
+def bind_principal_ids(policy: Policy, ids: Mapping[str, str]) -> Policy:
     """Return the policy with the ARNs of users and roles replaced by their unique `ids`."""
     if not ids:
         return policy
@@ -141,28 +141,30 @@ def _parse(text: bytes) -> dict[str, object]:
     if not decoded.lstrip().startswith("{"):
         raise MalformedPolicy("Policies must be valid JSON and the first byte must be '{'")
     try:
-        document = json.loads(decoded, object_pairs_hook=_distinct, parse_constant=_no_constant)
+        document = json.loads(
+            decoded, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_constant
+        )
     except MalformedPolicy:
         raise
     except (ValueError, RecursionError):
         raise MalformedPolicy("This policy contains invalid Json") from None
     assert isinstance(document, dict)
-    _bound_depth(document)
+    _check_depth(document)
     return document
 
 
-def _distinct(pairs: list[tuple[str, object]]) -> dict[str, object]:
+def _reject_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
     found = dict(pairs)
     if len(found) != len(pairs):
         raise MalformedPolicy("This policy contains invalid Json: duplicate keys")
     return found
 
 
-def _no_constant(name: str) -> object:
+def _reject_constant(name: str) -> object:
     raise MalformedPolicy("This policy contains invalid Json")
 
 
-def _bound_depth(document: object) -> None:
+def _check_depth(document: object) -> None:
     level: list[object] = [document]
     for _ in range(DEPTH_MAX):
         below: list[object] = []
@@ -194,7 +196,7 @@ def _statement(
     if effect not in ("Allow", "Deny"):
         misspelt = isinstance(effect, str) and effect.lower() in ("allow", "deny")
         raise MalformedPolicy(f"Invalid effect : {effect}", LEGACY if misspelt else SYNTAX)
-    other_actions = _which(given, "Action", "NotAction", _NO_ACTIONS)
+    other_actions = _is_negated(given, "Action", "NotAction", _NO_ACTIONS)
     resources, other_resources = _resources_of(given, with_resources, variables=variables)
     return Statement(
         sid=sid,
@@ -206,9 +208,9 @@ def _statement(
             with_resources=with_resources,
         ),
         actions=_actions(given["NotAction" if other_actions else "Action"]),
-        other_actions=other_actions,
+        negates_actions=other_actions,
         resources=resources,
-        other_resources=other_resources,
+        negates_resources=other_resources,
         conditions=read_conditions(
             given.get("Condition", {}),
             variables=variables,
@@ -217,8 +219,8 @@ def _statement(
     )
 
 
-def _which(
-    given: dict[str, object], name: str, negation: str, of_identity: str, *, more: str = ""
+def _is_negated(
+    given: dict[str, object], name: str, negation: str, identity_message: str, *, more: str = ""
 ) -> bool:
     """Require exactly one of `name` and `negation`, and return whether it is the negation.
 
@@ -227,7 +229,7 @@ def _which(
     if name in given and negation in given:
         raise MalformedPolicy(f"Statement has both {name} and {negation}")
     if name not in given and negation not in given:
-        raise MalformedPolicy(f"Missing required field {name}{more}", of_identity)
+        raise MalformedPolicy(f"Missing required field {name}{more}", identity_message)
     return negation in given
 
 
@@ -239,17 +241,17 @@ def _principals(
             raise MalformedPolicy(_WITH_PRINCIPAL, _WITH_PRINCIPAL)
         return None
     more = " cannot be empty!" if with_resources else ""
-    negated = _which(given, "Principal", "NotPrincipal", SYNTAX, more=more)
+    negated = _is_negated(given, "Principal", "NotPrincipal", SYNTAX, more=more)
     if negated and allows:
         raise MalformedPolicy("Allow with NotPrincipal is not allowed.")
     return read_principals(given["NotPrincipal" if negated else "Principal"], negated=negated)
 
 
-def _strings(value: object, complaint: str, missing: str) -> list[str]:
+def _strings(value: object, message: str, missing: str) -> list[str]:
     listed = value if isinstance(value, list) else [value]
     found = [each for each in listed if isinstance(each, str)]
     if not found or len(found) != len(listed):
-        raise MalformedPolicy(complaint, SYNTAX if listed else missing)
+        raise MalformedPolicy(message, SYNTAX if listed else missing)
     return found
 
 
@@ -257,12 +259,12 @@ def _actions(value: object) -> tuple[Pattern, ...]:
     patterns: list[Pattern] = []
     for action in _strings(value, "Policy has invalid action", _NO_ACTIONS):
         if _ACTION.fullmatch(action) is None:
-            raise MalformedPolicy("Policy has invalid action", _fault_of_action(action))
+            raise MalformedPolicy("Policy has invalid action", _action_error_message(action))
         patterns.append(Pattern(action, variables=False, ignore_case=True))
     return tuple(patterns)
 
 
-def _fault_of_action(action: str) -> str:
+def _action_error_message(action: str) -> str:
     """Return IAM's error message for a malformed action."""
     if ":" not in action:
         return WITHOUT_VENDOR
@@ -283,7 +285,7 @@ def _resources_of(
         if "Resource" in given or "NotResource" in given:
             raise MalformedPolicy("Has prohibited field Resource")
         return (), True
-    negated = _which(given, "Resource", "NotResource", _NO_RESOURCES)
+    negated = _is_negated(given, "Resource", "NotResource", _NO_RESOURCES)
     return _resources(given["NotResource" if negated else "Resource"], variables=variables), negated
 
 
@@ -305,7 +307,7 @@ DENY_ALL: Final = read_policy(
     with_principals=True,
 )
 """The policy that is used in place of an unreadable resource policy."""
-DENY_ALL_OF_IDENTITY: Final = read_policy(
+DENY_ALL_IDENTITY_POLICY: Final = read_policy(
     b'{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}',
     with_principals=False,
 )

@@ -12,6 +12,6 @@ class MalformedPolicy(ValueError):
     `identity_message` is IAM's message for the same fault in the policy of a user, group or role.
     """
 
-    def __init__(self, message: str, of_identity: str = SYNTAX) -> None:
+    def __init__(self, message: str, identity_message: str = SYNTAX) -> None:
         super().__init__(message)
-        self.of_identity = of_identity
+        self.identity_message = identity_message

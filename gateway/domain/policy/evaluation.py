@@ -8,61 +8,61 @@ from dataclasses import dataclass
 
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.document import Policy, Statement
-from gateway.domain.policy.principals import Match
-from gateway.domain.policy.wildcards import Lookup, Pattern
+from gateway.domain.policy.principals import PrincipalMatch
+from gateway.domain.policy.wildcards import Pattern, VariableLookup
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
     """The result of evaluating policies.
 
-    `allowed` says how an Allow matched the caller. With `Match.ACCOUNT`, the caller's own account
+    `allowed` says how an Allow matched the caller. With `PrincipalMatch.ACCOUNT`, the caller's own account
     must allow the request too.
     """
 
     denied: bool
-    allowed: Match
+    allowed: PrincipalMatch
 
 
-SILENT = Evaluation(False, Match.NONE)
-DENIED = Evaluation(True, Match.NONE)
+NO_MATCH = Evaluation(False, PrincipalMatch.NONE)
+DENIED = Evaluation(True, PrincipalMatch.NONE)
 
 
-def evaluate(policies: Iterable[Policy], question: AccessRequest) -> Evaluation:
+def evaluate(policies: Iterable[Policy], request: AccessRequest) -> Evaluation:
     """Evaluate several policies of the same type together. Any matching Deny wins."""
-    allowed = Match.NONE
-    enough = Match.SESSION if question.caller.role_arn else Match.DIRECT
+    allowed = PrincipalMatch.NONE
+    enough = PrincipalMatch.SESSION if request.caller.role_arn else PrincipalMatch.DIRECT
     for policy in policies:
         for statement in policy.statements:
             if statement.allows and allowed >= enough:
                 continue
-            match = _applies(statement, question)
-            if match is Match.NONE:
+            match = _match_statement(statement, request)
+            if match is PrincipalMatch.NONE:
                 continue
             if not statement.allows:
                 return DENIED
             allowed = max(allowed, match)
-    return Evaluation(False, allowed) if allowed else SILENT
+    return Evaluation(False, allowed) if allowed else NO_MATCH
 
 
-def _applies(statement: Statement, question: AccessRequest) -> Match:
-    lookup = question.variable
-    if _fits(statement.actions, question.action, lookup) is statement.other_actions:
-        return Match.NONE
+def _match_statement(statement: Statement, request: AccessRequest) -> PrincipalMatch:
+    lookup = request.variable
+    if _matches_any(statement.actions, request.action, lookup) is statement.negates_actions:
+        return PrincipalMatch.NONE
     match = (
-        Match.DIRECT
+        PrincipalMatch.DIRECT
         if statement.principals is None
-        else statement.principals.match(question.caller)
+        else statement.principals.match(request.caller)
     )
-    if match is Match.NONE:
+    if match is PrincipalMatch.NONE:
         return match
-    if _fits(statement.resources, question.resource, lookup) is statement.other_resources:
-        return Match.NONE
+    if _matches_any(statement.resources, request.resource, lookup) is statement.negates_resources:
+        return PrincipalMatch.NONE
     for condition in statement.conditions:
-        if not condition.holds(question):
-            return Match.NONE
+        if not condition.holds(request):
+            return PrincipalMatch.NONE
     return match
 
 
-def _fits(patterns: tuple[Pattern, ...], text: str, lookup: Lookup) -> bool:
+def _matches_any(patterns: tuple[Pattern, ...], text: str, lookup: VariableLookup) -> bool:
     return any(pattern.matches(text, lookup) for pattern in patterns)

@@ -13,18 +13,18 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Final, Protocol
 
-from gateway.domain.policy.wildcards import Lookup, Pattern
+from gateway.domain.policy.wildcards import Pattern, VariableLookup
 
 
-class Wanted(Protocol):
+class ValueMatcher(Protocol):
     """A parsed value from a policy's condition."""
 
-    def matches(self, text: str, lookup: Lookup) -> bool:
+    def matches(self, text: str, lookup: VariableLookup) -> bool:
         """Return whether the request's value `text` matches this condition value."""
         ...
 
 
-class _Fixed:
+class _ParsedValue:
     """A condition value that is parsed once. Unparsable request values never match it."""
 
     __slots__ = ("_compare", "_parse", "_value")
@@ -38,7 +38,7 @@ class _Fixed:
         self._parse, self._compare = parse, compare
         self._value = parse(text)
 
-    def matches(self, text: str, lookup: Lookup) -> bool:
+    def matches(self, text: str, lookup: VariableLookup) -> bool:
         """Parse the request's value and compare it with the policy's."""
         try:
             return self._compare(self._parse(text), self._value)
@@ -50,34 +50,34 @@ TEXT_LENGTH_MAX = 64
 """Maximum length of a number, date or network, which keeps the parse caches small."""
 
 
-def _bounded(text: str) -> str:
+def _check_length(text: str) -> str:
     if len(text) > TEXT_LENGTH_MAX:
         raise ValueError("too long")
     return text
 
 
-def number(text: str) -> float:
+def parse_number(text: str) -> float:
     """Parse a finite number. Raises ValueError."""
-    return _number(_bounded(text))
+    return _parse_number_cached(_check_length(text))
 
 
 @lru_cache(maxsize=1024)
-def _number(text: str) -> float:
+def _parse_number_cached(text: str) -> float:
     value = float(text)
     if value != value or value in (float("inf"), float("-inf")):
         raise ValueError(f"not a number: {text}")
     return value
 
 
-def moment(text: str) -> float:
+def parse_time(text: str) -> float:
     """Parse an ISO 8601 date or a Unix timestamp into Unix seconds. Raises ValueError."""
-    return _moment(_bounded(text))
+    return _parse_time_cached(_check_length(text))
 
 
 @lru_cache(maxsize=1024)
-def _moment(text: str) -> float:
+def _parse_time_cached(text: str) -> float:
     try:
-        return number(text)
+        return parse_number(text)
     except ValueError:
         parsed = datetime.fromisoformat(text)
     if parsed.tzinfo is None:
@@ -85,7 +85,7 @@ def _moment(text: str) -> float:
     return parsed.timestamp()
 
 
-def boolean(text: str) -> bool:
+def parse_boolean(text: str) -> bool:
     """Parse "true" or "false", ignoring case. Raises ValueError."""
     lowered = text.lower()
     if lowered not in ("true", "false"):
@@ -103,13 +103,13 @@ def _binary(text: str) -> bytes:
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-def network(text: str) -> Network:
+def parse_network(text: str) -> Network:
     """Parse an IP address or CIDR range. IPv4-mapped addresses become IPv4. Raises ValueError."""
-    return _network(_bounded(text))
+    return _parse_network_cached(_check_length(text))
 
 
 @lru_cache(maxsize=4096)
-def _network(text: str) -> Network:
+def _parse_network_cached(text: str) -> Network:
     found = ipaddress.ip_network(text.strip(), strict=False)
     if isinstance(found, ipaddress.IPv6Network) and found.prefixlen == 128:
         mapped = found.network_address.ipv4_mapped
@@ -145,7 +145,7 @@ class _Arn:
             parts = ["*"] * 6
         self._parts = tuple(Pattern(part, variables=variables) for part in parts)
 
-    def matches(self, text: str, lookup: Lookup) -> bool:
+    def matches(self, text: str, lookup: VariableLookup) -> bool:
         """Return whether the request's ARN matches the pattern."""
         parts = text.split(":", 5)
         return len(parts) == len(self._parts) and all(
@@ -157,13 +157,15 @@ class _Arn:
 class Operator:
     """A condition operator. A `negated` operator holds when no value matches."""
 
-    read: Callable[[str, bool], Wanted]
+    read: Callable[[str, bool], ValueMatcher]
     """Parses a policy's value, given whether variables are enabled. Raises ValueError."""
     negated: bool = False
 
 
-def _string(*, wildcards: bool = False, ignore_case: bool = False) -> Callable[[str, bool], Wanted]:
-    def read(text: str, variables: bool) -> Wanted:
+def _string(
+    *, wildcards: bool = False, ignore_case: bool = False
+) -> Callable[[str, bool], ValueMatcher]:
+    def read(text: str, variables: bool) -> ValueMatcher:
         return Pattern(text, variables=variables, wildcards=wildcards, ignore_case=ignore_case)
 
     return read
@@ -171,12 +173,12 @@ def _string(*, wildcards: bool = False, ignore_case: bool = False) -> Callable[[
 
 def _fixed(
     parse: Callable[[str], object], compare: Callable[[object, object], bool]
-) -> Callable[[str, bool], Wanted]:
-    return lambda text, variables: _Fixed(text, parse, compare)
+) -> Callable[[str, bool], ValueMatcher]:
+    return lambda text, variables: _ParsedValue(text, parse, compare)
 
 
 def _relations(prefix: str, parse: Callable[[str], float]) -> dict[str, Operator]:
-    def relation(compare: Callable[[float, float], bool]) -> Callable[[str, bool], Wanted]:
+    def relation(compare: Callable[[float, float], bool]) -> Callable[[str, bool], ValueMatcher]:
         def compared(given: object, wanted: object) -> bool:
             assert isinstance(given, float)
             assert isinstance(wanted, float)
@@ -194,7 +196,7 @@ def _relations(prefix: str, parse: Callable[[str], float]) -> dict[str, Operator
     }
 
 
-def _read_arn(text: str, variables: bool) -> Wanted:
+def _read_arn(text: str, variables: bool) -> ValueMatcher:
     return _Arn(text, variables=variables)
 
 
@@ -205,12 +207,12 @@ OPERATORS: Final[dict[str, Operator]] = {
     "StringNotEqualsIgnoreCase": Operator(_string(ignore_case=True), True),
     "StringLike": Operator(_string(wildcards=True)),
     "StringNotLike": Operator(_string(wildcards=True), True),
-    **_relations("Numeric", number),
-    **_relations("Date", moment),
-    "Bool": Operator(_fixed(boolean, lambda given, wanted: given == wanted)),
+    **_relations("Numeric", parse_number),
+    **_relations("Date", parse_time),
+    "Bool": Operator(_fixed(parse_boolean, lambda given, wanted: given == wanted)),
     "BinaryEquals": Operator(_fixed(_binary, lambda given, wanted: given == wanted)),
-    "IpAddress": Operator(_fixed(network, _within)),
-    "NotIpAddress": Operator(_fixed(network, _within), True),
+    "IpAddress": Operator(_fixed(parse_network, _within)),
+    "NotIpAddress": Operator(_fixed(parse_network, _within), True),
     "ArnEquals": Operator(_read_arn),
     "ArnLike": Operator(_read_arn),
     "ArnNotEquals": Operator(_read_arn, True),

@@ -31,7 +31,7 @@ _OIDC: Final = ":oidc-provider/"
 _CANONICAL: Final = re.compile(r"[0-9a-fA-F]{32,64}")
 
 
-class Match(IntEnum):
+class PrincipalMatch(IntEnum):
     """How a statement matches a caller.
 
     ACCOUNT: through the caller's account. DIRECT: by name or by "*". SESSION: by naming this
@@ -68,7 +68,7 @@ class Principals:
             ids=self.ids | {ids[arn] for arn in self.arns if arn in ids},
         )
 
-    def match(self, caller: Caller) -> Match:
+    def match(self, caller: Caller) -> PrincipalMatch:
         """Return how these principals match the caller.
 
         An account in NotPrincipal excludes only its root user.
@@ -76,35 +76,39 @@ class Principals:
         found = self._match(caller)
         if not self.negated:
             return found
-        return Match.NONE if found >= Match.DIRECT else Match.DIRECT
+        return PrincipalMatch.NONE if found >= PrincipalMatch.DIRECT else PrincipalMatch.DIRECT
 
-    def _match(self, caller: Caller) -> Match:
+    def _match(self, caller: Caller) -> PrincipalMatch:
         if caller.service:
-            is_meant = self.anybody or caller.service in self.services
-            return Match.DIRECT if is_meant else Match.NONE
+            matches = self.anybody or caller.service in self.services
+            return PrincipalMatch.DIRECT if matches else PrincipalMatch.NONE
         if caller.federated:
             # A trailing slash is ignored, and trust policies may give only the host.
             arn = caller.federated.rstrip("/")
             if not self.federated.isdisjoint((arn, arn.partition(_OIDC)[2])):
-                return Match.DIRECT
+                return PrincipalMatch.DIRECT
             # "*" in a Deny covers federated callers, but "*" in an Allow does not admit them.
-            return Match.ACCOUNT if self.anybody else Match.NONE
+            return PrincipalMatch.ACCOUNT if self.anybody else PrincipalMatch.NONE
         is_written = caller.written_arn is None
         if caller.role_arn and (
             caller.user_id in self.ids or (is_written and caller.arn in self.arns)
         ):
-            return Match.SESSION
+            return PrincipalMatch.SESSION
         if self.anybody:
-            return Match.DIRECT
+            return PrincipalMatch.DIRECT
         if caller.is_anonymous:
-            return Match.NONE
+            return PrincipalMatch.NONE
         if caller.user_id.partition(":")[0] in self.ids:
-            return Match.DIRECT
+            return PrincipalMatch.DIRECT
         if (caller.role_arn or caller.arn if is_written else caller.written_arn) in self.arns:
-            return Match.DIRECT
+            return PrincipalMatch.DIRECT
         if caller.canonical_id in self.canonical_ids:
-            return Match.DIRECT if caller.is_root else Match.ACCOUNT
-        return Match.ACCOUNT if root_arn(caller.account_id) in self.arns else Match.NONE
+            return PrincipalMatch.DIRECT if caller.is_root else PrincipalMatch.ACCOUNT
+        return (
+            PrincipalMatch.ACCOUNT
+            if root_arn(caller.account_id) in self.arns
+            else PrincipalMatch.NONE
+        )
 
 
 def read_principals(value: object, *, negated: bool) -> Principals:
@@ -149,7 +153,7 @@ def read_principals(value: object, *, negated: bool) -> Principals:
     )
 
 
-def refuse_nobody(principals: Principals) -> None:
+def reject_malformed_principals(principals: Principals) -> None:
     """Raise MalformedPolicy if the name of a service or identity provider is malformed.
 
     Use this only on new policies. Stored policies must keep their meaning.

@@ -8,10 +8,10 @@ from typing import Final
 
 from gateway.domain.policy.conditions import Condition
 from gateway.domain.policy.document import Policy, Statement
-from gateway.domain.policy.operators import network
+from gateway.domain.policy.operators import parse_network
 from gateway.domain.policy.wildcards import Pattern
 
-_NARROWING_KEYS: Final = frozenset(
+_RESTRICTING_KEYS: Final = frozenset(
     {
         *("aws:principalorgid", "aws:principalorgpaths", "aws:principalaccount"),
         *("aws:principalarn", "aws:sourcearn", "aws:sourcevpc", "aws:sourcevpce"),
@@ -20,7 +20,7 @@ _NARROWING_KEYS: Final = frozenset(
         *("s3:dataaccesspointaccount",),
     }
 )
-_NARROWING_OPERATORS: Final = frozenset(
+_RESTRICTING_OPERATORS: Final = frozenset(
     {
         *("stringequals", "stringequalsignorecase", "stringlike", "arnequals", "arnlike"),
         *("numericequals",),
@@ -41,17 +41,17 @@ def _is_public(statement: Statement) -> bool:
         return False
     if not principals.anybody and not principals.negated:
         return False
-    return not any(_narrows(condition) for condition in statement.conditions)
+    return not any(_restricts_access(condition) for condition in statement.conditions)
 
 
-def _narrows(condition: Condition) -> bool:
+def _restricts_access(condition: Condition) -> bool:
     """Return whether a condition restricts access to a fixed set of callers."""
     if condition.every or condition.if_exists or not condition.values:
         return False
     operator = condition.operator.rpartition(":")[2].lower()
     if condition.key == "aws:sourceip":
-        return operator == "ipaddress" and all(map(_is_narrow_range, condition.values))
-    if condition.key not in _NARROWING_KEYS or operator not in _NARROWING_OPERATORS:
+        return operator == "ipaddress" and all(map(_is_restricted_range, condition.values))
+    if condition.key not in _RESTRICTING_KEYS or operator not in _RESTRICTING_OPERATORS:
         return False
     wildcards = operator.endswith("like") or operator.startswith("arn")
     return all(
@@ -59,8 +59,8 @@ def _narrows(condition: Condition) -> bool:
     )
 
 
-def _is_narrow_range(text: str) -> bool:
-    found = network(text)
+def _is_restricted_range(text: str) -> bool:
+    found = parse_network(text)
     if isinstance(found, ipaddress.IPv4Network):
         return found.prefixlen >= _PREFIX_IPV4_MIN
     return found.prefixlen >= _PREFIX_IPV6_MIN

@@ -8,14 +8,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-Lookup = Callable[[str], str | None]
+VariableLookup = Callable[[str], str | None]
 """Returns the single value of a policy variable, given its normalized name, or None."""
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]{1,256})\}")
 _LITERALS: Final = frozenset({"*", "?", "$"})
 
 
-def folded_key(name: str) -> str:
+def normalize_condition_key(name: str) -> str:
     """Normalize a condition key to lower case, except for a tag key or provider path after "/"."""
     service, slash, rest = name.partition("/")
     return service.lower() + slash + rest
@@ -67,13 +67,13 @@ class Variable:
     default: str | None
 
 
-class _Mark:
+class _Wildcard:
     """A `*` or `?` wildcard token, as distinct from the same character as a literal."""
 
 
-ANY: Final = _Mark()
-ONE: Final = _Mark()
-Token = str | Variable | _Mark
+ANY: Final = _Wildcard()
+ONE: Final = _Wildcard()
+Token = str | Variable | _Wildcard
 
 
 def _segment(tokens: list[Token]) -> tuple[re.Pattern[str], int]:
@@ -103,7 +103,7 @@ class Pattern:
         fixed = not any(isinstance(token, Variable) for token in self._tokens)
         self._glob = Glob(self._tokens) if fixed else None
 
-    def matches(self, text: str, lookup: Lookup) -> bool:
+    def matches(self, text: str, lookup: VariableLookup) -> bool:
         """Return whether the text matches. A variable without a value or default never matches."""
         if self._ignore_case:
             text = text.lower()
@@ -131,10 +131,10 @@ def _tokens(text: str, *, variables: bool, wildcards: bool, fold: bool) -> tuple
     tokens: list[Token] = []
     position = 0
     for found in _VARIABLE.finditer(text) if variables else ():
-        _plain(text[position : found.start()], tokens, wildcards=wildcards, fold=fold)
+        _tokenize_text(text[position : found.start()], tokens, wildcards=wildcards, fold=fold)
         tokens.append(_variable(found[1]))
         position = found.end()
-    _plain(text[position:], tokens, wildcards=wildcards, fold=fold)
+    _tokenize_text(text[position:], tokens, wildcards=wildcards, fold=fold)
     return tuple(tokens)
 
 
@@ -144,11 +144,11 @@ def _variable(inside: str) -> Token:
     name, comma, default = inside.partition(",")
     default = default.strip()
     if comma and len(default) >= 2 and default[0] == default[-1] == "'":
-        return Variable(folded_key(name.strip()), default[1:-1])
-    return Variable(folded_key(name.strip()), None)
+        return Variable(normalize_condition_key(name.strip()), default[1:-1])
+    return Variable(normalize_condition_key(name.strip()), None)
 
 
-def _plain(text: str, tokens: list[Token], *, wildcards: bool, fold: bool) -> None:
+def _tokenize_text(text: str, tokens: list[Token], *, wildcards: bool, fold: bool) -> None:
     if fold:
         text = text.lower()
     if not wildcards:

@@ -29,21 +29,21 @@ time.
 """
 BYTES_PER_SECOND = 100e6
 """The assumed transfer rate for bytes in flight, which is that of a slow disk."""
-FADING = 0.8
+IDLE_DECAY = 0.8
 """An idle drive's latency estimate is multiplied by this each second, so that it is tried again."""
-_OF_DRIVE, _OF_ALL = 1 / 8, 1 / 64
+_DRIVE_WEIGHT, _OVERALL_WEIGHT = 1 / 8, 1 / 64
 """The weight of one sample in the moving averages of one drive and of all drives."""
 _OUTLIER_FACTOR = 4.0
 """In the average of all drives, a sample is capped at this multiple of that average."""
 
 
 @dataclass(slots=True)
-class _Drive:
+class _DriveLoad:
     outstanding: int = 0
     outstanding_bytes: int = 0
     seconds: float = 0.0
     busy: float = 0.0
-    answers: int = 0
+    samples: int = 0
     """Number of latency samples since the last call of `decay`."""
 
 
@@ -51,47 +51,47 @@ class DriveLoads:
     """Tracks the latency and outstanding reads of each drive, and which drives are loaded."""
 
     def __init__(self) -> None:
-        self._drives: dict[DriveId, _Drive] = {}
+        self._drives: dict[DriveId, _DriveLoad] = {}
         self._usual_seconds = CALM_SECONDS / CALM_FACTOR
         self._turn = 0
         self.loaded: frozenset[DriveId] = frozenset()
         """The drives that reads should avoid while others can serve them."""
 
-    def begun(self, drive: DriveId, size_bytes: int) -> None:
+    def record_start(self, drive: DriveId, size_bytes: int) -> None:
         """Record that a read was sent to a drive."""
         state = self._drives.get(drive)
         if state is None:
-            state = self._drives[drive] = _Drive()
+            state = self._drives[drive] = _DriveLoad()
         state.outstanding += 1
         state.outstanding_bytes += size_bytes
 
-    def ended(
-        self, drive: DriveId, size_bytes: int, seconds: float, *, answered: bool = True
+    def record_end(
+        self, drive: DriveId, size_bytes: int, seconds: float, *, completed: bool = True
     ) -> None:
         """Record that a read finished after `seconds`, or was abandoned if `completed` is false."""
         state = self._drives.get(drive)
         if state is None or not state.outstanding:
             return  # the drive was removed during the read
-        if answered or seconds > state.seconds:
-            state.answers += 1
-            state.seconds += (seconds - state.seconds) * _OF_DRIVE
+        if completed or seconds > state.seconds:
+            state.samples += 1
+            state.seconds += (seconds - state.seconds) * _DRIVE_WEIGHT
             if drive not in self.loaded:
                 # Cap the sample, so that a slow drive does not raise the average before it is
                 # detected.
                 seconds = min(seconds, _OUTLIER_FACTOR * self._usual_seconds)
-                self._usual_seconds += (seconds - self._usual_seconds) * _OF_ALL
-            self._judge(drive, state)
+                self._usual_seconds += (seconds - self._usual_seconds) * _OVERALL_WEIGHT
+            self._update_loaded(drive, state)
         state.outstanding -= 1
         state.outstanding_bytes -= size_bytes
 
-    def told(self, drive: DriveId, busy: float) -> None:
+    def record_busy(self, drive: DriveId, busy: float) -> None:
         """Record a drive's average number of operations in flight, as reported by its node."""
         state = self._drives.get(drive)
         if state is None:
-            state = self._drives[drive] = _Drive()
+            state = self._drives[drive] = _DriveLoad()
         state.busy = busy
 
-    def settle(self, known: Iterable[DriveId]) -> None:
+    def decay(self, known: Iterable[DriveId]) -> None:
         """Reduce the latency estimates of idle drives and forget unknown drives. Call once a
         second.
         """
@@ -99,10 +99,10 @@ class DriveLoads:
             del self._drives[drive]
             self.loaded -= {drive}
         for drive, state in self._drives.items():
-            if not state.answers:
-                state.seconds *= FADING
-            state.answers = 0
-            self._judge(drive, state)
+            if not state.samples:
+                state.seconds *= IDLE_DECAY
+            state.samples = 0
+            self._update_loaded(drive, state)
 
     def wait_seconds(self, drive: DriveId) -> float:
         """Return the expected duration of the next read from a drive."""
@@ -124,7 +124,7 @@ class DriveLoads:
         second = self.wait_seconds(drives[other])
         return other if first > COPY_FACTOR * second + COPY_SECONDS else 0
 
-    def _judge(self, drive: DriveId, state: _Drive) -> None:
+    def _update_loaded(self, drive: DriveId, state: _DriveLoad) -> None:
         wait = _wait_seconds(state)
         if drive in self.loaded:
             if wait < CALM_FACTOR * self._usual_seconds + CALM_SECONDS:
@@ -133,6 +133,6 @@ class DriveLoads:
             self.loaded |= {drive}
 
 
-def _wait_seconds(state: _Drive) -> float:
-    under_way = state.outstanding if state.outstanding > state.busy else state.busy
-    return state.seconds * (1 + under_way) + state.outstanding_bytes / BYTES_PER_SECOND
+def _wait_seconds(state: _DriveLoad) -> float:
+    in_flight = state.outstanding if state.outstanding > state.busy else state.busy
+    return state.seconds * (1 + in_flight) + state.outstanding_bytes / BYTES_PER_SECOND

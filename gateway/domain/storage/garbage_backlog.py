@@ -4,7 +4,7 @@ Every overwrite, delete and replaced part queues a garbage entry. If clients do 
 keeper collects, or no keeper runs, the metadata grows and drive space is not freed.
 """
 
-ENTRIES_SLOWED = 1_000_000
+ENTRIES_BEFORE_SLOWDOWN = 1_000_000
 """Above this many garbage entries, writes that add more are delayed in proportion."""
 ENTRIES_MAX = 2_000_000
 """Above this many garbage entries, writes that add more are rejected. Each takes about 250 bytes of

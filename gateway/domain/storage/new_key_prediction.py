@@ -5,11 +5,11 @@ write assumes that its key is new and skips the metadata lookup. Its commit veri
 absent.
 """
 
-ENOUGH_IN_A_ROW = 8
+NEW_KEY_THRESHOLD = 8
 """Consecutive new keys after which the next is assumed new. A right guess saves a read and a wrong
 one repeats the write, so mixed workloads should rarely reach this.
 """
-ENOUGH_WHERE_READS_ARE_CHEAP = 64
+LOCAL_NEW_KEY_THRESHOLD = 64
 """The threshold when the metadata is a local file. A read then costs about a twentieth of a write,
 so guesses must be wrong less often than that.
 """
@@ -21,22 +21,22 @@ class NewKeyPrediction:
     new.
     """
 
-    def __init__(self, enough: int = ENOUGH_IN_A_ROW) -> None:
-        self.enough = enough
+    def __init__(self, threshold: int = NEW_KEY_THRESHOLD) -> None:
+        self.threshold = threshold
         self._in_a_row: dict[bytes, int] = {}
 
-    def expects(self, bucket_id: bytes) -> bool:
+    def expects_new_key(self, bucket_id: bytes) -> bool:
         """Return whether the next key written to the bucket should be assumed new."""
-        return self._in_a_row.get(bucket_id, 0) >= self.enough
+        return self._in_a_row.get(bucket_id, 0) >= self.threshold
 
-    def saw(self, bucket_id: bytes, *, new: bool) -> None:
+    def record_write(self, bucket_id: bytes, *, new: bool) -> None:
         """Record whether a write to the bucket had a new key."""
         counts = self._in_a_row
         if not new:
             counts.pop(bucket_id, None)
             return
         count = counts.get(bucket_id, 0)
-        if count < self.enough:
+        if count < self.threshold:
             if not count and len(counts) >= BUCKETS_MAX:
                 del counts[next(iter(counts))]
             counts[bucket_id] = count + 1

@@ -57,7 +57,7 @@ class Geometry:
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class ReadStep:
     """One step of a blob read: the stripes [first, last), which are fetched together.
 
     The read needs `take` bytes, starting `skip` bytes into the first stripe. `indices` are the data
@@ -71,7 +71,9 @@ class Step:
     indices: tuple[int, ...]
 
 
-def steps_of(geometry: Geometry, offset: int, length: int, step_size_bytes: int) -> Iterator[Step]:
+def steps_of(
+    geometry: Geometry, offset: int, length: int, step_size_bytes: int
+) -> Iterator[ReadStep]:
     """Split [offset, offset + length) of a blob into read steps of about `step_size_bytes`."""
     assert offset >= 0
     assert 0 < length <= geometry.size_bytes - offset
@@ -89,7 +91,7 @@ def steps_of(geometry: Geometry, offset: int, length: int, step_size_bytes: int)
         if last - first == 1 and geometry.k > 1:
             fragment = geometry.fragment_bytes(first)
             indices = every[skip // fragment : (skip + stop - start - 1) // fragment + 1]
-        yield Step(first, last, skip, stop - start, indices)
+        yield ReadStep(first, last, skip, stop - start, indices)
         first = last
 
 

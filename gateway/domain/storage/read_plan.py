@@ -15,7 +15,7 @@ from placement.ids import DriveId, Slot
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class ShardSource:
     """A shard's index, and the drive and node from which to read it."""
 
     index: int
@@ -45,28 +45,28 @@ class ReadPlan:
         self._k = k
         self._width = k + m
         # For a replicated blob, any index can stand in for index 0.
-        self._candidates: list[list[Ask]] = [[] for _ in range(self._width)]
-        busy: list[list[Ask]] = [[] for _ in range(self._width)]
-        unwell: list[list[Ask]] = [[] for _ in range(self._width)]
+        self._candidates: list[list[ShardSource]] = [[] for _ in range(self._width)]
+        busy: list[list[ShardSource]] = [[] for _ in range(self._width)]
+        unhealthy: list[list[ShardSource]] = [[] for _ in range(self._width)]
         for order in orders:
             for index, drive in enumerate(order[: self._width]):
-                ask = Ask(index, drive.drive_id, drive.node)
+                location = ShardSource(index, drive.drive_id, drive.node)
                 target = self._candidates
                 if drive.slot in avoid:
-                    target = unwell
+                    target = unhealthy
                 elif drive.drive_id in loaded:
                     target = busy
-                if ask not in target[index]:
-                    target[index].append(ask)
-        self._reserves = [tier for tier in (busy, unwell) if any(tier)]
+                if location not in target[index]:
+                    target[index].append(location)
+        self._reserves = [tier for tier in (busy, unhealthy) if any(tier)]
         self._first = first if k == 1 else 0
-        self._doubtful: set[int] = set()
+        self._fallback_only: set[int] = set()
         """The shard indices that are available only from loaded or unhealthy drives."""
         self._searched = False
         self._wanted: tuple[int, ...] = tuple(range(k))
         self._good: set[int] = set()
-        self._outstanding: dict[Ask, None] = {}
-        self._late: set[Ask] = set()
+        self._outstanding: dict[ShardSource, None] = {}
+        self._late: set[ShardSource] = set()
 
     def begin(self, wanted: Sequence[int]) -> None:
         """Start a read step that needs these data shards, or else any k shards."""
@@ -89,26 +89,26 @@ class ReadPlan:
         return len(self._good)
 
     @property
-    def wants_search(self) -> bool:
+    def needs_search(self) -> bool:
         """Whether all known locations are exhausted, so that all nodes must be searched for
         shards.
         """
         return not self.done and not self._outstanding and not self._searched
 
     @property
-    def outstanding(self) -> tuple[Ask, ...]:
+    def outstanding(self) -> tuple[ShardSource, ...]:
         """The shard reads that were issued and have not finished."""
         return tuple(self._outstanding)
 
-    def next_asks(self) -> tuple[Ask, ...]:
+    def next_reads(self) -> tuple[ShardSource, ...]:
         """Return the shard locations to read now, and mark them as outstanding."""
         if self.done:
             return ()
-        pending = {ask.index for ask in self._outstanding if ask not in self._late}
+        pending = {location.index for location in self._outstanding if location not in self._late}
         reachable = [i for i in range(self._width) if i in pending or self._candidates[i]]
-        doubtful = self._doubtful
+        fallback_only = self._fallback_only
         if self._k > 1 and all(
-            i in self._good or (i in reachable and i not in doubtful) for i in self._wanted
+            i in self._good or (i in reachable and i not in fallback_only) for i in self._wanted
         ):
             chosen = [i for i in self._wanted if i not in self._good and i not in pending]
         else:
@@ -116,52 +116,54 @@ class ReadPlan:
             spare = [i for i in reachable if i not in pending and i not in self._good]
             if self._first in spare:
                 spare.sort(key=self._first.__ne__)
-            if doubtful:
-                spare.sort(key=doubtful.__contains__)
+            if fallback_only:
+                spare.sort(key=fallback_only.__contains__)
             chosen = spare[: max(short, 0)]
             if len(chosen) < short and self._promote():
-                return self.next_asks()
-        asks = tuple(self._candidates[index].pop(0) for index in chosen)
-        self._outstanding.update(dict.fromkeys(asks))
-        return asks
+                return self.next_reads()
+        locations = tuple(self._candidates[index].pop(0) for index in chosen)
+        self._outstanding.update(dict.fromkeys(locations))
+        return locations
 
-    def succeeded(self, ask: Ask) -> None:
+    def record_success(self, location: ShardSource) -> None:
         """Record a verified shard read. Later steps use the same location."""
-        self._outstanding.pop(ask, None)
-        self._good.add(ask.index)
-        self._doubtful.discard(ask.index)
-        if ask in self._late:
-            self._late.discard(ask)
-            self._candidates[ask.index].append(ask)
+        self._outstanding.pop(location, None)
+        self._good.add(location.index)
+        self._fallback_only.discard(location.index)
+        if location in self._late:
+            self._late.discard(location)
+            self._candidates[location.index].append(location)
         else:
-            self._candidates[ask.index].insert(0, ask)
+            self._candidates[location.index].insert(0, location)
 
-    def failed(self, ask: Ask) -> None:
+    def record_failure(self, location: ShardSource) -> None:
         """Record a failed shard read, so that its location is not tried again."""
-        self._outstanding.pop(ask, None)
-        self._late.discard(ask)
+        self._outstanding.pop(location, None)
+        self._late.discard(location)
 
-    def overdue(self, ask: Ask) -> None:
+    def record_late(self, location: ShardSource) -> None:
         """Record a slow shard read, so that a spare is read too and later steps try it last."""
-        if ask in self._outstanding:
-            self._late.add(ask)
+        if location in self._outstanding:
+            self._late.add(location)
 
     def abandon(self) -> None:
         """End the step, and make the locations of unfinished reads the last choices for later
         steps.
         """
-        for ask in self._outstanding:
-            self._candidates[ask.index].append(ask)
+        for location in self._outstanding:
+            self._candidates[location.index].append(location)
         self._outstanding = {}
         self._late = set()
 
-    def found(self, places: Iterable[Ask], failed: Collection[Ask]) -> None:
-        """Add the shard locations that a search of all nodes found, except those in `failed`."""
+    def add_search_results(
+        self, locations: Iterable[ShardSource], failed: Collection[ShardSource]
+    ) -> None:
+        """Add the shard locations that a search of all nodes found, except those in `record_failure`."""
         self._searched = True
-        for ask in places:
-            known = self._candidates[ask.index] if 0 <= ask.index < self._width else None
-            if known is not None and ask not in failed and ask not in known:
-                known.append(ask)
+        for location in locations:
+            known = self._candidates[location.index] if 0 <= location.index < self._width else None
+            if known is not None and location not in failed and location not in known:
+                known.append(location)
 
     def _promote(self) -> bool:
         """Add the next tier of fallback drives (loaded, then unhealthy). Return False if none is
@@ -169,14 +171,14 @@ class ReadPlan:
         """
         if not self._reserves:
             return False
-        for index, asks in enumerate(self._reserves.pop(0)):
-            if asks and not self._candidates[index]:
-                self._doubtful.add(index)
-            self._candidates[index].extend(asks)
+        for index, locations in enumerate(self._reserves.pop(0)):
+            if locations and not self._candidates[index]:
+                self._fallback_only.add(index)
+            self._candidates[index].extend(locations)
         return True
 
 
-def copy_to_ask(
+def choose_copy(
     order: Sequence[MapDrive], avoid: Collection[Slot], loads: DriveLoads
 ) -> int | None:
     """Return the index in `order` of the copy to read, or None if all are unhealthy or loaded."""

@@ -24,27 +24,27 @@ class WritePlan:
     """The scheme for a blob and the target drive for each of its shards, in index order."""
 
     scheme: Scheme
-    seats: tuple[MapDrive, ...]
-    left_out: tuple[Slot, ...]
+    targets: tuple[MapDrive, ...]
+    skipped_slots: tuple[Slot, ...]
     """The preferred drives that are not writable. They need damage marks."""
-    narrow: bool
+    reduced_width: bool
     """Whether k is lower than requested, so that the blob must be re-encoded when drives return."""
     node: str = ""
     """The node that has all the target drives, or "" if they are on several nodes."""
-    homes: tuple[MapDrive, ...] = ()
+    preferred: tuple[MapDrive, ...] = ()
     """The drives that the partition's order prefers, whether or not they are writable."""
 
     @property
-    def least(self) -> int:
+    def min_shards(self) -> int:
         """The minimum number of durable shards needed to commit if drives fail during the write."""
         return min(self.scheme.width, self.scheme.k + 1)
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class QuorumResult:
     """Whether enough shards were stored to commit, and which drives need damage marks first."""
 
-    commits: bool
+    can_commit: bool
     marks: tuple[Slot, ...]
 
 
@@ -61,16 +61,16 @@ def plan_write(
     `scheme` is the widest form of `target` that fits. `order` must contain at least that many
     writable drives.
     """
-    homes = order[: scheme.width]
+    preferred = order[: scheme.width]
     spare = (drive for drive in order[scheme.width :] if drive.slot in writable)
-    seats = tuple([drive if drive.slot in writable else next(spare) for drive in homes])
+    targets = tuple([drive if drive.slot in writable else next(spare) for drive in preferred])
     left_out = tuple([d.slot for d in order[: target.width] if d.slot not in writable])
-    nodes = {drive.node for drive in seats}
+    nodes = {drive.node for drive in targets}
     node = nodes.pop() if len(nodes) == 1 else ""
-    return WritePlan(scheme, seats, left_out, scheme.k < target.k, node, homes)
+    return WritePlan(scheme, targets, left_out, scheme.k < target.k, node, preferred)
 
 
-def replacements(
+def replacement_drives(
     plan: WritePlan,
     failed: Collection[int],
     order: Sequence[MapDrive],
@@ -82,19 +82,19 @@ def replacements(
     Drives are compared by id, because `order` may come from a newer map in which a re-added drive
     has another slot. Two shards of a blob on one drive would be lost together.
     """
-    taken = {drive.drive_id for drive in plan.seats} | set(tried)
+    taken = {drive.drive_id for drive in plan.targets} | set(tried)
     spare = (d for d in order if d.slot in writable and d.drive_id not in taken)
     return dict(zip(sorted(failed), spare, strict=False))
 
 
-def judge(plan: WritePlan, stored: Collection[int]) -> Verdict:
+def check_quorum(plan: WritePlan, stored: Collection[int]) -> QuorumResult:
     """Decide whether the `stored` shard indices are enough to commit, and which drives to mark.
 
     The marks include preferred drives that were skipped from the start.
     """
     assert all(0 <= index < plan.scheme.width for index in stored)
-    marks = dict.fromkeys(plan.left_out)
-    for index, drive in enumerate(plan.seats):
+    marks = dict.fromkeys(plan.skipped_slots)
+    for index, drive in enumerate(plan.targets):
         if index not in stored:
             marks[drive.slot] = None
-    return Verdict(len(set(stored)) >= plan.least, tuple(marks))
+    return QuorumResult(len(set(stored)) >= plan.min_shards, tuple(marks))

@@ -7,11 +7,11 @@ import msgspec
 
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
-from gateway.metadata.access_check import admit_to_bucket
-from gateway.metadata.buckets.cors import stored_cors
-from gateway.metadata.buckets.lifecycle import stored_lifecycle
-from gateway.metadata.buckets.notifications import stored_notifications
-from gateway.metadata.buckets.replication import stored_replication
+from gateway.metadata.access_check import check_bucket_access
+from gateway.metadata.buckets.cors import unpack_cors
+from gateway.metadata.buckets.lifecycle import unpack_lifecycle
+from gateway.metadata.buckets.notifications import unpack_notifications
+from gateway.metadata.buckets.replication import unpack_replication
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
     BucketBusy,
@@ -22,7 +22,7 @@ from gateway.metadata.errors import (
     NoSuchBucket,
     TooManyBuckets,
 )
-from gateway.metadata.identities.policies import stored_policy
+from gateway.metadata.identities.policies import load_bucket_policy
 from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import (
     BucketRecord,
@@ -33,7 +33,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.retry import Doubt, Transactions
+from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
 from gateway.s3.message import Principal
 from placement.ids import BucketId
 from placement.metastore.interface import (
@@ -59,7 +59,7 @@ BUCKETS_OWNED_MAX = 10_000
 quota).
 """
 BUCKET_ID_SIZE_BYTES = 8
-_UPLOADS_A_STEP = 50
+_UPLOADS_PER_STEP = 50
 _CREATE_TRIES = 8
 """A create is retried if a write window closed, or a bucket of the same name was created and
 deleted, while it ran.
@@ -68,12 +68,12 @@ _DELETE_TRIES = 8
 _CHANGE_TRIES = 20
 
 
-def entry_of(name: str, found: KeyValue) -> BucketEntry:
+def decode_bucket_entry(name: str, found: KeyValue) -> BucketEntry:
     """Decode a bucket's record, including its policy and rules."""
     record = decode(BucketRecord, found.value)
     policy = None
     if record.policy:
-        policy = stored_policy(record.policy, name, record.policy_principals)
+        policy = load_bucket_policy(record.policy, name, record.policy_principals)
     return BucketEntry(
         name,
         record,
@@ -81,10 +81,10 @@ def entry_of(name: str, found: KeyValue) -> BucketEntry:
         BucketId(record.bucket_id),
         record.owner if policy is None else "",
         policy,
-        stored_cors(record.cors, name),
-        stored_lifecycle(record.lifecycle, name),
-        stored_notifications(record.notifications, name),
-        stored_replication(record.replication, name),
+        unpack_cors(record.cors, name),
+        unpack_lifecycle(record.lifecycle, name),
+        unpack_notifications(record.notifications, name),
+        unpack_replication(record.replication, name),
     )
 
 
@@ -127,7 +127,7 @@ class Buckets:
         self._randomness = randomness
         self.cached: dict[str, BucketEntry] = {}
 
-    def changed(self, key: bytes) -> None:
+    def invalidate(self, key: bytes) -> None:
         """Drop the cache entry for a bucket whose metadata key has changed."""
         self.cached.pop(key[len(keys.BUCKETS) :].decode(), None)
 
@@ -135,7 +135,7 @@ class Buckets:
         """Empty the cache, because the watch may have missed changes."""
         self.cached.clear()
 
-    def remember(self, name: str, found: KeyValue | None) -> BucketEntry:
+    def cache_entry(self, name: str, found: KeyValue | None) -> BucketEntry:
         """Cache the result of reading a bucket's key and return the entry.
 
         Raises NoSuchBucket if `found` is None.
@@ -146,7 +146,7 @@ class Buckets:
         entry = self.cached.get(name)
         if entry is not None and entry.mod_revision == found.mod_revision:
             return entry
-        entry = entry_of(name, found)
+        entry = decode_bucket_entry(name, found)
         if len(self.cached) >= BUCKETS_CACHED_MAX:
             del self.cached[next(iter(self.cached))]
         self.cached[name] = entry
@@ -157,28 +157,28 @@ class Buckets:
 
         Raises NoSuchBucket or NotBucketOwner.
         """
-        entry = await self.read_unasked(name)
-        admit_to_bucket(entry, principal)
+        entry = await self.read_unchecked(name)
+        check_bucket_access(entry, principal)
         return entry
 
-    async def read_unasked(self, name: str) -> BucketEntry:
+    async def read_unchecked(self, name: str) -> BucketEntry:
         """Read a bucket's current state without checking access. Raises NoSuchBucket."""
         (found,) = await self._metastore.get_many([keys.bucket(name)])
-        return self.remember(name, found)
+        return self.cache_entry(name, found)
 
-    def same(self, entry: BucketEntry, found: KeyValue | None) -> BucketEntry:
+    def require_same(self, entry: BucketEntry, found: KeyValue | None) -> BucketEntry:
         """Return the bucket that was just read as `found`, if it has the same id as `entry`.
 
         Raises NoSuchBucket if the bucket was deleted or recreated since `entry` was read.
         """
-        current = self.remember(entry.name, found)
+        current = self.cache_entry(entry.name, found)
         if current.bucket_id != entry.bucket_id:
             raise NoSuchBucket(entry.name)
         return current
 
-    async def guess(self, name: str) -> BucketEntry:
+    async def get_cached_or_read(self, name: str) -> BucketEntry:
         """Return the cached bucket, which may be stale, or else read it. Raises NoSuchBucket."""
-        return self.cached.get(name) or await self.read_unasked(name)
+        return self.cached.get(name) or await self.read_unchecked(name)
 
     async def create(
         self,
@@ -204,7 +204,7 @@ class Buckets:
             [Range(key), Range(owned, prefix_end(owned), count_only=True)]
         )
         if present.kvs:
-            raise self._conflict(name, present.kvs[0], principal)
+            raise self._conflict_error(name, present.kvs[0], principal)
         if counted.count >= BUCKETS_OWNED_MAX:
             raise TooManyBuckets(f"an account can own at most {BUCKETS_OWNED_MAX} buckets")
         record = BucketRecord(
@@ -221,29 +221,31 @@ class Buckets:
         )
         value = encode(record)
         puts = (Put(key, value), Put(keys.owned_bucket(principal.account_id, name), value))
-        with Doubt() as doubt:
+        with UnknownOutcomeGuard() as guard:
             for _ in range(_CREATE_TRIES):
-                once = await blob_groups.for_once(self._metastore, keys.ended(record.bucket_id))
+                once = await blob_groups.replay_guard(
+                    self._metastore, keys.tombstone(record.bucket_id)
+                )
                 txn = Txn((absent(key), exists(account_key), *once), puts)
-                doubt.raised = not (await self._transactions.run(txn)).certain
+                guard.is_unknown = not (await self._transactions.run(txn)).certain
                 found, account = await self._metastore.get_many([key, account_key])
                 if found is not None:
-                    entry = self.remember(name, found)
+                    entry = self.cache_entry(name, found)
                     # The id shows whether this request or a competing one created the bucket. This
                     # also resolves an unknown outcome.
                     if entry.record.bucket_id == record.bucket_id:
                         return entry
-                    raise self._conflict(name, found, principal)
+                    raise self._conflict_error(name, found, principal)
                 if account is None:
                     raise NoSuchAccount(f"account {principal.account_id} no longer exists")
-                if doubt.raised:
+                if guard.is_unknown:
                     break
             raise BucketBusy(name)
 
-    def _conflict(
+    def _conflict_error(
         self, name: str, found: KeyValue, principal: Principal
     ) -> BucketOwned | BucketTaken:
-        entry = self.remember(name, found)
+        entry = self.cache_entry(name, found)
         if entry.record.owner == principal.account_id:
             return BucketOwned(name, entry.record.region)
         return BucketTaken(name)
@@ -265,7 +267,7 @@ class Buckets:
                 [
                     Range(objects, prefix_end(objects), limit=1, keys_only=True),
                     Range(markers, prefix_end(markers), limit=1, keys_only=True),
-                    Range(uploads, prefix_end(uploads), limit=_UPLOADS_A_STEP),
+                    Range(uploads, prefix_end(uploads), limit=_UPLOADS_PER_STEP),
                 ]
             )
             if inside.kvs or marked.kvs:
@@ -278,7 +280,7 @@ class Buckets:
             operations: list[Operation] = []
             for upload in pending.kvs:
                 compares.append(unchanged(upload.key, upload.mod_revision))
-                operations.extend(self._end_upload(upload))
+                operations.extend(self._abort_upload_writes(upload))
             if not pending.more:
                 # Require that no upload was created or changed since the read.
                 compares.append(none_put_since(uploads, pending.revision))
@@ -286,23 +288,23 @@ class Buckets:
                     DeleteRange(entry.key),
                     DeleteRange(keys.owned_bucket(entry.record.owner, name)),
                     DeleteRange(keys.bucket_quota(entry.bucket_id)),
-                    blob_groups.end_told(entry.bucket_id, self._clock.now_ms()),
+                    blob_groups.tombstone_write(entry.bucket_id, self._clock.now_ms()),
                 )
                 if is_counted:
                     # The keeper may never have counted this bucket. It deletes this record, and
                     # other processes see that deletion.
-                    ended = UsageRecord(
+                    usage = UsageRecord(
                         bucket=name,
                         owner=entry.record.owner,
                         revision=0,
                         counted_ms=self._clock.now_ms(),
                     )
-                    operations.append(Put(keys.usage(entry.bucket_id), encode(ended)))
+                    operations.append(Put(keys.usage(entry.bucket_id), encode(usage)))
             applied = await self._transactions.run(Txn(tuple(compares), tuple(operations)))
             if applied.succeeded and not pending.more:
                 self.cached.pop(name, None)
                 return
-            if not applied.certain and await self._is_gone(entry):
+            if not applied.certain and await self._is_deleted(entry):
                 return
             lost += not applied.succeeded
         raise BucketBusy(name)
@@ -317,11 +319,11 @@ class Buckets:
         """
         return await self._change(name, lambda: self.read(name, principal), change)
 
-    async def change_unasked(
+    async def change_unchecked(
         self, name: str, change: Callable[[BucketRecord], BucketRecord]
     ) -> BucketEntry:
         """Apply `change` to a bucket's record for the operator, without checking access."""
-        return await self._change(name, lambda: self.read_unasked(name), change)
+        return await self._change(name, lambda: self.read_unchecked(name), change)
 
     async def _change(
         self,
@@ -354,13 +356,13 @@ class Buckets:
             # as success, whoever wrote it. Access is not checked again, because the change may have
             # revoked it.
             (found,) = await self._metastore.get_many([entry.key])
-            current = self.remember(name, found)
+            current = self.cache_entry(name, found)
             if applied.succeeded or (not applied.certain and current.record == record):
                 return current
-            await self._transactions.pause(attempt, first_seconds=0.001)
+            await self._transactions.back_off(attempt, first_seconds=0.001)
         raise BucketBusy(name)
 
-    def _end_upload(self, upload: KeyValue) -> tuple[Operation, ...]:
+    def _abort_upload_writes(self, upload: KeyValue) -> tuple[Operation, ...]:
         record = decode(UploadRecord, upload.value)
         if record.state == "done":  # the completed object now owns the group
             return (DeleteRange(upload.key),)
@@ -376,11 +378,11 @@ class Buckets:
             Put(keys.garbage(record.upload_id), encode(garbage)),
         )
 
-    async def _is_gone(self, entry: BucketEntry) -> bool:
+    async def _is_deleted(self, entry: BucketEntry) -> bool:
         (found,) = await self._metastore.get_many([entry.key])
         return found is None or decode(BucketRecord, found.value).bucket_id != entry.bucket_id
 
-    async def owned(
+    async def list_owned(
         self, account_id: str, *, prefix: str, after: str, region: str | None, limit: int
     ) -> OwnedBuckets:
         """Return a page of an account's buckets in name order, starting after `after`.

@@ -17,9 +17,9 @@ class CompressedSetting(Generic[T]):
     `description` names the setting in log messages. `size_bytes_max` limits its uncompressed size.
     """
 
-    def __init__(self, kind: Any, meaning: str, size_bytes_max: int) -> None:
+    def __init__(self, kind: Any, description: str, size_bytes_max: int) -> None:
         self._decode = msgspec.msgpack.Decoder(kind).decode
-        self._meaning = meaning
+        self._description = description
         self._size_bytes_max = size_bytes_max
 
     def pack(self, settings: T) -> bytes:
@@ -37,6 +37,6 @@ class CompressedSetting(Generic[T]):
                 zlib.decompressobj().decompress(stored, self._size_bytes_max)
             )
         except (zlib.error, msgspec.MsgspecError):
-            _log.exception("cannot decode the %s of bucket %s", self._meaning, bucket)
+            _log.exception("cannot decode the %s of bucket %s", self._description, bucket)
             return None
         return settings

@@ -7,6 +7,6 @@ _PACKED: CompressedSetting[CorsRules] = CompressedSetting(CorsRules, "CORS rules
 pack_cors = _PACKED.pack
 
 
-def stored_cors(stored: bytes, bucket: str) -> CorsRules:
+def unpack_cors(stored: bytes, bucket: str) -> CorsRules:
     """Decode a bucket's CORS rules. Unreadable rules allow no cross-origin requests."""
     return _PACKED.unpack(stored, bucket) or ()

@@ -12,7 +12,7 @@ _PACKED: CompressedSetting[InventoryRules] = CompressedSetting(
 pack_inventories = _PACKED.pack
 
 
-def stored_inventories(stored: bytes, bucket: str) -> InventoryRules:
+def unpack_inventories(stored: bytes, bucket: str) -> InventoryRules:
     """Decode a bucket's inventory configurations, sorted by id. Unreadable data gives none."""
     return _PACKED.unpack(stored, bucket) or ()
 

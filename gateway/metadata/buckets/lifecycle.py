@@ -9,6 +9,6 @@ _PACKED: CompressedSetting[LifecycleRules] = CompressedSetting(
 pack_lifecycle = _PACKED.pack
 
 
-def stored_lifecycle(stored: bytes, bucket: str) -> LifecycleRules:
+def unpack_lifecycle(stored: bytes, bucket: str) -> LifecycleRules:
     """Decode a bucket's lifecycle rules. Unreadable rules expire nothing."""
     return _PACKED.unpack(stored, bucket) or ()

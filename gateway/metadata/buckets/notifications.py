@@ -9,6 +9,6 @@ _PACKED: CompressedSetting[NotificationRules] = CompressedSetting(
 pack_notifications = _PACKED.pack
 
 
-def stored_notifications(stored: bytes, bucket: str) -> NotificationRules:
+def unpack_notifications(stored: bytes, bucket: str) -> NotificationRules:
     """Decode a bucket's notification rules. Unreadable rules send no events."""
     return _PACKED.unpack(stored, bucket) or ()

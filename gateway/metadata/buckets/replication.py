@@ -9,15 +9,15 @@ from collections.abc import Mapping
 
 import msgspec
 
-from gateway.domain.encryption import Kind
-from gateway.domain.notifications import Cause
+from gateway.domain.encryption import EncryptionKind
+from gateway.domain.notifications import EventCause
 from gateway.domain.replication import (
     Replication,
     ReplicationRule,
     ReplicationStatus,
     destination_id,
+    overall_status,
     rules_for,
-    status_of_all,
 )
 from gateway.metadata import keys
 from gateway.metadata.buckets.compressed_settings import CompressedSetting
@@ -27,18 +27,20 @@ from placement.metastore.interface import Put
 
 _PACKED: CompressedSetting[Replication] = CompressedSetting(Replication, "replication", 4 << 20)
 pack_replication = _PACKED.pack
-_BY_RULE = "LifecycleExpiration"
-_MADE_BY_RULE = (("made-by", "lifecycle"),)
+_LIFECYCLE_EVENT = "LifecycleExpiration"
+_LIFECYCLE_MARKER_HEADERS = (("made-by", "lifecycle"),)
 """Pseudo-header on delete markers created by lifecycle rules. Such markers are never replicated,
 not even with existing objects.
 """
-_SENT_PLAIN = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
+_REPLICATED_ENCRYPTION_KINDS = frozenset(
+    {EncryptionKind.SSE_S3.value, EncryptionKind.AT_REST.value}
+)
 """The encryption types that use the store's own keys. Objects under any other key are not
 replicated. Source: S3 User Guide, "Replicating encrypted objects".
 """
 
 
-def stored_replication(stored: bytes, bucket: str) -> Replication | None:
+def unpack_replication(stored: bytes, bucket: str) -> Replication | None:
     """Decode a bucket's replication configuration. Return None if it is unset or unreadable."""
     return _PACKED.unpack(stored, bucket)
 
@@ -59,7 +61,7 @@ class ReplicationTask(Record, frozen=True, kw_only=True):
     upload_id: str = ""
 
 
-class ExistingRecord(Record, frozen=True, kw_only=True):
+class BackfillRecord(Record, frozen=True, kw_only=True):
     """Progress of queueing a bucket's existing versions for a newly added destination.
 
     `family` is the index of the key family being scanned, and `after` is the last key scanned.
@@ -82,28 +84,30 @@ def is_unreplicated(entry: BucketEntry, record: ObjectRecord) -> bool:
     )
 
 
-def statuses_of(replication: Replication, record: ObjectRecord) -> dict[bytes, str]:
+def statuses_by_destination(replication: Replication, record: ObjectRecord) -> dict[bytes, str]:
     """Return a version's replication status by destination id, for current destinations only."""
     named = dict(record.replicas)
     if record.replication and not named:
-        named = {destination_id(replication.unnamed): record.replication}
-    there = replication.destinations
-    return {each: status for each, status in named.items() if each in there}
+        named = {destination_id(replication.legacy_destination): record.replication}
+    destinations = replication.destinations
+    return {each: status for each, status in named.items() if each in destinations}
 
 
-def noted(
+def with_replication_status(
     entry: BucketEntry, record: ObjectRecord, destination: bytes, status: str
 ) -> ObjectRecord:
     """Return the record with its replication status for one destination set to `status`.
 
     An empty `status` removes the destination from the record.
     """
-    statuses = {} if entry.replication is None else statuses_of(entry.replication, record)
+    statuses = (
+        {} if entry.replication is None else statuses_by_destination(entry.replication, record)
+    )
     statuses[destination] = status
-    return _noted(record, {each: told for each, told in statuses.items() if told})
+    return _with_statuses(record, {each: value for each, value in statuses.items() if value})
 
 
-def queued_late(
+def queue_existing_version(
     entry: BucketEntry, destination: bytes, record_key: bytes, record: ObjectRecord
 ) -> tuple[Put, ...]:
     """Return the write that queues an existing version for a destination, if one is needed.
@@ -114,18 +118,18 @@ def queued_late(
     assert entry.replication is not None
     if record.replication == ReplicationStatus.REPLICA:
         return ()
-    if record.delete_marker and record.headers == _MADE_BY_RULE:
+    if record.delete_marker and record.headers == _LIFECYCLE_MARKER_HEADERS:
         return ()
-    status = statuses_of(entry.replication, record).get(destination, "")
+    status = statuses_by_destination(entry.replication, record).get(destination, "")
     object_key = keys.object_of(record_key)
     rule = rules_of_version(entry, object_key, record).get(destination)
     if status == ReplicationStatus.COMPLETED or rule is None or not (rule.existing or status):
         return ()
-    return (_task(entry, destination, object_key, record, is_amended=not record.delete_marker),)
+    return (_put_task(entry, destination, object_key, record, is_amended=not record.delete_marker),)
 
 
-def queued(
-    entry: BucketEntry, object_key: bytes, record: ObjectRecord, cause: Cause | None
+def queue_new_version(
+    entry: BucketEntry, object_key: bytes, record: ObjectRecord, cause: EventCause | None
 ) -> tuple[ObjectRecord, tuple[Put, ...]]:
     """Return a new version's record with its replication status, and the writes that queue it.
 
@@ -135,17 +139,17 @@ def queued(
         return msgspec.structs.replace(
             record, replication=ReplicationStatus.REPLICA, replicas=()
         ), ()
-    if record.delete_marker and cause is not None and cause.event.startswith(_BY_RULE):
-        return msgspec.structs.replace(record, headers=_MADE_BY_RULE), ()
-    is_unasked = record.delete_marker and cause is None
-    if entry.replication is None or not record.version_id or is_unasked:
-        return _noted(record, {}), ()
+    if record.delete_marker and cause is not None and cause.event.startswith(_LIFECYCLE_EVENT):
+        return msgspec.structs.replace(record, headers=_LIFECYCLE_MARKER_HEADERS), ()
+    is_internal_marker = record.delete_marker and cause is None
+    if entry.replication is None or not record.version_id or is_internal_marker:
+        return _with_statuses(record, {}), ()
     destinations = rules_of_version(entry, object_key, record)
-    tasks = tuple(_task(entry, each, object_key, record) for each in destinations)
-    return _noted(record, dict.fromkeys(destinations, ReplicationStatus.PENDING)), tasks
+    tasks = tuple(_put_task(entry, each, object_key, record) for each in destinations)
+    return _with_statuses(record, dict.fromkeys(destinations, ReplicationStatus.PENDING)), tasks
 
 
-def queued_again(
+def queue_updated_version(
     entry: BucketEntry, object_key: bytes, record: ObjectRecord
 ) -> tuple[ObjectRecord, tuple[Put, ...]]:
     """Return an updated version's record and the writes that queue it for replication again.
@@ -157,29 +161,31 @@ def queued_again(
         return record, ()
     # Without rules, clear the status: the replica is out of date, and a later rule for existing
     # objects must send it again.
-    statuses = {} if entry.replication is None else statuses_of(entry.replication, record)
+    statuses = (
+        {} if entry.replication is None else statuses_by_destination(entry.replication, record)
+    )
     tasks = tuple(
-        _task(
+        _put_task(
             *(entry, each, object_key, record),
             is_new=status == ReplicationStatus.FAILED,
             is_amended=True,
         )
         for each, status in statuses.items()
     )
-    return _noted(record, dict.fromkeys(statuses, ReplicationStatus.PENDING)), tasks
+    return _with_statuses(record, dict.fromkeys(statuses, ReplicationStatus.PENDING)), tasks
 
 
-def _noted(record: ObjectRecord, statuses: Mapping[bytes, str]) -> ObjectRecord:
+def _with_statuses(record: ObjectRecord, statuses: Mapping[bytes, str]) -> ObjectRecord:
     if not statuses and not record.replication:
         return record
     return msgspec.structs.replace(
         record,
-        replication=status_of_all(statuses.values()),
+        replication=overall_status(statuses.values()),
         replicas=tuple(statuses.items()),
     )
 
 
-def _task(
+def _put_task(
     entry: BucketEntry,
     destination: bytes,
     object_key: bytes,
@@ -207,7 +213,7 @@ def rules_of_version(
     assert entry.replication is not None
     if record.encryption:
         envelope = decode(EncryptionEnvelope, record.encryption)
-        if envelope.kind not in _SENT_PLAIN:
+        if envelope.kind not in _REPLICATED_ENCRYPTION_KINDS:
             return {}
     key = keys.key_of_object(object_key).decode()
     return rules_for(entry.replication, key, record.tags, marker=record.delete_marker)

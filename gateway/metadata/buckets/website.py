@@ -7,6 +7,6 @@ _PACKED: CompressedSetting[Website] = CompressedSetting(Website, "website", 1 <<
 pack_website = _PACKED.pack
 
 
-def stored_website(stored: bytes, bucket: str) -> Website | None:
+def unpack_website(stored: bytes, bucket: str) -> Website | None:
     """Decode a bucket's website configuration. Return None if it is unset or unreadable."""
     return _PACKED.unpack(stored, bucket)

@@ -49,7 +49,7 @@ deleted account are rejected after this time at the latest.
 
 _NAME = re.compile(r"[A-Za-z0-9+=,.@_-]{1,64}")
 _EMAIL = re.compile(r"[^\s@\x00-\x1f]{1,64}@[^\s@\x00-\x1f]{1,189}")
-_OF_SESSIONS = "token:"
+_SESSION_CACHE_PREFIX = "token:"
 """Prefix of session tokens in the cache. It cannot clash, because access keys contain no colon."""
 _PAGE = 500
 _TRIES = 8
@@ -65,7 +65,7 @@ class Identity(NamedTuple):
         return f"Identity({self.principal.access_key!r})"
 
 
-class _Cached(NamedTuple):
+class _CachedIdentity(NamedTuple):
     identity: Identity
     read_at: float
     expires_ms: int = 0
@@ -104,7 +104,7 @@ class Accounts:
         self._randomness = randomness
         self._credentials = credentials
         self.sessions = Sessions(credentials)
-        self._cached: dict[str, _Cached] = {}
+        self._cached: dict[str, _CachedIdentity] = {}
         self._generation = 0
 
     def clear(self) -> None:
@@ -122,11 +122,11 @@ class Accounts:
         if self._clock.monotonic() - cached.read_at > IDENTITY_AGE_SECONDS_MAX:
             del self._cached[access_key]
             return None
-        if cached.expires_ms and self._is_over(cached.expires_ms):
+        if cached.expires_ms and self._is_expired(cached.expires_ms):
             return None
         return cached.identity
 
-    def _is_over(self, expires_ms: int) -> bool:
+    def _is_expired(self, expires_ms: int) -> bool:
         return 0 < expires_ms <= self._credentials.now_ms()
 
     async def identity(self, access_key: str) -> Identity | None:
@@ -147,7 +147,7 @@ class Accounts:
         account = await self.account(record.account_id)
         if account is None or not record.active:  # deleted between the two reads
             return None
-        if self._is_over(record.expires_ms):
+        if self._is_expired(record.expires_ms):
             return None
         principal: Principal | None = root_principal(account, access_key)
         if record.user_id:
@@ -155,10 +155,12 @@ class Accounts:
         if principal is None:
             return None
         identity = Identity(principal, self._credentials.open(record.sealed_secret, key).decode())
-        self._remember(access_key, generation, _Cached(identity, read_at, record.expires_ms))
+        self._cache_identity(
+            access_key, generation, _CachedIdentity(identity, read_at, record.expires_ms)
+        )
         return identity
 
-    async def end_of_key(self, access_key: str) -> int:
+    async def key_expiry_ms(self, access_key: str) -> int:
         """Return when an access key expires, in Unix milliseconds, or 0 if it never does."""
         (found,) = await self._metastore.get_many([keys.access_key(access_key)])
         return 0 if found is None else decode(AccessKeyRecord, found.value).expires_ms
@@ -168,7 +170,7 @@ class Accounts:
 
         Return None if the token is invalid or its account, user or role has been deleted.
         """
-        name = _OF_SESSIONS + token
+        name = _SESSION_CACHE_PREFIX + token
         identity = self.cached_identity(name)
         if identity is None:
             generation, read_at = self._generation, self._clock.monotonic()
@@ -182,14 +184,14 @@ class Accounts:
             if principal is None:
                 return None
             identity = Identity(principal, session.secret)
-            self._remember(name, generation, _Cached(identity, read_at))
+            self._cache_identity(name, generation, _CachedIdentity(identity, read_at))
         principal = identity.principal
         assert principal.session is not None
         if principal.session.expires_ms <= self._credentials.now_ms():
             raise SessionExpired(access_key)
         return identity if principal.access_key == access_key else None
 
-    def _remember(self, name: str, generation: int, found: _Cached) -> None:
+    def _cache_identity(self, name: str, generation: int, found: _CachedIdentity) -> None:
         """Cache an identity under `name`, which is an access key or a prefixed session token."""
         if generation != self._generation:  # the cache was cleared during the read
             return
@@ -202,14 +204,14 @@ class Accounts:
         (found,) = await self._metastore.get_many([keys.account(account_id)])
         return None if found is None else decode(AccountRecord, found.value)
 
-    async def named(self, name_or_id: str) -> AccountRecord:
+    async def get_by_name_or_id(self, name_or_id: str) -> AccountRecord:
         """Return the account with this name or id. Raises NoSuchAccount."""
-        record = await self.account(await self._find(name_or_id))
+        record = await self.account(await self._resolve_id(name_or_id))
         if record is None:
             raise NoSuchAccount(f"no account {name_or_id}")
         return record
 
-    async def many(self, account_ids: Sequence[str]) -> Sequence[AccountRecord | None]:
+    async def get_many(self, account_ids: Sequence[str]) -> Sequence[AccountRecord | None]:
         """Return the accounts with these ids, with None for each id that does not exist."""
         if not account_ids:
             return ()
@@ -218,7 +220,7 @@ class Accounts:
 
     async def by_canonical_id(self, canonical_id: str) -> str | None:
         """Return the id of the account with this canonical id, or None."""
-        (found,) = await self._metastore.get_many([keys.canonical(canonical_id)])
+        (found,) = await self._metastore.get_many([keys.account_by_canonical_id(canonical_id)])
         return None if found is None else found.value.decode()
 
     async def by_email(self, email: str) -> str | None:
@@ -250,16 +252,16 @@ class Accounts:
         """
         if (access_key is None) != (secret_key is None):
             raise AccountInvalid("give both an access key and a secret key, or neither")
-        access_key = access_key or self._credentials.access_key()
-        secret_key = secret_key or self._credentials.secret()
-        _check(name, email, access_key, secret_key)
+        access_key = access_key or self._credentials.new_access_key()
+        secret_key = secret_key or self._credentials.new_secret()
+        _validate_account(name, email, access_key, secret_key)
         for _ in range(_TRIES):
-            digits = self._credentials.text(b"0123456789", 12)
+            digits = self._credentials.random_text(b"0123456789", 12)
             if digits == keys.ROOT_ACCOUNT_ID:
                 continue
             record = self._new_record(digits, name, email, access_key)
-            once = await blob_groups.for_once(self._metastore, keys.ended(digits.encode()))
-            creation = self._creation(record, secret_key)
+            once = await blob_groups.replay_guard(self._metastore, keys.tombstone(digits.encode()))
+            creation = self._create_txn(record, secret_key)
             applied = await self._transactions.run(
                 Txn((*creation.compares, *once), creation.success)
             )
@@ -281,7 +283,7 @@ class Accounts:
     async def delete(self, name_or_id: str) -> AccountRecord:
         """Delete an account and its access keys. Raises NoSuchAccount or AccountInUse."""
         for _ in range(_TRIES):
-            account_id = await self._find(name_or_id)
+            account_id = await self._resolve_id(name_or_id)
             key = keys.account(account_id)
             owned = keys.owned_buckets(account_id)
             within = keys.identities_of(account_id)
@@ -312,9 +314,9 @@ class Accounts:
                 DeleteRange(key),
                 DeleteRange(keys.account_name(record.name)),
                 DeleteRange(keys.account_quota(record.account_id)),
-                DeleteRange(keys.canonical(record.canonical_id)),
+                DeleteRange(keys.account_by_canonical_id(record.canonical_id)),
                 *(DeleteRange(keys.access_key(each)) for each in record.access_keys),
-                blob_groups.end_told(account_id.encode(), self._clock.now_ms()),
+                blob_groups.tombstone_write(account_id.encode(), self._clock.now_ms()),
             )
             applied = await self._transactions.run(Txn(compares, writes))
             self.clear()
@@ -329,7 +331,7 @@ class Accounts:
 
         Raises AccountInvalid, or AccountExists if another account has the access key.
         """
-        _check("root", "", access_key, secret_key)
+        _validate_account("root", "", access_key, secret_key)
         for _ in range(_TRIES):
             account, held = await self._metastore.get_many(
                 [keys.account(keys.ROOT_ACCOUNT_ID), keys.access_key(access_key)]
@@ -340,7 +342,7 @@ class Accounts:
                     raise AccountExists(f"the access key {access_key} belongs to another account")
             if account is None:
                 record = self._new_record(keys.ROOT_ACCOUNT_ID, "root", "", access_key)
-                txn = self._creation(record, secret_key)
+                txn = self._create_txn(record, secret_key)
             else:
                 record = decode(AccountRecord, account.value)
                 identity = await self.identity(access_key)
@@ -350,7 +352,7 @@ class Accounts:
                     and identity.secret == secret_key
                 ):
                     return record
-                txn, record = self._new_root_key(
+                txn, record = self._replace_root_key_txn(
                     record, account.mod_revision, access_key, secret_key
                 )
             applied = await self._transactions.run(txn)
@@ -359,7 +361,7 @@ class Accounts:
                 return record
         raise Contended("the root account is being changed by other requests; try again")
 
-    def _new_root_key(
+    def _replace_root_key_txn(
         self, record: AccountRecord, mod_revision: int, access_key: str, secret_key: str
     ) -> tuple[Txn, AccountRecord]:
         old_keys = [each for each in record.access_keys if each != access_key]
@@ -369,12 +371,12 @@ class Accounts:
             (unchanged(account_key, mod_revision),),
             (
                 Put(account_key, encode(updated)),
-                self._credentials.sealed(access_key, record.account_id, secret_key),
+                self._credentials.put_access_key(access_key, record.account_id, secret_key),
                 *(DeleteRange(keys.access_key(each)) for each in old_keys),
             ),
         ), updated
 
-    async def _find(self, name_or_id: str) -> str:
+    async def _resolve_id(self, name_or_id: str) -> str:
         if re.fullmatch(r"[0-9]{12}", name_or_id):
             return name_or_id
         if not _NAME.fullmatch(name_or_id):
@@ -384,12 +386,12 @@ class Accounts:
             raise NoSuchAccount(f"no account {name_or_id}")
         return found.value.decode()
 
-    def _creation(self, record: AccountRecord, secret_key: str) -> Txn:
+    def _create_txn(self, record: AccountRecord, secret_key: str) -> Txn:
         (access_key,) = record.access_keys
         taken = (
             keys.account(record.account_id),
             keys.account_name(record.name),
-            keys.canonical(record.canonical_id),
+            keys.account_by_canonical_id(record.canonical_id),
             keys.access_key(access_key),
         )
         return Txn(
@@ -397,8 +399,8 @@ class Accounts:
             (
                 Put(keys.account(record.account_id), encode(record)),
                 Put(keys.account_name(record.name), record.account_id.encode()),
-                Put(keys.canonical(record.canonical_id), record.account_id.encode()),
-                self._credentials.sealed(access_key, record.account_id, secret_key),
+                Put(keys.account_by_canonical_id(record.canonical_id), record.account_id.encode()),
+                self._credentials.put_access_key(access_key, record.account_id, secret_key),
             ),
         )
 
@@ -414,7 +416,7 @@ class Accounts:
         )
 
 
-def _check(name: str, email: str, access_key: str, secret_key: str) -> None:
+def _validate_account(name: str, email: str, access_key: str, secret_key: str) -> None:
     if not _NAME.fullmatch(name) or re.fullmatch(r"[0-9]{12}", name):
         raise AccountInvalid(
             "an account name must have 1 to 64 characters from A-Z a-z 0-9 + = , . @ _ - and must "

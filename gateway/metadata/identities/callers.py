@@ -7,15 +7,15 @@ import msgspec
 
 from gateway.domain.identity import iam
 from gateway.domain.identity.managed_policies import managed_policy
-from gateway.domain.policy.document import DENY_ALL_OF_IDENTITY, Policy
+from gateway.domain.policy.document import DENY_ALL_IDENTITY_POLICY, Policy
 from gateway.metadata import keys
-from gateway.metadata.identities.policies import stored_identity_policy
+from gateway.metadata.identities.policies import load_identity_policy
 from gateway.metadata.identities.records import IamRecord, SessionRecord
 from gateway.metadata.records import AccountRecord, decode
 from gateway.s3.message import Principal, PrincipalSession
 from placement.metastore.interface import Metastore
 
-_FORBIDS_ALL: Final = (DENY_ALL_OF_IDENTITY,)
+_DENY_ALL_POLICIES: Final = (DENY_ALL_IDENTITY_POLICY,)
 
 
 def root_principal(account: AccountRecord, access_key: str) -> Principal:
@@ -52,7 +52,7 @@ async def entity_principal(
         user=record.name if is_user else "",
         user_id=unique_id,
         user_path=record.path,
-        policies=await _policies(metastore, account.account_id, record),
+        policies=await _load_policies(metastore, account.account_id, record),
         # A role has no user name. The placeholder session keeps it off the owner fast path.
         session=None if is_user else PrincipalSession(_arn(account.account_id, record), 0, "-"),
         tags=record.tags,
@@ -75,7 +75,7 @@ async def session_principal(
     found = await entity_principal(metastore, account, access_key, session.entity_id)
     if found is None:
         return None
-    policy = stored_identity_policy(session.policy) if session.policy else None
+    policy = load_identity_policy(session.policy) if session.policy else None
     if found.user:
         return _with_session(found, PrincipalSession(found.arn, expires_ms, "", policy, *times))
     role_arn = found.arn
@@ -101,26 +101,28 @@ def _with_session(
     )
 
 
-async def _policies(metastore: Metastore, account_id: str, record: IamRecord) -> tuple[Policy, ...]:
-    groups = await _entities(metastore, account_id, record.groups)
+async def _load_policies(
+    metastore: Metastore, account_id: str, record: IamRecord
+) -> tuple[Policy, ...]:
+    groups = await _load_records(metastore, account_id, record.groups)
     holders = [record, *(group for group in groups if group is not None)]
     attached = list(dict.fromkeys(each for holder in holders for each in holder.attached))
     own = [each for each in attached if managed_policy(each) is None]
     documents = [packed for holder in holders for _, packed in holder.inline]
-    found = await _entities(metastore, account_id, own)
+    found = await _load_records(metastore, account_id, own)
     documents += [policy.document for policy in found if policy is not None]
-    comes_along = (managed_policy(each) for each in attached)
+    built_in = (managed_policy(each) for each in attached)
     policies = (
-        *(stored_identity_policy(packed) for packed in documents),
-        *(each.policy for each in comes_along if each is not None),
+        *(load_identity_policy(packed) for packed in documents),
+        *(each.policy for each in built_in if each is not None),
     )
     # A group or policy that was deleted during this read may have denied something, so deny
     # everything this once. The deletion clears the cache.
     lost = any(each is None for each in (*groups, *found))
-    return _FORBIDS_ALL if lost else policies
+    return _DENY_ALL_POLICIES if lost else policies
 
 
-async def _entities(
+async def _load_records(
     metastore: Metastore, account_id: str, ids: Sequence[str]
 ) -> list[IamRecord | None]:
     if not ids:

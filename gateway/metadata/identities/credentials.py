@@ -11,7 +11,7 @@ from placement.runtime.clock import Clock, Randomness
 
 ACCESS_KEY_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 SECRET_ALPHABET = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-LASTING = "AKIA"
+LONG_TERM_KEY_PREFIX = "AKIA"
 ACCESS_KEY: Final = re.compile(r"[A-Za-z0-9_]{3,128}")
 SECRET: Final = re.compile(r"[\x21-\x7e]{8,128}")
 """Valid forms of access keys and secrets that an operator supplies."""
@@ -29,15 +29,15 @@ class Credentials:
         """Return the current Unix time in milliseconds."""
         return self._clock.now_ms()
 
-    def access_key(self, prefix: str = LASTING) -> str:
+    def new_access_key(self, prefix: str = LONG_TERM_KEY_PREFIX) -> str:
         """Generate an access key id of 20 characters."""
-        return prefix + self.text(ACCESS_KEY_ALPHABET, 16)
+        return prefix + self.random_text(ACCESS_KEY_ALPHABET, 16)
 
-    def secret(self) -> str:
+    def new_secret(self) -> str:
         """Generate a secret key with 240 random bits."""
-        return self.text(SECRET_ALPHABET, 40)
+        return self.random_text(SECRET_ALPHABET, 40)
 
-    def text(self, alphabet: bytes, length: int) -> str:
+    def random_text(self, alphabet: bytes, length: int) -> str:
         """Generate a uniformly random string from the alphabet.
 
         Random bytes above the largest multiple of the alphabet's size are discarded to avoid bias.
@@ -52,7 +52,7 @@ class Credentials:
             )
         return text[:length].decode()
 
-    def sealed(
+    def put_access_key(
         self,
         access_key: str,
         account_id: str,

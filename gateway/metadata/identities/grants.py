@@ -5,11 +5,11 @@ from typing import Final, NamedTuple
 import msgspec
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
 from gateway.metadata.errors import Contended
-from gateway.metadata.identities.identities import Change, Entity, Identities
+from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.identities.records import IamRecord
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
@@ -30,28 +30,28 @@ _TRIES: Final = 8
 
 
 async def put_inline(
-    identities: Identities, account_id: str, kind: Kind, name: str, policy: str, document: str
+    identities: Identities, account_id: str, kind: EntityKind, name: str, policy: str, document: str
 ) -> None:
     """Add or replace an inline policy whose document has been validated. Raises IamError."""
 
-    async def decide(entity: Entity) -> Change:
+    async def decide(entity: IamEntity) -> EntityChange:
         others = {each: packed for each, packed in entity.record.inline if each != policy}
         sizes = sum(iam.policy_size(unpack_policy(each).decode()) for each in others.values())
         iam.check_inline(kind, sizes + iam.policy_size(document))
         others[policy] = pack_policy(document.encode())
-        return Change(_with_inline(entity.record, others))
+        return EntityChange(_with_inline(entity.record, others))
 
     await identities.change(account_id, kind, name, decide)
 
 
 async def delete_inline(
-    identities: Identities, account_id: str, kind: Kind, name: str, policy: str
+    identities: Identities, account_id: str, kind: EntityKind, name: str, policy: str
 ) -> None:
     """Delete an inline policy. Raises IamError if it does not exist."""
 
-    async def decide(entity: Entity) -> Change:
+    async def decide(entity: IamEntity) -> EntityChange:
         inline_document(entity, policy)
-        return Change(
+        return EntityChange(
             _with_inline(
                 entity.record,
                 {each: packed for each, packed in entity.record.inline if each != policy},
@@ -61,13 +61,13 @@ async def delete_inline(
     await identities.change(account_id, kind, name, decide)
 
 
-def inline_document(entity: Entity, policy: str) -> str:
+def inline_document(entity: IamEntity, policy: str) -> str:
     """Return the document of an inline policy. Raises IamError (NoSuchEntity)."""
     for name, packed in entity.record.inline:
         if name == policy:
             return unpack_policy(packed).decode()
-    raise IamRefused(
-        Refusal.NO_SUCH_ENTITY,
+    raise IamError(
+        IamErrorCode.NO_SUCH_ENTITY,
         f"The {entity.kind.word} policy with name {policy} cannot be found.",
     )
 
@@ -79,65 +79,67 @@ def _with_inline(record: IamRecord, inline: dict[str, bytes]) -> IamRecord:
 # Managed policies
 
 
-async def find_policy(identities: Identities, account_id: str, arn: str) -> Entity:
+async def find_policy(identities: Identities, account_id: str, arn: str) -> IamEntity:
     """Return the account's customer managed policy with this ARN. Raises IamError
     (NoSuchEntity).
     """
-    found = await identities.at_arn(account_id, iam.POLICY, arn)
+    found = await identities.find_by_arn(account_id, iam.POLICY, arn)
     if found is None:
-        raise no_policy(arn)
+        raise no_such_policy_error(arn)
     return found
 
 
-def no_policy(arn: str) -> IamRefused:
+def no_such_policy_error(arn: str) -> IamError:
     """Return the NoSuchEntity error for a missing policy, with AWS's message."""
-    return IamRefused(Refusal.NO_SUCH_ENTITY, f"Policy {arn} does not exist or is not attachable.")
+    return IamError(
+        IamErrorCode.NO_SUCH_ENTITY, f"Policy {arn} does not exist or is not attachable."
+    )
 
 
 async def attach(
-    identities: Identities, account_id: str, kind: Kind, name: str, policy_arn: str
+    identities: Identities, account_id: str, kind: EntityKind, name: str, policy_arn: str
 ) -> None:
     """Attach a managed policy. Succeeds if it is already attached. Raises IamError."""
 
-    async def decide(entity: Entity) -> Change | None:
-        own, reference = await _attachable(identities, account_id, policy_arn)
+    async def decide(entity: IamEntity) -> EntityChange | None:
+        own, reference = await _resolve_policy(identities, account_id, policy_arn)
         attached = entity.record.attached
         if reference in attached:
             return None
         if len(attached) >= iam.ATTACHED_MAX:
-            raise iam.over_quota(f"PoliciesPer{kind.title}", iam.ATTACHED_MAX)
+            raise iam.limit_exceeded_error(f"PoliciesPer{kind.title}", iam.ATTACHED_MAX)
         record = msgspec.structs.replace(entity.record, attached=(*attached, reference))
         if own is None:
-            return Change(record)
-        return Change(record, (exists(own.key),), (Put(_attachment(own, entity), b""),))
+            return EntityChange(record)
+        return EntityChange(record, (exists(own.key),), (Put(_attachment_key(own, entity), b""),))
 
     await identities.change(account_id, kind, name, decide)
 
 
 async def detach(
-    identities: Identities, account_id: str, kind: Kind, name: str, policy_arn: str
+    identities: Identities, account_id: str, kind: EntityKind, name: str, policy_arn: str
 ) -> None:
     """Detach a managed policy. Raises IamError (NoSuchEntity) if it is not attached."""
 
-    async def decide(entity: Entity) -> Change:
-        own, reference = await _attachable(identities, account_id, policy_arn)
+    async def decide(entity: IamEntity) -> EntityChange:
+        own, reference = await _resolve_policy(identities, account_id, policy_arn)
         if reference not in entity.record.attached:
-            raise IamRefused(Refusal.NO_SUCH_ENTITY, f"Policy {policy_arn} was not found.")
+            raise IamError(IamErrorCode.NO_SUCH_ENTITY, f"Policy {policy_arn} was not found.")
         record = msgspec.structs.replace(
             entity.record,
             attached=tuple(each for each in entity.record.attached if each != reference),
         )
-        gone: tuple[Operation, ...] = ()
+        deletes: tuple[Operation, ...] = ()
         if own is not None:
-            gone = (DeleteRange(_attachment(own, entity)),)
-        return Change(record, (), gone)
+            deletes = (DeleteRange(_attachment_key(own, entity)),)
+        return EntityChange(record, (), deletes)
 
     await identities.change(account_id, kind, name, decide)
 
 
-async def _attachable(
+async def _resolve_policy(
     identities: Identities, account_id: str, policy_arn: str
-) -> tuple[Entity | None, str]:
+) -> tuple[IamEntity | None, str]:
     """Return the policy's entity (None if built in) and its identifier in `IamRecord.attached`.
 
     Raises IamError (NoSuchEntity).
@@ -148,7 +150,7 @@ async def _attachable(
     return own, own.record.unique_id
 
 
-async def attached_policies(identities: Identities, entity: Entity) -> list[tuple[str, str]]:
+async def attached_policies(identities: Identities, entity: IamEntity) -> list[tuple[str, str]]:
     """Return the name and ARN of each managed policy attached to the entity, sorted by name."""
     own = [each for each in entity.record.attached if managed_policy(each) is None]
     known = [managed_policy(each) for each in entity.record.attached]
@@ -158,7 +160,7 @@ async def attached_policies(identities: Identities, entity: Entity) -> list[tupl
     return sorted(found)
 
 
-def _attachment(policy: Entity, entity: Entity) -> bytes:
+def _attachment_key(policy: IamEntity, entity: IamEntity) -> bytes:
     prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
     return prefix + entity.record.unique_id.encode()
 
@@ -169,15 +171,15 @@ def _attachment(policy: Entity, entity: Entity) -> bytes:
 async def add_to_group(identities: Identities, account_id: str, group: str, user: str) -> None:
     """Add a user to a group. Succeeds if the user is already a member. Raises IamError."""
 
-    async def decide(entity: Entity) -> Change | None:
+    async def decide(entity: IamEntity) -> EntityChange | None:
         into = await identities.find(account_id, iam.GROUP, group)
         groups = entity.record.groups
         if into.record.unique_id in groups:
             return None
         if len(groups) >= iam.GROUPS_OF_USER_MAX:
-            raise iam.over_quota("GroupsPerUser", iam.GROUPS_OF_USER_MAX)
+            raise iam.limit_exceeded_error("GroupsPerUser", iam.GROUPS_OF_USER_MAX)
         record = msgspec.structs.replace(entity.record, groups=(*groups, into.record.unique_id))
-        return Change(record, (exists(into.key),), (Put(_membership(into, entity), b""),))
+        return EntityChange(record, (exists(into.key),), (Put(_membership_key(into, entity), b""),))
 
     await identities.change(account_id, iam.USER, user, decide)
 
@@ -185,22 +187,22 @@ async def add_to_group(identities: Identities, account_id: str, group: str, user
 async def remove_from_group(identities: Identities, account_id: str, group: str, user: str) -> None:
     """Remove a user from a group. Raises IamError (NoSuchEntity) if the user is not a member."""
 
-    async def decide(entity: Entity) -> Change:
+    async def decide(entity: IamEntity) -> EntityChange:
         out_of = await identities.find(account_id, iam.GROUP, group)
         wanted = out_of.record.unique_id
         if wanted not in entity.record.groups:
-            raise IamRefused(
-                Refusal.NO_SUCH_ENTITY, f"User {user} is not in the group with name {group}."
+            raise IamError(
+                IamErrorCode.NO_SUCH_ENTITY, f"User {user} is not in the group with name {group}."
             )
         record = msgspec.structs.replace(
             entity.record, groups=tuple(each for each in entity.record.groups if each != wanted)
         )
-        return Change(record, (), (DeleteRange(_membership(out_of, entity)),))
+        return EntityChange(record, (), (DeleteRange(_membership_key(out_of, entity)),))
 
     await identities.change(account_id, iam.USER, user, decide)
 
 
-def _membership(group: Entity, user: Entity) -> bytes:
+def _membership_key(group: IamEntity, user: IamEntity) -> bytes:
     prefix = keys.members_of(group.account_id, group.record.unique_id)
     return prefix + user.record.unique_id.encode()
 
@@ -208,7 +210,7 @@ def _membership(group: Entity, user: Entity) -> bytes:
 # Access keys
 
 
-class Holder(NamedTuple):
+class KeyHolder(NamedTuple):
     """An owner of access keys: an IAM user or an account's root user."""
 
     key: bytes
@@ -220,7 +222,7 @@ class Holder(NamedTuple):
     """The user's name, or the account's name for a root user."""
 
 
-class GivenKey(NamedTuple):
+class ImportedKey(NamedTuple):
     """An existing access key and secret that an operator supplies instead of generating one."""
 
     access_key: str
@@ -241,25 +243,25 @@ class NewAccessKey(NamedTuple):
         return f"NewAccessKey({self.record.access_key!r})"
 
 
-async def holder(identities: Identities, account_id: str, user: str | None) -> Holder:
+async def find_key_holder(identities: Identities, account_id: str, user: str | None) -> KeyHolder:
     """Return the named user, or the root user if `user` is None. Raises IamError (NoSuchEntity)."""
     if user is not None:
         entity = await identities.find(account_id, iam.USER, user)
         record = entity.record
-        return Holder(
+        return KeyHolder(
             entity.key, record, entity.mod_revision, account_id, record.unique_id, record.name
         )
     key = keys.account(account_id)
     (found,) = await identities.metastore.get_many([key])
     if found is None:
-        raise IamRefused(Refusal.NO_SUCH_ENTITY, f"The account {account_id} cannot be found.")
+        raise IamError(IamErrorCode.NO_SUCH_ENTITY, f"The account {account_id} cannot be found.")
     account = decode(AccountRecord, found.value)
-    return Holder(key, account, found.mod_revision, account_id, "", account.name)
+    return KeyHolder(key, account, found.mod_revision, account_id, "", account.name)
 
 
-async def access_keys(identities: Identities, of: Holder) -> list[AccessKeyRecord]:
+async def list_access_keys(identities: Identities, owner: KeyHolder) -> list[AccessKeyRecord]:
     """Return the holder's access keys in order of creation."""
-    wanted = [keys.access_key(each) for each in of.record.access_keys]
+    wanted = [keys.access_key(each) for each in owner.record.access_keys]
     if not wanted:
         return []
     found = await identities.metastore.get_many(wanted)
@@ -270,7 +272,7 @@ async def create_access_key(
     identities: Identities,
     account_id: str,
     user: str | None,
-    given: GivenKey | None = None,
+    given: ImportedKey | None = None,
     expires_ms: int = 0,
 ) -> NewAccessKey:
     """Add an access key, which is random unless `given`. Raises IamError.
@@ -279,30 +281,34 @@ async def create_access_key(
     expires.
     """
     credentials = identities.credentials
-    access_key, secret = given or (credentials.access_key(), credentials.secret())
+    access_key, secret = given or (credentials.new_access_key(), credentials.new_secret())
     for _ in range(_TRIES):
-        of = await holder(identities, account_id, user)
-        known = None if given is None else await _known(identities, of, given)
+        owner = await find_key_holder(identities, account_id, user)
+        known = None if given is None else await _find_existing_key(identities, owner, given)
         if known is not None:
             return known
-        write = credentials.sealed(access_key, account_id, secret, of.user_id, expires_ms)
-        made = NewAccessKey(decode(AccessKeyRecord, write.value), secret, of.name)
-        if given is None and access_key in of.record.access_keys:
-            return made  # an earlier attempt succeeded, but its response was lost
-        _demand_own_keys(of)
-        if len(of.record.access_keys) >= iam.ACCESS_KEYS_MAX:
-            raise iam.over_quota("AccessKeysPerUser", iam.ACCESS_KEYS_MAX)
-        record = _with_keys(of.record, (*of.record.access_keys, access_key))
+        write = credentials.put_access_key(
+            access_key, account_id, secret, owner.user_id, expires_ms
+        )
+        new_key = NewAccessKey(decode(AccessKeyRecord, write.value), secret, owner.name)
+        if given is None and access_key in owner.record.access_keys:
+            return new_key  # an earlier attempt succeeded, but its response was lost
+        _require_not_store_root(owner)
+        if len(owner.record.access_keys) >= iam.ACCESS_KEYS_MAX:
+            raise iam.limit_exceeded_error("AccessKeysPerUser", iam.ACCESS_KEYS_MAX)
+        record = _with_keys(owner.record, (*owner.record.access_keys, access_key))
         txn = Txn(
-            (unchanged(of.key, of.mod_revision), absent(write.key)),
-            (Put(of.key, encode(record)), write),
+            (unchanged(owner.key, owner.mod_revision), absent(write.key)),
+            (Put(owner.key, encode(record)), write),
         )
         if (await identities.transactions.run(txn)).succeeded:
-            return made
+            return new_key
     raise Contended("the access keys are being changed by other requests; try again")
 
 
-async def _known(identities: Identities, of: Holder, given: GivenKey) -> NewAccessKey | None:
+async def _find_existing_key(
+    identities: Identities, owner: KeyHolder, given: ImportedKey
+) -> NewAccessKey | None:
     """Return the given key if the holder already has it, or None if it does not exist.
 
     Raises IamError if it exists for another user or with another secret.
@@ -312,14 +318,14 @@ async def _known(identities: Identities, of: Holder, given: GivenKey) -> NewAcce
     if found is None:
         return None
     record = decode(AccessKeyRecord, found.value)
-    theirs = (record.account_id, record.user_id) != (of.account_id, of.user_id)
+    theirs = (record.account_id, record.user_id) != (owner.account_id, owner.user_id)
     if theirs or identities.credentials.open(record.sealed_secret, key) != given.secret.encode():
-        raise IamRefused(
-            Refusal.ENTITY_ALREADY_EXISTS,
+        raise IamError(
+            IamErrorCode.ENTITY_ALREADY_EXISTS,
             f"The Access Key with id {given.access_key} already exists for another user or with "
             "another secret.",
         )
-    return NewAccessKey(record, given.secret, of.name)
+    return NewAccessKey(record, given.secret, owner.name)
 
 
 async def set_access_key_active(
@@ -327,17 +333,17 @@ async def set_access_key_active(
 ) -> None:
     """Activate or deactivate an access key. Raises IamError."""
     for _ in range(_TRIES):
-        of = await holder(identities, account_id, user)
-        key = _key_of(of, access_key)
+        owner = await find_key_holder(identities, account_id, user)
+        key = _require_held_key(owner, access_key)
         (found,) = await identities.metastore.get_many([key])
         if found is None:
             continue  # the key is being deleted
         record = decode(AccessKeyRecord, found.value)
         if record.active is active:
             return
-        _demand_own_keys(of)
+        _require_not_store_root(owner)
         txn = Txn(
-            (unchanged(of.key, of.mod_revision), unchanged(key, found.mod_revision)),
+            (unchanged(owner.key, owner.mod_revision), unchanged(key, found.mod_revision)),
             (Put(key, encode(msgspec.structs.replace(record, active=active))),),
         )
         if (await identities.transactions.run(txn)).succeeded:
@@ -349,40 +355,40 @@ async def delete_access_key(
     identities: Identities, account_id: str, user: str | None, access_key: str
 ) -> None:
     """Delete an access key of a user or of the account's root. Raises IamError."""
-    unsure = False
+    outcome_unknown = False
     for _ in range(_TRIES):
-        of = await holder(identities, account_id, user)
-        if unsure and access_key not in of.record.access_keys:
+        owner = await find_key_holder(identities, account_id, user)
+        if outcome_unknown and access_key not in owner.record.access_keys:
             return
-        key = _key_of(of, access_key)
-        _demand_own_keys(of)
-        left = tuple(each for each in of.record.access_keys if each != access_key)
+        key = _require_held_key(owner, access_key)
+        _require_not_store_root(owner)
+        left = tuple(each for each in owner.record.access_keys if each != access_key)
         txn = Txn(
-            (unchanged(of.key, of.mod_revision),),
-            (Put(of.key, encode(_with_keys(of.record, left))), DeleteRange(key)),
+            (unchanged(owner.key, owner.mod_revision),),
+            (Put(owner.key, encode(_with_keys(owner.record, left))), DeleteRange(key)),
         )
         applied = await identities.transactions.run(txn)
         if applied.succeeded:
             return
-        unsure = unsure or not applied.certain
+        outcome_unknown = outcome_unknown or not applied.certain
     raise Contended("the access keys are being changed by other requests; try again")
 
 
-def _key_of(of: Holder, access_key: str) -> bytes:
-    if access_key not in of.record.access_keys:
-        raise IamRefused(
-            Refusal.NO_SUCH_ENTITY, f"The Access Key with id {access_key} cannot be found."
+def _require_held_key(owner: KeyHolder, access_key: str) -> bytes:
+    if access_key not in owner.record.access_keys:
+        raise IamError(
+            IamErrorCode.NO_SUCH_ENTITY, f"The Access Key with id {access_key} cannot be found."
         )
     return keys.access_key(access_key)
 
 
-def _demand_own_keys(of: Holder) -> None:
+def _require_not_store_root(owner: KeyHolder) -> None:
     """Reject changes to the root account's key, which is set from the configuration at each
     start.
     """
-    if isinstance(of.record, AccountRecord) and of.record.is_root:
-        raise IamRefused(
-            Refusal.NOT_POSSIBLE,
+    if isinstance(owner.record, AccountRecord) and owner.record.is_root:
+        raise IamError(
+            IamErrorCode.UNMODIFIABLE_ENTITY,
             "The access key of the store's root account comes from its configuration.",
         )
 

@@ -6,7 +6,7 @@ from typing import NamedTuple
 import msgspec
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import IamRefused, Kind, Refusal
+from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.metadata import keys
 from gateway.metadata.errors import Contended
 from gateway.metadata.identities.credentials import ACCESS_KEY_ALPHABET, Credentials
@@ -35,11 +35,11 @@ _TRIES = 8
 _PAGE = 500
 
 
-class Entity(NamedTuple):
+class IamEntity(NamedTuple):
     """An IAM user, group, role, policy or provider, as read at `mod_revision`."""
 
     account_id: str
-    kind: Kind
+    kind: EntityKind
     record: IamRecord
     mod_revision: int
 
@@ -58,7 +58,7 @@ class Entity(NamedTuple):
         return iam.arn(self.account_id, self.kind, self.record.path, self.record.name)
 
 
-class Change(NamedTuple):
+class EntityChange(NamedTuple):
     """An entity's new record (None deletes it), with extra compares and writes for the
     transaction.
     """
@@ -73,11 +73,11 @@ class EntityPage(NamedTuple):
     last.
     """
 
-    entities: tuple[Entity, ...]
+    entities: tuple[IamEntity, ...]
     marker: str | None
 
 
-Decide = Callable[[Entity], Awaitable[Change | None]]
+ComputeChange = Callable[[IamEntity], Awaitable[EntityChange | None]]
 """Computes the change to an entity, or None if none is needed. It runs again after a lost race."""
 
 
@@ -96,7 +96,7 @@ class Identities:
         self.transactions = transactions
         self.credentials = credentials
 
-    async def find(self, account_id: str, kind: Kind, name: str) -> Entity:
+    async def find(self, account_id: str, kind: EntityKind, name: str) -> IamEntity:
         """Return the entity with this name, ignoring case. Raises IamError (NoSuchEntity)."""
         name_key = keys.identity_name(account_id, kind.letter, name)
         (named,) = await self.metastore.get_many([name_key])
@@ -105,9 +105,9 @@ class Identities:
             # The entity may have been renamed between the two reads.
             if found is not None and found.record.name.lower() == name.lower():
                 return found
-        raise iam.missing(kind, name)
+        raise iam.no_such_entity_error(kind, name)
 
-    async def at_arn(self, account_id: str, kind: Kind, arn: str) -> Entity | None:
+    async def find_by_arn(self, account_id: str, kind: EntityKind, arn: str) -> IamEntity | None:
         """Return the policy or provider with exactly this ARN, or None.
 
         The match is case-sensitive, because access was checked against the ARN as given.
@@ -120,28 +120,28 @@ class Identities:
             return None
         try:
             found = await self.find(account_id, kind, name)
-        except IamRefused:
+        except IamError:
             return None
         return found if found.arn == arn else None
 
-    async def by_ids(self, account_id: str, ids: Sequence[str]) -> list[Entity | None]:
+    async def by_ids(self, account_id: str, ids: Sequence[str]) -> list[IamEntity | None]:
         """Return the entities with these ids, with None for each id that does not exist."""
         if not ids:
             return []
         found = await self.metastore.get_many([keys.identity(account_id, each) for each in ids])
-        entities: list[Entity | None] = []
+        entities: list[IamEntity | None] = []
         for kv in found:
             if kv is None:
                 entities.append(None)
                 continue
             record = decode(IamRecord, kv.value)
-            entities.append(Entity(account_id, iam.KINDS[record.kind], record, kv.mod_revision))
+            entities.append(IamEntity(account_id, iam.KINDS[record.kind], record, kv.mod_revision))
         return entities
 
     async def page(
         self,
         account_id: str,
-        kind: Kind,
+        kind: EntityKind,
         *,
         limit: int,
         marker: str = "",
@@ -153,7 +153,7 @@ class Identities:
         """
         prefix = keys.identity_names(account_id, kind.letter)
         start = prefix + marker.encode() + b"\x00" if marker else prefix
-        chosen: list[Entity] = []
+        chosen: list[IamEntity] = []
         while True:
             names = await self.metastore.range(Range(start, prefix_end(prefix), limit=_PAGE))
             found = await self.by_ids(account_id, [kv.value.decode() for kv in names.kvs])
@@ -167,13 +167,13 @@ class Identities:
                 return EntityPage(tuple(chosen), None)
             start = names.kvs[-1].key + b"\x00"
 
-    async def members(self, group: Entity) -> list[Entity]:
+    async def members(self, group: IamEntity) -> list[IamEntity]:
         """Return the users in a group, sorted by name."""
         ids = await self.ids_under(keys.members_of(group.account_id, group.record.unique_id))
         users = [each for each in await self.by_ids(group.account_id, ids) if each is not None]
         return sorted(users, key=lambda user: user.record.name.lower())
 
-    async def attachments(self, policy: Entity) -> int:
+    async def count_attachments(self, policy: IamEntity) -> int:
         """Return the number of users, groups and roles that a managed policy is attached to."""
         prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
         return await self._count(prefix)
@@ -185,27 +185,31 @@ class Identities:
             for letter in iam.KINDS
         }
 
-    async def create(self, account_id: str, kind: Kind, name: str, record: IamRecord) -> Entity:
+    async def create(
+        self, account_id: str, kind: EntityKind, name: str, record: IamRecord
+    ) -> IamEntity:
         """Create an entity from `record`, adding its id and creation time.
 
         Raises IamError or Contended.
         """
         if await self._count(keys.identity_names(account_id, kind.letter)) >= kind.quota:
-            raise iam.over_quota(f"{kind.title}sPerAccount", kind.quota)
+            raise iam.limit_exceeded_error(f"{kind.title}sPerAccount", kind.quota)
         record = msgspec.structs.replace(
             record,
             kind=kind.letter,
             name=name,
-            unique_id=kind.id_prefix + self.credentials.text(ACCESS_KEY_ALPHABET, 17),
+            unique_id=kind.id_prefix + self.credentials.random_text(ACCESS_KEY_ALPHABET, 17),
             created_ms=self.credentials.now_ms(),
             written_arn="",
         )
-        entity = Entity(account_id, kind, record, 0)
+        entity = IamEntity(account_id, kind, record, 0)
         account_key = keys.account(account_id)
         own = (exists(account_key), absent(entity.name_key), absent(entity.key))
         puts = (Put(entity.key, encode(record)), Put(entity.name_key, record.unique_id.encode()))
         for _ in range(_TRIES):
-            once = await blob_groups.for_once(self.metastore, keys.ended(record.unique_id.encode()))
+            once = await blob_groups.replay_guard(
+                self.metastore, keys.tombstone(record.unique_id.encode())
+            )
             applied = await self.transactions.run(Txn((*own, *once), puts))
             if applied.succeeded:
                 return entity
@@ -219,28 +223,31 @@ class Identities:
                     f"it is unknown whether {kind.word} {name} was or will be created"
                 )
             if named is not None:
-                raise iam.exists_already(kind, name)
+                raise iam.already_exists_error(kind, name)
             if account is None:
-                raise IamRefused(
-                    Refusal.NO_SUCH_ENTITY, f"The account {account_id} no longer exists."
+                raise IamError(
+                    IamErrorCode.NO_SUCH_ENTITY,
+                    f"The account {account_id} does not exist any more.",
                 )
             # A write window closed, or an entity of the same name was created and deleted: retry.
         raise Contended(
             f"{kind.word} {name} could not be created because of other requests; try again"
         )
 
-    async def change(self, account_id: str, kind: Kind, name: str, decide: Decide) -> Entity:
+    async def change(
+        self, account_id: str, kind: EntityKind, name: str, decide: ComputeChange
+    ) -> IamEntity:
         """Update or delete an entity as `decide` specifies, retrying after lost races.
 
         Raises IamError, Contended or whatever `decide` raises.
         """
-        unsure = False
+        outcome_unknown = False
         for _ in range(_TRIES):
             try:
                 entity = await self.find(account_id, kind, name)
                 change = await decide(entity)
-            except IamRefused as refused:
-                if unsure and refused.refusal is Refusal.NO_SUCH_ENTITY:
+            except IamError as error:
+                if outcome_unknown and error.code is IamErrorCode.NO_SUCH_ENTITY:
                     return entity  # an earlier attempt succeeded, but its response was lost
                 raise
             if change is None:
@@ -248,18 +255,18 @@ class Identities:
             applied = await self.transactions.run(_txn(entity, change))
             if applied.succeeded:
                 return entity if change.record is None else entity._replace(record=change.record)
-            unsure = unsure or not applied.certain
+            outcome_unknown = outcome_unknown or not applied.certain
         raise Contended(f"{kind.word} {name} is being changed by other requests; try again")
 
-    async def delete(self, account_id: str, kind: Kind, name: str) -> None:
+    async def delete(self, account_id: str, kind: EntityKind, name: str) -> None:
         """Delete an entity. Raises IamError if it is missing or still has keys, policies or
         members.
         """
 
-        async def decide(entity: Entity) -> Change:
-            record, below = entity.record, self._below(entity)
+        async def decide(entity: IamEntity) -> EntityChange:
+            record, below = entity.record, self._dependents_prefix(entity)
             members = 0 if below is None else await self._count(below)
-            iam.demand_removable(
+            iam.require_deletable(
                 kind,
                 access_keys=len(record.access_keys),
                 inline=len(record.inline),
@@ -268,24 +275,32 @@ class Identities:
                 members=members,
                 other_versions=len(record.versions),
             )
-            return Change(
+            return EntityChange(
                 None,
                 () if below is None else (none_under(below),),
                 (
                     DeleteRange(entity.key),
                     DeleteRange(entity.name_key),
-                    blob_groups.end_told(record.unique_id.encode(), self.credentials.now_ms()),
+                    blob_groups.tombstone_write(
+                        record.unique_id.encode(), self.credentials.now_ms()
+                    ),
                 ),
             )
 
         await self.change(account_id, kind, name, decide)
 
     async def rename(
-        self, account_id: str, kind: Kind, name: str, *, new_name: str | None, new_path: str | None
-    ) -> Entity:
+        self,
+        account_id: str,
+        kind: EntityKind,
+        name: str,
+        *,
+        new_name: str | None,
+        new_path: str | None,
+    ) -> IamEntity:
         """Change an entity's name, path or both, keeping its id. Raises IamError."""
 
-        async def decide(entity: Entity) -> Change | None:
+        async def decide(entity: IamEntity) -> EntityChange | None:
             record = msgspec.structs.replace(
                 entity.record,
                 name=new_name or entity.record.name,
@@ -297,11 +312,11 @@ class Identities:
             if record.written_arn is None:
                 record = msgspec.structs.replace(record, written_arn=entity.arn)
             if renamed.name_key == entity.name_key:
-                return Change(record)
+                return EntityChange(record)
             (taken,) = await self.metastore.get_many([renamed.name_key])
             if taken is not None and taken.value != record.unique_id.encode():
-                raise iam.exists_already(kind, record.name)
-            return Change(
+                raise iam.already_exists_error(kind, record.name)
+            return EntityChange(
                 record,
                 (absent(renamed.name_key),),
                 (
@@ -321,7 +336,7 @@ class Identities:
         found = await self.metastore.range(Range(prefix, prefix_end(prefix), count_only=True))
         return found.count
 
-    def _below(self, entity: Entity) -> bytes | None:
+    def _dependents_prefix(self, entity: IamEntity) -> bytes | None:
         """Return the key prefix of a group's members or a policy's attachments, else None."""
         if entity.kind is iam.GROUP:
             return keys.members_of(entity.account_id, entity.record.unique_id)
@@ -330,7 +345,7 @@ class Identities:
         return None
 
 
-def _txn(entity: Entity, change: Change) -> Txn:
+def _txn(entity: IamEntity, change: EntityChange) -> Txn:
     writes = change.operations
     if change.record is not None:
         writes = (Put(entity.key, encode(change.record)), *writes)

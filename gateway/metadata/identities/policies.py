@@ -7,9 +7,9 @@ from functools import lru_cache
 
 from gateway.domain.policy.document import (
     DENY_ALL,
-    DENY_ALL_OF_IDENTITY,
+    DENY_ALL_IDENTITY_POLICY,
     Policy,
-    bound_to,
+    bind_principal_ids,
     read_policy,
 )
 from gateway.domain.policy.errors import MalformedPolicy
@@ -36,34 +36,38 @@ def unpack_policy(stored: bytes) -> bytes:
     return text
 
 
-def stored_policy(stored: bytes, bucket: str, principals: Sequence[PolicyPrincipal] = ()) -> Policy:
+def load_bucket_policy(
+    stored: bytes, bucket: str, principals: Sequence[PolicyPrincipal] = ()
+) -> Policy:
     """Decode a bucket policy and bind its principals. An unreadable policy denies all access."""
     try:
-        return _bound(read_policy(unpack_policy(stored), with_principals=True), principals)
+        return _bind_principals(
+            read_policy(unpack_policy(stored), with_principals=True), principals
+        )
     except (MalformedPolicy, ValueError):
         _log.exception("cannot decode the policy of bucket %s; all access to it is denied", bucket)
         return DENY_ALL
 
 
 @lru_cache(maxsize=1024)
-def stored_identity_policy(stored: bytes) -> Policy:
+def load_identity_policy(stored: bytes) -> Policy:
     """Decode the policy of a user, group or role. An unreadable policy denies all access."""
     try:
         return read_policy(unpack_policy(stored), with_principals=False)
     except (MalformedPolicy, ValueError):
         _log.exception("cannot decode an identity's policy; all its requests are denied")
-        return DENY_ALL_OF_IDENTITY
+        return DENY_ALL_IDENTITY_POLICY
 
 
-def stored_trust_policy(stored: bytes, principals: Sequence[PolicyPrincipal] = ()) -> Policy:
+def load_trust_policy(stored: bytes, principals: Sequence[PolicyPrincipal] = ()) -> Policy:
     """Decode a role's trust policy and bind its principals. An unreadable policy trusts nobody."""
     try:
         policy = read_policy(unpack_policy(stored), with_principals=True, with_resources=False)
-        return _bound(policy, principals)
+        return _bind_principals(policy, principals)
     except (MalformedPolicy, ValueError):
         _log.exception("cannot decode a role's trust policy; nobody can assume the role")
         return DENY_ALL
 
 
-def _bound(policy: Policy, principals: Sequence[PolicyPrincipal]) -> Policy:
-    return bound_to(policy, {each.written: each.unique_id for each in principals})
+def _bind_principals(policy: Policy, principals: Sequence[PolicyPrincipal]) -> Policy:
+    return bind_principal_ids(policy, {each.written: each.unique_id for each in principals})

@@ -4,25 +4,25 @@ from collections import Counter
 
 from gateway.domain.identity import iam
 from gateway.metadata import keys
-from gateway.metadata.identities.identities import Entity, Identities
+from gateway.metadata.identities.identities import IamEntity, Identities
 
 _PAGE = 1000
 
 
-async def holders_of_own(identities: Identities, policy: Entity) -> list[Entity]:
+async def entities_with_policy(identities: Identities, policy: IamEntity) -> list[IamEntity]:
     """Return the users, groups and roles that a customer managed policy is attached to."""
     prefix = keys.attachments_of(policy.account_id, policy.record.unique_id)
     found = await identities.by_ids(policy.account_id, await identities.ids_under(prefix))
     return [each for each in found if each is not None]
 
 
-async def holders(identities: Identities, account_id: str) -> list[Entity]:
+async def list_attachable_entities(identities: Identities, account_id: str) -> list[IamEntity]:
     """Return all users, groups and roles of an account.
 
     Built-in policies have no index of attachments, so finding theirs takes this scan of at most a
     few thousand records.
     """
-    found: list[Entity] = []
+    found: list[IamEntity] = []
     for kind in (iam.GROUP, iam.ROLE, iam.USER):
         marker: str | None = ""
         while marker is not None:
@@ -32,8 +32,10 @@ async def holders(identities: Identities, account_id: str) -> list[Entity]:
     return found
 
 
-async def attachments_of_known(identities: Identities, account_id: str) -> Counter[str]:
+async def count_built_in_attachments(identities: Identities, account_id: str) -> Counter[str]:
     """Return how often each built-in policy is attached in the account, by ARN."""
     return Counter(
-        each for holder in await holders(identities, account_id) for each in holder.record.attached
+        each
+        for holder in await list_attachable_entities(identities, account_id)
+        for each in holder.record.attached
     )

@@ -5,13 +5,13 @@ from collections.abc import Callable
 import msgspec
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import IamRefused, Refusal
+from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import PolicyVersion, PolicyVersions, number_of
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.identities import Change, Entity, Identities
+from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
 from gateway.metadata.identities.records import IamRecord, PolicyVersionRecord
 
-_Decide = Callable[[Entity, PolicyVersions], PolicyVersions]
+_Decide = Callable[[IamEntity, PolicyVersions], PolicyVersions]
 
 
 def versions_of(record: IamRecord) -> PolicyVersions:
@@ -39,22 +39,22 @@ def with_versions(record: IamRecord, versions: PolicyVersions) -> IamRecord:
             )
             for each in sorted(versions.others)
         ),
-        versions_made=versions.made,
+        versions_made=versions.highest_number,
     )
 
 
-def find_version(policy: Entity, version_id: str) -> PolicyVersion:
+def find_version(policy: IamEntity, version_id: str) -> PolicyVersion:
     """Return the policy's version with this id. Raises IamError (NoSuchEntity)."""
     found = versions_of(policy.record).find(number_of(version_id))
     if found is None:
-        raise no_version(policy.arn, version_id)
+        raise no_such_version_error(policy.arn, version_id)
     return found
 
 
-def no_version(arn: str, version_id: str) -> IamRefused:
+def no_such_version_error(arn: str, version_id: str) -> IamError:
     """Return the NoSuchEntity error for a missing policy version, with AWS's message."""
-    return IamRefused(
-        Refusal.NO_SUCH_ENTITY,
+    return IamError(
+        IamErrorCode.NO_SUCH_ENTITY,
         f"Policy {arn} version {version_id} does not exist or is not attachable.",
     )
 
@@ -66,12 +66,12 @@ async def create_version(
     now_ms = identities.credentials.now_ms()
     made: PolicyVersion | None = None
 
-    def decide(_: Entity, versions: PolicyVersions) -> PolicyVersions:
+    def decide(_: IamEntity, versions: PolicyVersions) -> PolicyVersions:
         nonlocal made
         if made is not None and versions.find(made.number) == made:
             return versions  # an earlier attempt succeeded, but its response was lost
         changed = versions.with_new(document, now_ms, as_default=as_default)
-        made = changed.find(changed.made)
+        made = changed.find(changed.highest_number)
         return changed
 
     await _change(identities, account_id, arn, decide)
@@ -79,12 +79,12 @@ async def create_version(
     return made
 
 
-async def choose_version(
+async def set_default_version(
     identities: Identities, account_id: str, arn: str, version_id: str
 ) -> None:
     """Make a version the policy's default. Raises IamError."""
 
-    def decide(policy: Entity, versions: PolicyVersions) -> PolicyVersions:
+    def decide(policy: IamEntity, versions: PolicyVersions) -> PolicyVersions:
         return versions.with_default(find_version(policy, version_id))
 
     await _change(identities, account_id, arn, decide)
@@ -95,18 +95,18 @@ async def delete_version(
 ) -> None:
     """Delete a policy version other than the default. Raises IamError."""
 
-    def decide(policy: Entity, versions: PolicyVersions) -> PolicyVersions:
+    def decide(policy: IamEntity, versions: PolicyVersions) -> PolicyVersions:
         return versions.without(find_version(policy, version_id))
 
     await _change(identities, account_id, arn, decide)
 
 
 async def _change(identities: Identities, account_id: str, arn: str, decide: _Decide) -> None:
-    async def with_record(policy: Entity) -> Change | None:
+    async def with_record(policy: IamEntity) -> EntityChange | None:
         if policy.arn != arn:
-            raise grants.no_policy(arn)
+            raise grants.no_such_policy_error(arn)
         record = with_versions(policy.record, decide(policy, versions_of(policy.record)))
-        return None if record == policy.record else Change(record)
+        return None if record == policy.record else EntityChange(record)
 
     found = await grants.find_policy(identities, account_id, arn)
     await identities.change(account_id, iam.POLICY, found.record.name, with_record)

@@ -8,7 +8,7 @@ import binascii
 from base64 import b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
-from gateway.metadata.errors import SealBroken
+from gateway.metadata.errors import UnsealFailed
 from gateway.metadata.identities.credentials import Credentials
 from gateway.metadata.identities.records import SessionRecord
 from gateway.metadata.records import RecordError, decode, encode
@@ -51,8 +51,8 @@ class Sessions:
         credentials and of any derived from them.
         """
         access_key, secret = (
-            self._credentials.access_key(TEMPORARY_KEY_PREFIX),
-            self._credentials.secret(),
+            self._credentials.new_access_key(TEMPORARY_KEY_PREFIX),
+            self._credentials.new_secret(),
         )
         issued_ms = self._credentials.now_ms()
         expires_ms = issued_ms + lifetime_seconds * 1000
@@ -67,7 +67,7 @@ class Sessions:
             issued_ms=issued_ms,
             ends_ms=ends_ms,
         )
-        sealed = self._credentials.seal(encode(record), _belongs_to(access_key))
+        sealed = self._credentials.seal(encode(record), _associated_data(access_key))
         return NewSession(access_key, secret, urlsafe_b64encode(sealed).decode(), expires_ms)
 
     def read(self, access_key: str, token: str) -> SessionRecord | None:
@@ -78,10 +78,12 @@ class Sessions:
             return None
         try:
             sealed = b64decode(token.encode("ascii"), b"-_", validate=True)
-            return decode(SessionRecord, self._credentials.open(sealed, _belongs_to(access_key)))
-        except (SealBroken, RecordError, binascii.Error, ValueError):
+            return decode(
+                SessionRecord, self._credentials.open(sealed, _associated_data(access_key))
+            )
+        except (UnsealFailed, RecordError, binascii.Error, ValueError):
             return None
 
 
-def _belongs_to(access_key: str) -> bytes:
+def _associated_data(access_key: str) -> bytes:
     return b"session/" + access_key.encode()

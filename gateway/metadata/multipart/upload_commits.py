@@ -6,24 +6,24 @@ from functools import partial
 import msgspec
 
 from gateway.domain.conditions import WriteConditions
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.domain.quotas import Amount
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
+    CommitPreconditionFailed,
     Contended,
     GroupReclaimed,
-    RelianceBroken,
 )
 from gateway.metadata.multipart.uploads import (
-    BLOBS_A_GARBAGE_ENTRY,
+    BLOBS_PER_GARBAGE_ENTRY,
     COMPLETING,
     DONE,
     OPEN,
     PartEntry,
     Parts,
     UploadEntry,
-    reopened,
+    as_open,
     unchanged_parts,
     upload_entry,
 )
@@ -39,8 +39,8 @@ from gateway.metadata.records import (
 )
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.retry import Doubt
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.retry import UnknownOutcomeGuard
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.metadata.transactions.write_windows import window_of
 from placement.errors import OutcomeUnknown
 from placement.ids import UploadId
@@ -60,16 +60,17 @@ from placement.metastore.transactions import matches
 async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: UploadRecord) -> None:
     """Create a multipart upload. Raises NoSuchBucket or Contended."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), UploadId(record.upload_id))
-    places = (upload_key, keys.finished(upload_key), keys.garbage(record.upload_id))
+    upload_keys = (upload_key, keys.finished_upload(upload_key), keys.garbage(record.upload_id))
     for race in range(RACES_MAX):
-        _, window = await blob_groups.for_once(metadata.metastore, places[-1])
+        _, window = await blob_groups.replay_guard(metadata.metastore, upload_keys[-1])
         txn = Txn(
-            (bucket.unchanged, *map(absent, places), window), (Put(upload_key, encode(record)),)
+            (bucket.unchanged, *map(absent, upload_keys), window),
+            (Put(upload_key, encode(record)),),
         )
         if (await metadata.transactions.run(txn)).succeeded:
             return
-        await metadata.transactions.pause(race, first_seconds=0.001)
-        bucket, found = await _read_again(metadata, bucket, places)
+        await metadata.transactions.back_off(race, first_seconds=0.001)
+        bucket, found = await _read_again(metadata, bucket, upload_keys)
         if any(found):
             return  # an earlier attempt succeeded, though the upload may have ended since
     raise Contended("the bucket is being changed by other requests; try again")
@@ -83,7 +84,7 @@ async def commit_part(
     part: PartRecord,
     *,
     value: bytes,
-    stored: Stored,
+    stored: StoredBlob,
     now_ms: int,
 ) -> None:
     """Commit a part, whose encoding is `value`, and queue any part it replaces as garbage.
@@ -95,7 +96,7 @@ async def commit_part(
     garbage_key = keys.garbage(part.data.blob)
     (previous,) = await metadata.metastore.get_many((part_key,))
     wanted = (upload.key, part_key, garbage_key, *(compare.key for compare in stored.compares))
-    with Doubt() as doubt:
+    with UnknownOutcomeGuard() as guard:
         for race in range(RACES_MAX):
             writes: list[Operation] = [Put(part_key, value), *stored.puts]
             if previous is not None:
@@ -112,25 +113,25 @@ async def commit_part(
             applied = await metadata.quotas.run(bucket, growth, txn)
             if applied.succeeded:
                 return
-            doubt.raised = doubt.raised or not applied.certain
-            await metadata.transactions.pause(race, first_seconds=0.001)
+            guard.is_unknown = guard.is_unknown or not applied.certain
+            await metadata.transactions.back_off(race, first_seconds=0.001)
             bucket, found = await _read_again(metadata, bucket, wanted)
-            found_upload, previous, garbage, *relied = found
+            found_upload, previous, garbage, *compared = found
             # Even if this attempt certainly failed, an earlier one may have arrived late.
-            if doubt.raised and _part_was_applied(part, previous, garbage):
+            if guard.is_unknown and _part_was_applied(part, previous, garbage):
                 return
             current = upload_entry(found_upload)
             if current is None or current.record.state != OPEN:
-                if doubt.raised:
+                if guard.is_unknown:
                     raise OutcomeUnknown("the part may have been committed before the upload ended")
-                raise RelianceBroken(upload.key)
+                raise CommitPreconditionFailed(upload.key)
             if garbage is not None:
                 raise GroupReclaimed(part.data.blob)
-            for compare, kv in zip(stored.compares, relied, strict=True):
+            for compare, kv in zip(stored.compares, compared, strict=True):
                 if not matches(compare, kv):
-                    if doubt.raised and compare == window_of(stored.compares):
+                    if guard.is_unknown and compare == window_of(stored.compares):
                         raise OutcomeUnknown("the part may have been committed and then replaced")
-                    raise RelianceBroken(compare.key)
+                    raise CommitPreconditionFailed(compare.key)
             upload = current
         raise Contended("a part upload conflicted with too many concurrent writes")
 
@@ -189,7 +190,7 @@ async def reopen(metadata: Metadata, upload: UploadEntry) -> UploadEntry | None:
 
     Return None if something else changed the upload first.
     """
-    record = reopened(upload.record)
+    record = as_open(upload.record)
     applied = await metadata.transactions.run(
         Txn((unchanged(upload.key, upload.mod_revision),), (Put(upload.key, encode(record)),))
     )
@@ -204,13 +205,13 @@ async def finish(
     record: ObjectRecord,
     *,
     value: bytes,
-    stored_manifest: Stored | None,
+    stored_manifest: StoredBlob | None,
     previous: ObjectEntry | None,
     conditions: WriteConditions | None,
     unused: Sequence[PartEntry],
-    narrow: bool,
+    reduced_width: bool,
     now_ms: int,
-    cause: Cause | None = None,
+    cause: EventCause | None = None,
 ) -> ObjectRecord:
     """Commit the object of a `completing` upload and set the upload to `done`, atomically.
 
@@ -228,8 +229,8 @@ async def finish(
     ]
     if stored_manifest is not None:
         compares.append(absent(keys.garbage(stored_manifest.ref.blob)))
-    if narrow and not (stored_manifest is not None and stored_manifest.narrow):
-        operations.append(Put(keys.narrow(record_key), b""))
+    if reduced_width and not (stored_manifest is not None and stored_manifest.reduced_width):
+        operations.append(Put(keys.reduced_width(record_key), b""))
     try:
         return await metadata.commits.commit(
             bucket,
@@ -242,18 +243,19 @@ async def finish(
             new_group=True,
             compares=compares,
             operations=operations,
-            telling=lambda made: Put(
-                keys.finished(upload.key), encode(_done(upload.record, made, now_ms))
+            extra_write=lambda made: Put(
+                keys.finished_upload(upload.key),
+                encode(_completed_record(upload.record, made, now_ms)),
             ),
             counted_bytes=record.size_bytes + sum(part.record.size_bytes for part in unused),
             cause=cause,
         )
     except GroupReclaimed as error:
         # The group is garbage: the upload was aborted, or completed and then overwritten.
-        raise RelianceBroken(upload.key) from error
+        raise CommitPreconditionFailed(upload.key) from error
 
 
-def _done(upload: UploadRecord, record: ObjectRecord, now_ms: int) -> UploadRecord:
+def _completed_record(upload: UploadRecord, record: ObjectRecord, now_ms: int) -> UploadRecord:
     """Return the record kept for a completed upload: enough to repeat the response, but no
     blobs.
     """
@@ -268,9 +270,9 @@ def _done(upload: UploadRecord, record: ObjectRecord, now_ms: int) -> UploadReco
 def _garbage_of_unused(
     upload: UploadEntry, unused: Sequence[PartEntry], now_ms: int
 ) -> Iterator[Put]:
-    for index, start in enumerate(range(0, len(unused), BLOBS_A_GARBAGE_ENTRY)):
+    for index, start in enumerate(range(0, len(unused), BLOBS_PER_GARBAGE_ENTRY)):
         blobs: tuple[BlobRef, ...] = tuple(
-            part.record.data for part in unused[start : start + BLOBS_A_GARBAGE_ENTRY]
+            part.record.data for part in unused[start : start + BLOBS_PER_GARBAGE_ENTRY]
         )
         entry = GarbageRecord(commit_id=b"", queued_ms=now_ms, blobs=blobs)
         yield Put(keys.garbage(upload.upload_id + index.to_bytes(2, "big")), encode(entry))
@@ -317,4 +319,4 @@ async def _read_again(
 ) -> tuple[BucketEntry, tuple[KeyValue | None, ...]]:
     """Read the bucket and some other keys atomically. Raises NoSuchBucket."""
     found_bucket, *found = await metadata.metastore.get_many((bucket.key, *wanted))
-    return metadata.buckets.same(bucket, found_bucket), tuple(found)
+    return metadata.buckets.require_same(bucket, found_bucket), tuple(found)

@@ -28,10 +28,10 @@ import msgspec
 from gateway.domain.multipart_listing import (
     AfterKey,
     AfterUpload,
-    Item,
-    Page,
     PastPrefix,
-    Position,
+    UploadItem,
+    UploadPage,
+    UploadPosition,
 )
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
@@ -46,7 +46,7 @@ from gateway.metadata.records import (
     encode,
 )
 from gateway.metadata.store import Metadata
-from gateway.metadata.unreadable import entry_in_place
+from gateway.metadata.unreadable import entry_or_placeholder
 from placement.ids import UploadId
 from placement.metastore.interface import (
     OPERATIONS_MAX,
@@ -73,11 +73,11 @@ DONE = "done"
 DONE_RETENTION_MS = 3600 * 1000
 STALE_COMPLETION_MS = 3600 * 1000
 PAGE_RECORDS = 1000
-BLOBS_A_GARBAGE_ENTRY = 256
+BLOBS_PER_GARBAGE_ENTRY = 256
 _ID_SIZE_BYTES = 16
 _TIME_SIZE_BYTES = 6
 
-TableNames = Callable[[BlobRef, bytes], Awaitable[bool]]
+PartTableCheck = Callable[[BlobRef, bytes], Awaitable[bool]]
 """Returns whether the part table in a blob lists another blob, or True if that is unknown."""
 
 
@@ -152,12 +152,12 @@ async def find(
     upload_key = keys.upload(bucket.bucket_id, key.encode(), upload_id)
     record_key = bucket.object_key(key)
     upload, finished, current = await metadata.snapshot(
-        bucket, (Range(upload_key), Range(keys.finished(upload_key)), Range(record_key))
+        bucket, (Range(upload_key), Range(keys.finished_upload(upload_key)), Range(record_key))
     )
     found = upload.kvs or finished.kvs
     return (
         upload_entry(found[0] if found else None),
-        entry_in_place(record_key, current.kvs[0] if current.kvs else None),
+        entry_or_placeholder(record_key, current.kvs[0] if current.kvs else None),
     )
 
 
@@ -207,7 +207,9 @@ class BucketUploads:
         self._metadata = metadata
         self._bucket = bucket
 
-    async def page(self, prefix: bytes, after: Position | None, limit: int) -> Page[UploadRecord]:
+    async def page(
+        self, prefix: bytes, after: UploadPosition | None, limit: int
+    ) -> UploadPage[UploadRecord]:
         """Return a page of the uploads whose keys start with `prefix`. Raises NoSuchBucket."""
         uploads = keys.uploads_of(self._bucket.bucket_id)
         start = uploads + keys.escape(prefix)
@@ -225,15 +227,15 @@ class BucketUploads:
             case None:
                 pass
         if start >= end:
-            return Page([], more=False)
+            return UploadPage([], more=False)
         (found,) = await self._metadata.snapshot(self._bucket, (Range(start, end, limit=limit),))
-        return Page([_item(kv) for kv in found.kvs], found.more)
+        return UploadPage([_item(kv) for kv in found.kvs], found.more)
 
 
-def _item(kv: KeyValue) -> Item[UploadRecord]:
+def _item(kv: KeyValue) -> UploadItem[UploadRecord]:
     key = keys.key_of_object(keys.object_of_upload(kv.key))
     record = decode(UploadRecord, kv.value)
-    return Item(key, record.upload_id, None if record.state == DONE else record)
+    return UploadItem(key, record.upload_id, None if record.state == DONE else record)
 
 
 # Queries of the keeper
@@ -245,7 +247,7 @@ async def blob_in_use(
     blob: bytes,
     *,
     record: bytes = b"",
-    table_names: TableNames | None = None,
+    table_names: PartTableCheck | None = None,
 ) -> bool:
     """Return whether a blob of an upload's group is in use or already queued for deletion.
 
@@ -254,7 +256,7 @@ async def blob_in_use(
     a manifest, every blob of the group counts unless `table_names` says otherwise. `record` is the
     record from the blob's envelope; its part number avoids a scan of all parts.
     """
-    return (await _usage(metastore, upload_key, blob, record, table_names)).used
+    return (await _read_blob_usage(metastore, upload_key, blob, record, table_names)).used
 
 
 async def claim_blob(
@@ -264,7 +266,7 @@ async def claim_blob(
     *,
     now_ms: int,
     record: bytes = b"",
-    table_names: TableNames | None = None,
+    table_names: PartTableCheck | None = None,
 ) -> bool:
     """Claim an unused blob of an upload, so that its shards may be deleted.
 
@@ -274,7 +276,7 @@ async def claim_blob(
     manifest blob like a part) and a new copy (which adds a reference). A later copy lists only its
     source's blobs, and no source lists this one.
     """
-    usage = await _usage(metastore, upload_key, blob, record, table_names)
+    usage = await _read_blob_usage(metastore, upload_key, blob, record, table_names)
     if usage.used:
         return False
     upload_id = upload_key[-_ID_SIZE_BYTES:]
@@ -310,13 +312,13 @@ async def remaining_parts(
         yield parts
 
 
-async def forget_parts(metastore: Metastore, upload_id: bytes) -> None:
+async def delete_part_records(metastore: Metastore, upload_id: bytes) -> None:
     """Delete an aborted upload's part records. Call this after deleting their blobs."""
     start = keys.parts_of(UploadId(upload_id))
     await metastore.txn(Txn((), (DeleteRange(start, prefix_end(start)),)))
 
 
-async def tidy(metastore: Metastore, age_ms: Callable[[UploadEntry], int]) -> int:
+async def clean_up_stale(metastore: Metastore, age_ms: Callable[[UploadEntry], int]) -> int:
     """Delete uploads completed an hour ago, and reopen those stuck in `completing` for an hour.
 
     Return the number changed. `age_ms` gives the time that an upload has been in its state.
@@ -325,44 +327,44 @@ async def tidy(metastore: Metastore, age_ms: Callable[[UploadEntry], int]) -> in
     for family in (keys.UPLOADS, keys.FINISHED):
         async for page in _upload_pages(metastore, family):
             for entry in page:
-                change = _overdue(entry, age_ms(entry))
+                change = _cleanup_write(entry, age_ms(entry))
                 if change is not None:
                     txn = Txn((unchanged(entry.key, entry.mod_revision),), (change,))
                     changed += (await metastore.txn(txn)).succeeded
     return changed
 
 
-def _overdue(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
+def _cleanup_write(entry: UploadEntry, age_ms: int) -> Put | DeleteRange | None:
     if entry.record.state == DONE and age_ms >= DONE_RETENTION_MS:
         return DeleteRange(entry.key)
     if entry.record.state == COMPLETING and age_ms >= STALE_COMPLETION_MS:
-        return Put(entry.key, encode(reopened(entry.record)))
+        return Put(entry.key, encode(as_open(entry.record)))
     return None
 
 
-def reopened(record: UploadRecord) -> UploadRecord:
+def as_open(record: UploadRecord) -> UploadRecord:
     """Return an upload's record reset to the `open` state."""
     return msgspec.structs.replace(record, state=OPEN, token=b"", completing_ms=0)
 
 
-class _Usage(NamedTuple):
+class _BlobUsage(NamedTuple):
     used: bool
     upload_revision: int
     object_revision: int
     revision: int
 
 
-async def _usage(
+async def _read_blob_usage(
     metastore: Metastore,
     upload_key: bytes,
     blob: bytes,
     record: bytes,
-    table_names: TableNames | None,
-) -> _Usage:
+    table_names: PartTableCheck | None,
+) -> _BlobUsage:
     upload_id = UploadId(upload_key[-_ID_SIZE_BYTES:])
     references = keys.references_of(upload_id)
     queue = keys.garbage(upload_id)
-    number = _number_in(record)
+    number = _part_number(record)
     found_upload, found_object, reference, queued, queued_group, part = await metastore.read(
         [
             Range(upload_key),
@@ -376,18 +378,18 @@ async def _usage(
     upload = upload_entry(found_upload.kvs[0] if found_upload.kvs else None)
     used = (
         bool(queued.kvs)
-        or any(_names(kv, upload_id, blob) for kv in queued_group.kvs)
+        or any(_garbage_lists_blob(kv, upload_id, blob) for kv in queued_group.kvs)
         or any(part_entry(kv).record.data.blob == blob for kv in part.kvs)
-        or await _some_object_uses(found_object.kvs, upload_id, blob, table_names)
+        or await _any_object_uses(found_object.kvs, upload_id, blob, table_names)
     )
     if upload is not None and upload.record.state != DONE and not used:
         manifest = upload.record.manifest
         used = manifest is not None and manifest.blob == blob
         if not used and not number:
-            used = await _some_part_names(metastore, upload_id, blob)
+            used = await _any_part_uses(metastore, upload_id, blob)
     if reference.kvs and not used:
-        used = await _some_copy_names(metastore, upload_id, blob, table_names)
-    return _Usage(
+        used = await _any_copy_uses(metastore, upload_id, blob, table_names)
+    return _BlobUsage(
         used,
         upload.mod_revision if upload is not None else 0,
         found_object.kvs[0].mod_revision if found_object.kvs else 0,
@@ -395,7 +397,7 @@ async def _usage(
     )
 
 
-def _number_in(record: bytes) -> int:
+def _part_number(record: bytes) -> int:
     """Return the part number in an envelope's record, or 0 if it is not a part's record."""
     if not record:
         return 0
@@ -405,13 +407,16 @@ def _number_in(record: bytes) -> int:
         return 0
 
 
-def _names(queued: KeyValue, upload_id: bytes, blob: bytes) -> bool:
+def _garbage_lists_blob(queued: KeyValue, upload_id: bytes, blob: bytes) -> bool:
     entry = decode(GarbageRecord, queued.value)
     return entry.group == upload_id or any(ref.blob == blob for ref in entry.blobs)
 
 
-async def _some_object_uses(
-    found: Iterable[KeyValue | None], upload_id: bytes, blob: bytes, table_names: TableNames | None
+async def _any_object_uses(
+    found: Iterable[KeyValue | None],
+    upload_id: bytes,
+    blob: bytes,
+    table_names: PartTableCheck | None,
 ) -> bool:
     for kv in found:
         record = None if kv is None else decode(ObjectRecord, kv.value)
@@ -427,7 +432,7 @@ async def _some_object_uses(
     return False
 
 
-async def _some_part_names(metastore: Metastore, upload_id: bytes, blob: bytes) -> bool:
+async def _any_part_uses(metastore: Metastore, upload_id: bytes, blob: bytes) -> bool:
     async for page in _part_pages(metastore, upload_id):
         for kv in page.kvs:
             if blob in kv.value and decode(PartRecord, kv.value).data.blob == blob:
@@ -435,8 +440,8 @@ async def _some_part_names(metastore: Metastore, upload_id: bytes, blob: bytes) 
     return False
 
 
-async def _some_copy_names(
-    metastore: Metastore, upload_id: UploadId, blob: bytes, table_names: TableNames | None
+async def _any_copy_uses(
+    metastore: Metastore, upload_id: UploadId, blob: bytes, table_names: PartTableCheck | None
 ) -> bool:
     """Return whether a record that references the upload's group lists the blob.
 
@@ -450,7 +455,7 @@ async def _some_copy_names(
         if not page.kvs:
             return False
         users = await metastore.get_many([kv.key[len(references) :] for kv in page.kvs])
-        if await _some_object_uses(users, upload_id, blob, table_names):
+        if await _any_object_uses(users, upload_id, blob, table_names):
             return True
         if not page.more:
             return False

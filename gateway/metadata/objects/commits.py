@@ -5,28 +5,28 @@ from dataclasses import dataclass
 from functools import partial
 
 from gateway.domain.conditions import DeleteConditions, WriteConditions
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
-from gateway.metadata.entries import BucketEntry, Deleted, ObjectEntry
+from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import (
+    CommitPreconditionFailed,
     GroupReclaimed,
     MetadataError,
-    PresumptionBroken,
-    RelianceBroken,
-    races_lost,
+    NewKeyPredictionFailed,
+    contention_error,
 )
-from gateway.metadata.objects.event_queue import DELETED, announced
-from gateway.metadata.objects.preconditions import demand_delete, demand_write
-from gateway.metadata.objects.version_commits import RACES_MAX, VersionCommits, Write
+from gateway.metadata.objects.event_queue import DELETED, queue_event
+from gateway.metadata.objects.preconditions import check_delete_conditions, check_write_conditions
+from gateway.metadata.objects.version_commits import RACES_MAX, PendingWrite, VersionCommits
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.blob_groups import Ending
-from gateway.metadata.transactions.retry import Doubt, Transactions
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.blob_groups import ObjectToDelete
+from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.metadata.transactions.write_windows import window_of
-from gateway.metadata.unreadable import entry_in_place
+from gateway.metadata.unreadable import entry_or_placeholder
 from placement.metastore.interface import (
     Compare,
     Metastore,
@@ -38,7 +38,7 @@ from placement.metastore.interface import (
 from placement.metastore.transactions import matches
 from placement.runtime.clock import Clock, Randomness
 
-_KEYS_A_READ = 100
+_KEYS_PER_READ = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,17 +78,17 @@ class Commits:
         record: ObjectRecord,
         *,
         value: bytes | None = None,
-        stored: Stored | None = None,
+        stored: StoredBlob | None = None,
         previous: ObjectEntry | None = None,
         source: ObjectEntry | None = None,
         conditions: WriteConditions | None = None,
         new_group: bool = False,
         compares: Sequence[Compare] = (),
         operations: Sequence[Operation] = (),
-        telling: Callable[[ObjectRecord], Operation] | None = None,
+        extra_write: Callable[[ObjectRecord], Operation] | None = None,
         counted_bytes: int = 0,
         presumed: bool = False,
-        cause: Cause | None = None,
+        cause: EventCause | None = None,
     ) -> ObjectRecord:
         """Commit `record` as the object's record in one transaction, and return it as committed.
 
@@ -120,27 +120,29 @@ class Commits:
             or source is not None
             or (previous is not None and previous.record.group == record.group)
         )
-        relied, extra = list(compares), list(operations)
-        is_narrow, is_copy = False, False
+        preconditions, extra = list(compares), list(operations)
+        reduced_width, is_copy = False, False
         if stored is not None:
-            relied += stored.compares
+            preconditions += stored.compares
             extra += stored.puts
-            is_narrow = stored.narrow
+            reduced_width = stored.reduced_width
         if source is not None:
-            relied.append(unchanged(source.record_key, source.mod_revision))
+            preconditions.append(unchanged(source.record_key, source.mod_revision))
             is_copy = source.record_key != record_key
-            is_narrow = is_narrow or (is_copy and await self._is_narrow(source.record_key))
-        if is_narrow:
-            extra.append(Put(keys.narrow(record_key), b""))
-        write = Write(
+            reduced_width = reduced_width or (
+                is_copy and await self._has_reduced_width(source.record_key)
+            )
+        if reduced_width:
+            extra.append(Put(keys.reduced_width(record_key), b""))
+        write = PendingWrite(
             record_key,
             record,
             encode(record) if value is None else value,
             is_new=stored is not None or new_group,
             conditions=conditions,
-            relied=relied,
+            preconditions=preconditions,
             operations=extra,
-            telling=telling,
+            extra_write=extra_write,
             counted_bytes=counted_bytes,
             carrier=None if stored is None else stored.carrier,
             is_copy=is_copy,
@@ -149,76 +151,91 @@ class Commits:
         return await self._commit_optimistically(entry, write, previous, presumed=presumed)
 
     async def _commit_optimistically(
-        self, entry: BucketEntry, write: Write, previous: ObjectEntry | None, *, presumed: bool
+        self,
+        entry: BucketEntry,
+        write: PendingWrite,
+        previous: ObjectEntry | None,
+        *,
+        presumed: bool,
     ) -> ObjectRecord:
         """Commit against the state that was read. After a lost race, read again and retry."""
         new_group = write.record.group if write.is_new else None
-        with Doubt() as doubt, self._transactions.turns.at(write.object_key) as turn:
+        with (
+            UnknownOutcomeGuard() as guard,
+            self._transactions.key_locks.for_key(write.object_key) as lock,
+        ):
             for race in range(RACES_MAX):
                 if entry.record.versioning:
-                    return await self.versions.commit(entry, write, doubt, turn)
-                committed = await self._replace(entry, write, previous, doubt)
+                    return await self.versions.commit(entry, write, guard, lock)
+                committed = await self._try_commit(entry, write, previous, guard)
                 if committed is not None:
                     return committed
                 if presumed:
-                    raise PresumptionBroken(entry.name)
-                await self._transactions.pause(race, first_seconds=0.001)
-                await turn.wait()
+                    raise NewKeyPredictionFailed(entry.name)
+                await self._transactions.back_off(race, first_seconds=0.001)
+                await lock.wait()
                 try:
-                    entry, previous = await self._after_a_lost_race(
-                        entry, write.object_key, new_group, write.relied
+                    entry, previous = await self._reread_after_lost_race(
+                        entry, write.object_key, new_group, write.preconditions
                     )
-                except (GroupReclaimed, RelianceBroken):
+                except (GroupReclaimed, CommitPreconditionFailed):
                     # No earlier attempt can succeed from here on, but one may have since the last
                     # check.
-                    if doubt.raised and await self._was_committed(write):
+                    if guard.is_unknown and await self._was_committed(write):
                         return write.record
                     raise
-        raise races_lost("write", conditional=write.conditions is not None)
+        raise contention_error("write", conditional=write.conditions is not None)
 
-    async def _replace(
-        self, entry: BucketEntry, write: Write, previous: ObjectEntry | None, doubt: Doubt
+    async def _try_commit(
+        self,
+        entry: BucketEntry,
+        write: PendingWrite,
+        previous: ObjectEntry | None,
+        guard: UnknownOutcomeGuard,
     ) -> ObjectRecord | None:
         """Make one commit attempt in an unversioned bucket. Return None if it lost a race."""
         record, record_key = write.record, write.object_key
         if write.conditions is not None:
-            demand_write(write.conditions, record_key, previous)
-        revision, ended = (
+            check_write_conditions(write.conditions, record_key, previous)
+        revision, replaced = (
             (0, None) if previous is None else (previous.mod_revision, previous.record)
         )
         compares = [entry.unchanged, unchanged(record_key, revision)]
         if write.is_new:
-            compares.append(blob_groups.first_commit_of(record.group))
+            compares.append(blob_groups.first_commit_compare(record.group))
         elif write.is_copy and previous is None:
-            compares += await blob_groups.for_once(self._metastore, keys.garbage(record.group))
+            compares += await blob_groups.replay_guard(self._metastore, keys.garbage(record.group))
         now_ms = self._clock.now_ms()
-        writes = blob_groups.replace(record_key, record, write.value, ended, now_ms)
-        if write.telling is not None:
-            writes = (*writes, write.telling(record))
+        writes = blob_groups.replace_writes(record_key, record, write.value, replaced, now_ms)
+        if write.extra_write is not None:
+            writes = (*writes, write.extra_write(record))
         if entry.notifications:
-            writes = (*writes, *announced(entry, write.cause, record_key, record, now_ms))
-        txn = Txn((*compares, *write.relied), (*writes, *write.operations))
-        growth = partial(growth_of, record, ended, write.counted_bytes)
+            writes = (*writes, *queue_event(entry, write.cause, record_key, record, now_ms))
+        txn = Txn((*compares, *write.preconditions), (*writes, *write.operations))
+        growth = partial(growth_of, record, replaced, write.counted_bytes)
         applied = await self._quotas.run(entry, growth, txn, write.carrier)
         if applied.succeeded:
             return record
         if applied.certain:
             return None
-        doubt.raised = True
+        guard.is_unknown = True
         return record if await self._was_committed(write) else None
 
-    async def _was_committed(self, write: Write) -> bool:
+    async def _was_committed(self, write: PendingWrite) -> bool:
         return await self.versions.was_committed(
-            write.object_key, write.record, is_new=write.is_new, window=window_of(write.relied)
+            write.object_key,
+            write.record,
+            is_new=write.is_new,
+            window=window_of(write.preconditions),
         )
 
-    async def _is_narrow(self, source_key: bytes) -> bool:
+    async def _has_reduced_width(self, source_key: bytes) -> bool:
         """Return whether a copy's source is stored at reduced width.
 
         The marker stays at the source's key for as long as the source record is unchanged.
         """
-        (narrow,) = await self._metastore.get_many([keys.narrow(source_key)])
-        return narrow is not None
+        (marker,) = await self._metastore.get_many([keys.reduced_width(source_key)])
+        return marker is not None
 
     async def delete(
         self,
@@ -227,8 +244,8 @@ class Commits:
         *,
         previous: ObjectEntry | None,
         conditions: DeleteConditions | None = None,
-        cause: Cause | None = None,
-    ) -> Deleted:
+        cause: EventCause | None = None,
+    ) -> CommittedDelete:
         """Delete an object, or add a delete marker in a versioned bucket.
 
         Deleting a missing object succeeds unless a condition requires one. `previous` comes from
@@ -241,88 +258,92 @@ class Commits:
                     entry, record_key, conditions=conditions, cause=cause
                 )
             if conditions is not None:
-                demand_delete(conditions, record_key, previous)
+                check_delete_conditions(conditions, record_key, previous)
             if previous is None:
-                return Deleted(None)
-            ending = Ending(record_key, previous.record, previous.mod_revision)
-            txn = self._deletion(entry, (ending,), cause)
+                return CommittedDelete(None)
+            target = ObjectToDelete(record_key, previous.record, previous.mod_revision)
+            txn = self._delete_txn(entry, (target,), cause)
             applied = await self._transactions.run(txn)
             if applied.succeeded:
-                return Deleted(previous)
-            if not applied.certain and await self._settle_delete(ending):
-                return Deleted(previous)
-            await self._transactions.pause(race, first_seconds=0.001)
-            entry, previous = await self._after_a_lost_race(entry, record_key, None, ())
-        raise races_lost("delete", conditional=conditions is not None)
+                return CommittedDelete(previous)
+            if not applied.certain and await self._was_deleted(target):
+                return CommittedDelete(previous)
+            await self._transactions.back_off(race, first_seconds=0.001)
+            entry, previous = await self._reread_after_lost_race(entry, record_key, None, ())
+        raise contention_error("delete", conditional=conditions is not None)
 
-    def _deletion(self, entry: BucketEntry, endings: Sequence[Ending], cause: Cause | None) -> Txn:
+    def _delete_txn(
+        self, entry: BucketEntry, targets: Sequence[ObjectToDelete], cause: EventCause | None
+    ) -> Txn:
         now_ms = self._clock.now_ms()
         events = [
             event
-            for ending in endings
-            for event in announced(
-                entry, cause, ending.record_key, ending.record, now_ms, kind=DELETED
+            for target in targets
+            for event in queue_event(
+                entry, cause, target.record_key, target.record, now_ms, kind=DELETED
             )
         ]
-        return blob_groups.delete_txn(entry.unchanged, endings, now_ms, events)
+        return blob_groups.delete_txn(entry.unchanged, targets, now_ms, events)
 
     async def delete_many(
-        self, entry: BucketEntry, deletions: Sequence[Deletion], cause: Cause | None = None
+        self, entry: BucketEntry, deletions: Sequence[Deletion], cause: EventCause | None = None
     ) -> tuple[MetadataError | None, ...]:
         """Delete objects, up to 100 per transaction. Return None or the error for each deletion."""
-        verdicts: dict[bytes, MetadataError | None] = {}
-        asked = {deletion.record_key: deletion for deletion in deletions}
-        record_keys = list(asked)
-        for start in range(0, len(record_keys), _KEYS_A_READ):
-            step = record_keys[start : start + _KEYS_A_READ]
+        results: dict[bytes, MetadataError | None] = {}
+        by_key = {deletion.record_key: deletion for deletion in deletions}
+        record_keys = list(by_key)
+        for start in range(0, len(record_keys), _KEYS_PER_READ):
+            step = record_keys[start : start + _KEYS_PER_READ]
             bucket, *found = await self._metastore.get_many([entry.key, *step])
-            entry = self._buckets.same(entry, bucket)
+            entry = self._buckets.require_same(entry, bucket)
             if entry.record.versioning:  # versioning was just enabled: add markers one by one
                 for record_key in step:
-                    verdicts[record_key] = await self._delete_one(entry, asked[record_key], cause)
+                    results[record_key] = await self._delete_one(entry, by_key[record_key], cause)
                 continue
             present: list[ObjectEntry] = []
             for record_key, kv in zip(step, found, strict=True):
-                verdicts[record_key] = None
-                current = entry_in_place(record_key, kv)
-                conditions = asked[record_key].conditions
+                results[record_key] = None
+                current = entry_or_placeholder(record_key, kv)
+                conditions = by_key[record_key].conditions
                 try:
                     if conditions is not None:
-                        demand_delete(conditions, record_key, current)
+                        check_delete_conditions(conditions, record_key, current)
                 except MetadataError as error:
-                    verdicts[record_key] = error
+                    results[record_key] = error
                 else:
                     if current is not None:
                         present.append(current)
-            for batch in _of_distinct_groups(present):
-                await self._delete_batch(entry, batch, asked, verdicts, cause)
-        return tuple(verdicts[deletion.record_key] for deletion in deletions)
+            for batch in _batch_by_distinct_groups(present):
+                await self._delete_batch(entry, batch, by_key, results, cause)
+        return tuple(results[deletion.record_key] for deletion in deletions)
 
     async def _delete_batch(
         self,
         entry: BucketEntry,
         batch: Sequence[ObjectEntry],
-        asked: dict[bytes, Deletion],
-        verdicts: dict[bytes, MetadataError | None],
-        cause: Cause | None,
+        by_key: dict[bytes, Deletion],
+        results: dict[bytes, MetadataError | None],
+        cause: EventCause | None,
     ) -> None:
         """Delete a batch in one transaction. If that fails, delete each key separately."""
-        endings = [Ending(each.record_key, each.record, each.mod_revision) for each in batch]
-        applied = await self._transactions.run(self._deletion(entry, endings, cause))
+        targets = [
+            ObjectToDelete(each.record_key, each.record, each.mod_revision) for each in batch
+        ]
+        applied = await self._transactions.run(self._delete_txn(entry, targets, cause))
         if applied.succeeded:
             return
-        for current, ending in zip(batch, endings, strict=True):
-            if not applied.certain and await self._settle_delete(ending):
+        for current, target in zip(batch, targets, strict=True):
+            if not applied.certain and await self._was_deleted(target):
                 continue
-            verdicts[current.record_key] = await self._delete_one(
-                entry, asked[current.record_key], cause, previous=current
+            results[current.record_key] = await self._delete_one(
+                entry, by_key[current.record_key], cause, previous=current
             )
 
     async def _delete_one(
         self,
         entry: BucketEntry,
         deletion: Deletion,
-        cause: Cause | None,
+        cause: EventCause | None,
         *,
         previous: ObjectEntry | None = None,
     ) -> MetadataError | None:
@@ -338,29 +359,29 @@ class Commits:
             return error
         return None
 
-    async def _after_a_lost_race(
+    async def _reread_after_lost_race(
         self,
         entry: BucketEntry,
         record_key: bytes,
         new_group: bytes | None,
-        relied: Sequence[Compare],
+        preconditions: Sequence[Compare],
     ) -> tuple[BucketEntry, ObjectEntry | None]:
         """Read the keys that a failed transaction compared, and raise if a retry cannot succeed."""
         wanted = [entry.key, record_key]
         if new_group is not None:
             wanted.append(keys.garbage(new_group))
         own = len(wanted)
-        wanted.extend(compare.key for compare in relied)
+        wanted.extend(compare.key for compare in preconditions)
         found = await self._metastore.get_many(wanted)
-        entry = self._buckets.same(entry, found[0])
+        entry = self._buckets.require_same(entry, found[0])
         if new_group is not None and found[2] is not None:
             raise GroupReclaimed(new_group)
-        for compare, kv in zip(relied, found[own:], strict=True):
+        for compare, kv in zip(preconditions, found[own:], strict=True):
             if not matches(compare, kv):
-                raise RelianceBroken(compare.key)
-        return entry, entry_in_place(record_key, found[1])
+                raise CommitPreconditionFailed(compare.key)
+        return entry, entry_or_placeholder(record_key, found[1])
 
-    async def _settle_delete(self, ending: Ending) -> bool:
+    async def _was_deleted(self, target: ObjectToDelete) -> bool:
         """After an unknown outcome, return whether the key has been absent since it was read.
 
         If so, the delete counts as having happened at that moment, whoever made it. A key that was
@@ -368,11 +389,11 @@ class Commits:
         cannot be ordered just before the overwrite, because that write may have required the object
         to exist.
         """
-        (found,) = await self._metastore.get_many([ending.record_key])
-        return found is None or found.create_revision > ending.mod_revision
+        (found,) = await self._metastore.get_many([target.record_key])
+        return found is None or found.create_revision > target.mod_revision
 
 
-def _of_distinct_groups(entries: Sequence[ObjectEntry]) -> list[list[ObjectEntry]]:
+def _batch_by_distinct_groups(entries: Sequence[ObjectEntry]) -> list[list[ObjectEntry]]:
     """Split objects into batches that use each blob group once, as each delete puts its group's
     key.
     """
@@ -380,7 +401,10 @@ def _of_distinct_groups(entries: Sequence[ObjectEntry]) -> list[list[ObjectEntry
     seen: list[set[bytes]] = []
     for entry in entries:
         for batch, groups_seen in zip(batches, seen, strict=True):
-            if entry.record.group not in groups_seen and len(batch) < blob_groups.ENDINGS_MAX:
+            if (
+                entry.record.group not in groups_seen
+                and len(batch) < blob_groups.DELETES_PER_TXN_MAX
+            ):
                 break
         else:
             batch, groups_seen = [], set()

@@ -6,7 +6,7 @@ events, whatever fails. The keeper delivers each event and then deletes it.
 
 import msgspec
 
-from gateway.domain.notifications import Cause, NotificationRule, destination_of, rule_for
+from gateway.domain.notifications import EventCause, NotificationRule, destination_of, rule_for
 from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, etag_text
@@ -15,7 +15,7 @@ from placement.metastore.interface import Put
 
 TEST_EVENT = "TestEvent"
 DELETED = "Delete"
-MARKED = "DeleteMarkerCreated"
+MARKER_CREATED = "DeleteMarkerCreated"
 """The two event names for removing an object."""
 TRANSITION = "LifecycleTransition"
 
@@ -53,9 +53,9 @@ class EventRecord(Record, frozen=True, kw_only=True):
     replication: FailedReplication | None = None
 
 
-def announced(
+def queue_event(
     entry: BucketEntry,
-    cause: Cause | None,
+    cause: EventCause | None,
     record_key: bytes,
     record: ObjectRecord,
     now_ms: int,
@@ -79,7 +79,7 @@ def announced(
     if rule is None:
         return ()
     event = msgspec.structs.replace(
-        _of_bucket(entry, rule, cause, now_ms),
+        _bucket_event(entry, rule, cause, now_ms),
         key=key,
         size_bytes=record.size_bytes,
         etag=etag_text(record),
@@ -90,18 +90,18 @@ def announced(
     )
     # A delete uses the commit id of the write that created the version. With clock skew both events
     # can fall in the same millisecond, so their keys need to differ.
-    return _queued(rule, event, record.commit_id + (b"-" if kind == DELETED else b""))
+    return _put_event(rule, event, record.commit_id + (b"-" if kind == DELETED else b""))
 
 
-def tested(
-    entry: BucketEntry, rule: NotificationRule, cause: Cause, now_ms: int, unique: bytes
+def queue_test_event(
+    entry: BucketEntry, rule: NotificationRule, cause: EventCause, now_ms: int, unique: bytes
 ) -> tuple[Put, ...]:
     """Return the write that queues a test event for the destination of a new notification rule."""
-    return _queued(rule, _of_bucket(entry, rule, cause, now_ms), unique)
+    return _put_event(rule, _bucket_event(entry, rule, cause, now_ms), unique)
 
 
-def _of_bucket(
-    entry: BucketEntry, rule: NotificationRule, cause: Cause, now_ms: int
+def _bucket_event(
+    entry: BucketEntry, rule: NotificationRule, cause: EventCause, now_ms: int
 ) -> EventRecord:
     return EventRecord(
         event=cause.event,
@@ -117,7 +117,7 @@ def _of_bucket(
     )
 
 
-def _queued(rule: NotificationRule, event: EventRecord, unique: bytes) -> tuple[Put, ...]:
+def _put_event(rule: NotificationRule, event: EventRecord, unique: bytes) -> tuple[Put, ...]:
     destination = destination_of(rule)
     assert destination is not None, "a rule without a destination was accepted"
     return (Put(keys.event(destination, event.at_ms, unique), encode(event)),)

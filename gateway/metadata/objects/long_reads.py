@@ -22,7 +22,7 @@ from placement.metastore.interface import DeleteRange, Metastore, Operation, Put
 from placement.runtime.clock import Clock
 from placement.runtime.supervised_tasks import cancel_and_wait
 
-ANNOUNCED_AFTER_SECONDS = 6.0
+REGISTER_AFTER_SECONDS = 6.0
 """How long a read runs before it is registered. This is far below the garbage grace period
 (`ops.keeper.gc.garbage.GRACE_SECONDS`), because the metadata store may be unavailable for a while.
 """
@@ -35,7 +35,7 @@ KEYS_PER_TXN = 60
 log = logging.getLogger("ostraka.reads")
 
 
-class Reading:
+class ActiveRead:
     """A read in progress. It is over when `ended` is set or this object is freed."""
 
     __slots__ = ("__weakref__", "began", "ended", "group", "size_bytes")
@@ -47,10 +47,10 @@ class Reading:
         self.ended = False
 
 
-class HeldStream:
+class ProtectedStream:
     """A stream whose object is protected from garbage collection until the stream ends."""
 
-    def __init__(self, stream: ResponseStream, reading: Reading) -> None:
+    def __init__(self, stream: ResponseStream, reading: ActiveRead) -> None:
         self.size_bytes = stream.size_bytes
         self._stream = stream
         self._reading = reading
@@ -70,22 +70,22 @@ class LongReads:
     def __init__(self, metastore: Metastore, clock: Clock) -> None:
         self._metastore = metastore
         self._clock = clock
-        self._reads: deque[weakref.ref[Reading]] = deque()
+        self._reads: deque[weakref.ref[ActiveRead]] = deque()
         """Reads that are not yet long, oldest first."""
-        self._long: list[weakref.ref[Reading]] = []
-        self._announced: set[bytes] = set()
+        self._long: list[weakref.ref[ActiveRead]] = []
+        self._registered: set[bytes] = set()
         self._lease = 0
         self._renewed_at = 0.0
         self._task: asyncio.Task[None] | None = None
 
-    async def held(
+    async def protect(
         self, record: ObjectRecord, opening: Callable[[], Awaitable[bytes | ResponseStream]]
     ) -> bytes | ResponseStream:
         """Call `opening` to read a record's data, and protect the data until its stream ends.
 
         The record must have been read just before.
         """
-        reading = Reading(record.group, record.size_bytes, self._clock.monotonic())
+        reading = ActiveRead(record.group, record.size_bytes, self._clock.monotonic())
         self._reads.append(weakref.ref(reading))
         if self._task is None or self._task.done():
             self._task = asyncio.get_running_loop().create_task(self._watch())
@@ -95,7 +95,7 @@ class LongReads:
         finally:
             # End the read on failure too: a traceback may keep this frame alive for a long time.
             reading.ended = isinstance(found, bytes)
-        return found if isinstance(found, bytes) else HeldStream(found, reading)
+        return found if isinstance(found, bytes) else ProtectedStream(found, reading)
 
     async def close(self) -> None:
         """Stop tracking and revoke the lease, which deletes the keys of all long reads."""
@@ -111,38 +111,38 @@ class LongReads:
         """Forget an expired lease and its keys, so that the next round registers the reads
         again.
         """
-        self._lease, self._announced = 0, set()
+        self._lease, self._registered = 0, set()
 
     async def _watch(self) -> None:
         """Update the registered reads periodically until no read is left."""
         while self._reads or self._long or self._lease:
             await self._clock.sleep(ROUND_SECONDS)
             try:
-                await self._round()
+                await self._update()
             except LeaseNotFound:
                 self.forget_lease()
             except MetastoreUnavailable as error:
                 log.warning("cannot register long reads in the metadata store; retrying: %s", error)
         self._task = None
 
-    async def _round(self) -> None:
+    async def _update(self) -> None:
         """Update the metadata keys to match the long reads in progress."""
         now = self._clock.monotonic()
         while self._reads:
             reading = self._reads[0]()
             if reading is not None and not reading.ended:
-                if now - reading.began < ANNOUNCED_AFTER_SECONDS:
+                if now - reading.began < REGISTER_AFTER_SECONDS:
                     break
                 self._long.append(self._reads[0])
             self._reads.popleft()
         sizes: dict[bytes, int] = {}
-        going_on = []
+        active = []
         for one in self._long:
             reading = one()
             if reading is not None and not reading.ended and now - reading.began < READ_SECONDS_MAX:
-                going_on.append(one)
+                active.append(one)
                 sizes[reading.group] = reading.size_bytes
-        self._long = going_on
+        self._long = active
         if not sizes:
             await self._release()
             return
@@ -152,24 +152,24 @@ class LongReads:
         elif now - self._renewed_at >= LEASE_SECONDS / 4:
             await self._metastore.lease_keep_alive(self._lease)
             self._renewed_at = now
-        await self._announce(sizes)
+        await self._register(sizes)
 
-    async def _announce(self, sizes: dict[bytes, int]) -> None:
-        over = self._announced - sizes.keys()
-        begun = sizes.keys() - self._announced
+    async def _register(self, sizes: dict[bytes, int]) -> None:
+        over = self._registered - sizes.keys()
+        begun = sizes.keys() - self._registered
         lease = self._lease
-        operations: list[Operation] = [DeleteRange(keys.reading(g, lease)) for g in sorted(over)]
+        operations: list[Operation] = [DeleteRange(keys.long_read(g, lease)) for g in sorted(over)]
         operations += [
-            Put(keys.reading(group, lease), sizes[group].to_bytes(8, "big"), lease)
+            Put(keys.long_read(group, lease), sizes[group].to_bytes(8, "big"), lease)
             for group in sorted(begun)
         ]
         for start in range(0, len(operations), KEYS_PER_TXN):
             some = operations[start : start + KEYS_PER_TXN]
             # A full metadata store accepts only transactions that include a delete, so add one that
             # matches nothing.
-            some.append(DeleteRange(keys.reading(b"", lease)))
+            some.append(DeleteRange(keys.long_read(b"", lease)))
             await self._metastore.txn(Txn((), tuple(some)))
-        self._announced = set(sizes)
+        self._registered = set(sizes)
 
     async def _release(self) -> None:
         lease = self._lease

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 from gateway.metadata import keys
 from gateway.metadata.entries import etag_text
-from gateway.metadata.objects.event_queue import DELETED, MARKED
+from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED
 from gateway.metadata.records import ObjectRecord
-from gateway.metadata.unreadable import record_in_place
+from gateway.metadata.unreadable import record_or_placeholder
 from placement.errors import Compacted
 from placement.ids import BucketId
 from placement.metastore.interface import (
@@ -86,12 +86,14 @@ class ObjectChanges:
             newest = await self._metastore.get_many([keys.marker(each.kv.key) for each in group])
             for deletion, marker in zip(group, newest, strict=True):
                 if marker is not None or _had_versions(deletion):
-                    marker = await self._marker_then(deletion, marker)
+                    marker = await self._marker_at_deletion(deletion, marker)
                 if marker is not None:
-                    found[deletion.kv] = record_in_place(marker.key, marker.value)
+                    found[deletion.kv] = record_or_placeholder(marker.key, marker.value)
         return found
 
-    async def _marker_then(self, deletion: Event, newest: KeyValue | None) -> KeyValue | None:
+    async def _marker_at_deletion(
+        self, deletion: Event, newest: KeyValue | None
+    ) -> KeyValue | None:
         """Return the marker written together with a deletion, even if it has since been
         replaced.
         """
@@ -108,31 +110,33 @@ class ObjectChanges:
 
 def _had_versions(deletion: Event) -> bool:
     previous = deletion.previous
-    return previous is not None and record_in_place(previous.key, previous.value).order > 0
+    return previous is not None and record_or_placeholder(previous.key, previous.value).order > 0
 
 
 def change_of(event: Event, marker: ObjectRecord | None = None) -> ObjectChange | None:
     """Convert a watch event to an object change, or None if only settings or storage changed."""
     record_key, revision = event.kv.key, event.kv.mod_revision
-    before = None if event.previous is None else record_in_place(record_key, event.previous.value)
-    told: ObjectRecord | None
+    before = (
+        None if event.previous is None else record_or_placeholder(record_key, event.previous.value)
+    )
+    record: ObjectRecord | None
     if marker is not None:
-        name, told = f"ObjectRemoved:{MARKED}", marker
+        name, record = f"ObjectRemoved:{MARKER_CREATED}", marker
     elif event.deleted:
-        name, told = f"ObjectRemoved:{DELETED}", before
+        name, record = f"ObjectRemoved:{DELETED}", before
     else:
-        told = record_in_place(record_key, event.kv.value)
-        if before is not None and _content_of(before) == _content_of(told):
+        record = record_or_placeholder(record_key, event.kv.value)
+        if before is not None and _content_of(before) == _content_of(record):
             return None
-        if before is not None and told.order < before.order:  # a delete exposed an older version
-            name, told = f"ObjectRemoved:{DELETED}", before
+        if before is not None and record.order < before.order:  # a delete exposed an older version
+            name, record = f"ObjectRemoved:{DELETED}", before
         else:
-            name = f"ObjectCreated:{_kind_of(told)}"
+            name = f"ObjectCreated:{_write_type(record)}"
     return ObjectChange(
         name,
         BucketId(record_key[len(keys.OBJECTS) :][:8]),
         keys.key_of_object(record_key).decode(),
-        told,
+        record,
         revision,
     )
 
@@ -141,7 +145,7 @@ def _content_of(record: ObjectRecord) -> tuple[object, ...]:
     return record.version_id, record.modified_ms, record.size_bytes, etag_text(record)
 
 
-def _kind_of(record: ObjectRecord) -> str:
+def _write_type(record: ObjectRecord) -> str:
     """Infer the type of write from a record. Re-encrypted copies and form uploads look like
     puts.
     """

@@ -11,29 +11,29 @@ from typing import NamedTuple
 
 import msgspec
 
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
-from gateway.metadata.buckets.replication import queued
+from gateway.metadata.buckets.replication import queue_new_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import Contended
 from gateway.metadata.objects import versions
-from gateway.metadata.objects.event_queue import DELETED, MARKED, announced
+from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.version_commits import RACES_MAX, VersionCommits, null_unchanged
-from gateway.metadata.objects.versions import Slot
+from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.settings.quotas import Quotas, growth_of
-from gateway.metadata.transactions.retry import Doubt, Transactions
-from gateway.metadata.unreadable import demand_readable, entry_in_place
+from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
+from gateway.metadata.unreadable import entry_or_placeholder, require_readable
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import DeleteRange, Metastore, Operation, Put, Txn, unchanged
 from placement.runtime.clock import Clock
 
-Judge = Callable[[BucketEntry, ObjectEntry | None, ObjectEntry | None], None]
+RenameCheck = Callable[[BucketEntry, ObjectEntry | None, ObjectEntry | None], None]
 """Raises to reject a rename. Each attempt calls it with the bucket, source and destination."""
 
 
-class Rename(NamedTuple):
+class RenameRequest(NamedTuple):
     """A request to move an object from one record key to another.
 
     `commit_id` marks the renamed record and is the same when a request is repeated. `authorize`
@@ -44,9 +44,9 @@ class Rename(NamedTuple):
     source: bytes
     destination: bytes
     commit_id: bytes
-    admit: Judge
-    judge: Judge
-    cause: Cause | None = None
+    authorize: RenameCheck
+    validate: RenameCheck
+    cause: EventCause | None = None
 
 
 class Renames:
@@ -69,7 +69,7 @@ class Renames:
         self._quotas = quotas
         self._clock = clock
 
-    async def run(self, entry: BucketEntry, rename: Rename) -> ObjectRecord:
+    async def run(self, entry: BucketEntry, rename: RenameRequest) -> ObjectRecord:
         """Rename an object and return its new record.
 
         If the destination already has this commit id, the rename is not repeated. Raises
@@ -77,62 +77,66 @@ class Renames:
         `validate` raise.
         """
         assert rename.source != rename.destination
-        unsure: int | None = None
-        with Doubt() as doubt:
+        unknown_at_revision: int | None = None
+        with UnknownOutcomeGuard() as guard:
             for race in range(RACES_MAX):
-                entry, source, destination = await self._slots(entry, rename)
-                found, there = source.object, destination.object
-                rename.admit(entry, found, there)
-                if there is not None and there.record.commit_id == rename.commit_id:
-                    return there.record
-                if unsure is not None and (found is None or found.mod_revision != unsure):
+                entry, source, destination = await self._read_states(entry, rename)
+                found, existing = source.object, destination.object
+                rename.authorize(entry, found, existing)
+                if existing is not None and existing.record.commit_id == rename.commit_id:
+                    return existing.record
+                if unknown_at_revision is not None and (
+                    found is None or found.mod_revision != unknown_at_revision
+                ):
                     raise OutcomeUnknown("it is unknown whether the rename was committed")
-                rename.judge(entry, found, there)
+                rename.validate(entry, found, existing)
                 assert found is not None
-                demand_readable(found)
-                record = self._record(entry, rename, found.record, destination)
+                require_readable(found)
+                record = self._destination_record(entry, rename, found.record, destination)
                 if entry.record.versioning:
-                    txn = self._version_txn(entry, source, destination, record, rename.cause)
+                    txn = self._versioned_txn(entry, source, destination, record, rename.cause)
                     # The source's version is kept, so the object counts twice.
                     ended = versions.replaced_null(destination, record)
                     growth = partial(growth_of, record, None if ended is None else ended.record)
                     applied = await self._quotas.run(entry, growth, txn)
                 else:
-                    txn = self._plain_txn(entry, source, destination, record, rename.cause)
+                    txn = self._unversioned_txn(entry, source, destination, record, rename.cause)
                     applied = await self._transactions.run(txn)
                 if applied.succeeded:
                     return record
-                unsure = None if applied.certain else found.mod_revision
-                doubt.raised = doubt.raised or not applied.certain
-                await self._transactions.pause(race, first_seconds=0.001)
+                unknown_at_revision = None if applied.certain else found.mod_revision
+                guard.is_unknown = guard.is_unknown or not applied.certain
+                await self._transactions.back_off(race, first_seconds=0.001)
             raise Contended("a rename conflicted with too many concurrent writes")
 
-    async def _slots(self, entry: BucketEntry, rename: Rename) -> tuple[BucketEntry, Slot, Slot]:
+    async def _read_states(
+        self, entry: BucketEntry, rename: RenameRequest
+    ) -> tuple[BucketEntry, KeyState, KeyState]:
         if entry.record.versioning:
-            entry, source = await self._commits.slot(entry, rename.source)
-            entry, destination = await self._commits.slot(entry, rename.destination)
+            entry, source = await self._commits.read_key_state(entry, rename.source)
+            entry, destination = await self._commits.read_key_state(entry, rename.destination)
             return entry, source, destination
         pair = (rename.source, rename.destination)
         bucket, *found = await self._metastore.get_many(
-            [entry.key, *pair, *(keys.narrow(key) for key in pair)]
+            [entry.key, *pair, *(keys.reduced_width(key) for key in pair)]
         )
-        entry = self._buckets.same(entry, bucket)
+        entry = self._buckets.require_same(entry, bucket)
         if entry.record.versioning:  # versioning was just enabled
-            return await self._slots(entry, rename)
+            return await self._read_states(entry, rename)
         source, destination = (
-            Slot(
+            KeyState(
                 key,
                 0 if kv is None else kv.mod_revision,
                 0,
-                entry_in_place(key, kv),
-                narrow=narrow is not None,
+                entry_or_placeholder(key, kv),
+                reduced_width=reencode is not None,
             )
-            for key, kv, narrow in zip(pair, found[:2], found[2:], strict=True)
+            for key, kv, reencode in zip(pair, found[:2], found[2:], strict=True)
         )
         return entry, source, destination
 
-    def _record(
-        self, entry: BucketEntry, rename: Rename, found: ObjectRecord, destination: Slot
+    def _destination_record(
+        self, entry: BucketEntry, rename: RenameRequest, found: ObjectRecord, destination: KeyState
     ) -> ObjectRecord:
         """Build the destination's record. It keeps all metadata, including the modification
         time.
@@ -145,48 +149,52 @@ class Renames:
         )
         if not entry.record.versioning:
             return record
-        return self._commits.stamped(entry, record, above=destination.order)
+        return self._commits.with_new_stamp(entry, record, above=destination.order)
 
-    def _plain_txn(
+    def _unversioned_txn(
         self,
         entry: BucketEntry,
-        source: Slot,
-        destination: Slot,
+        source: KeyState,
+        destination: KeyState,
         record: ObjectRecord,
-        cause: Cause | None,
+        cause: EventCause | None,
     ) -> Txn:
         now_ms = self._clock.now_ms()
         writes = versions.rename(source, destination, record, now_ms)
         assert source.object is not None
         left = source.object.record
-        told = (
-            *announced(entry, _removal(cause), source.object_key, left, now_ms, kind=DELETED),
-            *announced(entry, cause, destination.object_key, record, now_ms),
+        events = (
+            *queue_event(
+                entry, _removal_cause(cause), source.object_key, left, now_ms, kind=DELETED
+            ),
+            *queue_event(entry, cause, destination.object_key, record, now_ms),
         )
         compares = (
             entry.unchanged,
             unchanged(source.object_key, source.object_revision),
             unchanged(destination.object_key, destination.object_revision),
         )
-        return Txn(compares, writes.operations((*_narrow_too(source, destination), *told)))
+        return Txn(
+            compares, writes.operations((*_move_reencode_marker(source, destination), *events))
+        )
 
-    def _version_txn(
+    def _versioned_txn(
         self,
         entry: BucketEntry,
-        source: Slot,
-        destination: Slot,
+        source: KeyState,
+        destination: KeyState,
         record: ObjectRecord,
-        cause: Cause | None,
+        cause: EventCause | None,
     ) -> Txn:
         now_ms = self._clock.now_ms()
         marker = self._commits.new_marker(entry)
-        marker = self._commits.stamped(entry, marker, above=source.order)
-        self._commits.demand_unlocked(versions.replaced_null(source, marker))
-        self._commits.demand_unlocked(versions.replaced_null(destination, record))
-        marker, marked = queued(entry, source.object_key, marker, _removal(cause))
-        record, moved = queued(entry, destination.object_key, record, cause)
-        left = versions.succeed(source, marker, encode(marker), now_ms)
-        made = versions.succeed(destination, record, encode(record), now_ms)
+        marker = self._commits.with_new_stamp(entry, marker, above=source.order)
+        self._commits.require_unlocked(versions.replaced_null(source, marker))
+        self._commits.require_unlocked(versions.replaced_null(destination, record))
+        marker, marked = queue_new_version(entry, source.object_key, marker, _removal_cause(cause))
+        record, moved = queue_new_version(entry, destination.object_key, record, cause)
+        left = versions.make_current(source, marker, encode(marker), now_ms)
+        made = versions.make_current(destination, record, encode(record), now_ms)
         compares = (
             entry.unchanged,
             *source.compares,
@@ -194,25 +202,29 @@ class Renames:
             *null_unchanged(source),
             *null_unchanged(destination),
         )
-        narrow = (Put(keys.narrow(destination.object_key), b""),) if source.narrow else ()
-        told = (
-            *announced(entry, _removal(cause), source.object_key, marker, now_ms, kind=MARKED),
-            *announced(entry, cause, destination.object_key, record, now_ms),
+        reencode = (
+            (Put(keys.reduced_width(destination.object_key), b""),) if source.reduced_width else ()
+        )
+        events = (
+            *queue_event(
+                entry, _removal_cause(cause), source.object_key, marker, now_ms, kind=MARKER_CREATED
+            ),
+            *queue_event(entry, cause, destination.object_key, record, now_ms),
             *(*marked, *moved),
         )
-        return Txn(compares, (*left.operations(), *made.operations((*narrow, *told))))
+        return Txn(compares, (*left.operations(), *made.operations((*reencode, *events))))
 
 
-def _removal(cause: Cause | None) -> Cause | None:
+def _removal_cause(cause: EventCause | None) -> EventCause | None:
     """Return the notification cause for the removal of a rename's source key."""
     return None if cause is None else cause._replace(event="ObjectRemoved")
 
 
-def _narrow_too(source: Slot, destination: Slot) -> tuple[Operation, ...]:
+def _move_reencode_marker(source: KeyState, destination: KeyState) -> tuple[Operation, ...]:
     """Return the writes that move a pending re-encoding to the destination key."""
-    if not source.narrow:
+    if not source.reduced_width:
         return ()
     return (
-        DeleteRange(keys.narrow(source.object_key)),
-        Put(keys.narrow(destination.object_key), b""),
+        DeleteRange(keys.reduced_width(source.object_key)),
+        Put(keys.reduced_width(destination.object_key), b""),
     )

@@ -12,34 +12,34 @@ from typing import NamedTuple
 import msgspec
 
 from gateway.domain.conditions import DeleteConditions, WriteConditions
-from gateway.domain.notifications import Cause
-from gateway.domain.object_lock import Lock, is_locked
+from gateway.domain.notifications import EventCause
+from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.versions import (
     ENABLED,
     RANDOM_SIZE_BYTES,
-    Stamp,
-    fits,
-    id_at,
+    VersionStamp,
+    is_valid_stamp,
+    make_version_id,
     new_stamp,
     order_of,
 )
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
-from gateway.metadata.buckets.replication import queued
-from gateway.metadata.entries import BucketEntry, Deleted, ObjectEntry
+from gateway.metadata.buckets.replication import queue_new_version
+from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import (
     BucketBusy,
+    CommitPreconditionFailed,
     GroupReclaimed,
     ObjectLocked,
     PreconditionFailed,
-    RelianceBroken,
-    races_lost,
+    contention_error,
 )
 from gateway.metadata.objects import versions
-from gateway.metadata.objects.event_queue import DELETED, MARKED, announced
-from gateway.metadata.objects.preconditions import demand_delete, demand_write
-from gateway.metadata.objects.versions import Slot
+from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
+from gateway.metadata.objects.preconditions import check_delete_conditions, check_write_conditions
+from gateway.metadata.objects.versions import KeyState
 from gateway.metadata.records import (
     GarbageRecord,
     ObjectRecord,
@@ -50,10 +50,10 @@ from gateway.metadata.records import (
 from gateway.metadata.settings.quotas import Quotas, growth_of
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.key_locks import KeyLock
-from gateway.metadata.transactions.retry import Doubt, Transactions
-from gateway.metadata.transactions.stored_blob import Carrier
+from gateway.metadata.transactions.retry import Transactions, UnknownOutcomeGuard
+from gateway.metadata.transactions.stored_blob import ShardCarrier
 from gateway.metadata.transactions.write_windows import window_of
-from gateway.metadata.unreadable import entry_in_place, record_in_place
+from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import (
     Compare,
@@ -74,10 +74,10 @@ from placement.runtime.clock import Clock, Randomness
 RACES_MAX = 40
 """Number of races that one commit may lose before the client gets a SlowDown error."""
 _REREADS_MAX = 8
-_VERSIONS_A_PAGE = 1000
+_VERSIONS_PER_PAGE = 1000
 
 
-class Write(NamedTuple):
+class PendingWrite(NamedTuple):
     """The arguments of one `Commits.commit` call, prepared for its attempts.
 
     `value` is the encoded record. `is_copy` means that the source record, at another key, already
@@ -89,13 +89,13 @@ class Write(NamedTuple):
     value: bytes
     is_new: bool
     conditions: WriteConditions | None = None
-    relied: Sequence[Compare] = ()
+    preconditions: Sequence[Compare] = ()
     operations: Sequence[Operation] = ()
-    telling: Callable[[ObjectRecord], Operation] | None = None
+    extra_write: Callable[[ObjectRecord], Operation] | None = None
     counted_bytes: int = 0
-    carrier: Carrier | None = None
+    carrier: ShardCarrier | None = None
     is_copy: bool = False
-    cause: Cause | None = None
+    cause: EventCause | None = None
 
 
 class VersionCommits:
@@ -118,7 +118,7 @@ class VersionCommits:
         self._clock = clock
         self._randomness = randomness
 
-    def stamp(self, entry: BucketEntry, *, above: int) -> Stamp:
+    def stamp(self, entry: BucketEntry, *, above: int) -> VersionStamp:
         """Return the id and order for a new version in this bucket, with an order above `above`."""
         return new_stamp(
             entry.record.versioning,
@@ -127,7 +127,9 @@ class VersionCommits:
             random=self._randomness.token(RANDOM_SIZE_BYTES),
         )
 
-    def stamped(self, entry: BucketEntry, record: ObjectRecord, *, above: int) -> ObjectRecord:
+    def with_new_stamp(
+        self, entry: BucketEntry, record: ObjectRecord, *, above: int
+    ) -> ObjectRecord:
         """Return the record with a new version id and an order above `above`."""
         stamp = self.stamp(entry, above=above)
         return msgspec.structs.replace(record, version_id=stamp.version_id, order=stamp.order)
@@ -153,36 +155,38 @@ class VersionCommits:
 
         The id b"" means the null version. Raises NoSuchBucket or BucketBusy.
         """
-        places = [object_key, keys.marker(object_key)]
+        version_keys = [object_key, keys.marker(object_key)]
         if len(version_id) == RANDOM_SIZE_BYTES:
-            version_id = await self._whole_id(object_key, version_id)
+            version_id = await self._full_version_id(object_key, version_id)
         if version_id:
-            places.append(keys.version(object_key, order_of(version_id)))
-            bucket, *found = await self._metastore.get_many([entry.key, *places])
-            return self._buckets.same(entry, bucket), _with_id(places, found, version_id)
-        pointer, told = keys.null_version(object_key), b""
+            version_keys.append(keys.version(object_key, order_of(version_id)))
+            bucket, *found = await self._metastore.get_many([entry.key, *version_keys])
+            return self._buckets.require_same(entry, bucket), _pick_version(
+                version_keys, found, version_id
+            )
+        pointer, null_suffix = keys.null_version(object_key), b""
         for _ in range(_REREADS_MAX):
-            wanted = [entry.key, pointer, *places]
-            if told:
-                wanted.append(keys.versions_of(object_key) + told)
+            wanted = [entry.key, pointer, *version_keys]
+            if null_suffix:
+                wanted.append(keys.versions_of(object_key) + null_suffix)
             bucket, pointed, *found = await self._metastore.get_many(wanted)
-            entry = self._buckets.same(entry, bucket)
-            version = _with_id(wanted[2:], found, b"")
+            entry = self._buckets.require_same(entry, bucket)
+            version = _pick_version(wanted[2:], found, b"")
             order = b"" if pointed is None else _suffix(pointed)
-            if version is not None or order == told or not order:
+            if version is not None or order == null_suffix or not order:
                 return entry, version
-            told = order
+            null_suffix = order
         raise BucketBusy(entry.name)
 
-    async def _whole_id(self, object_key: bytes, random: bytes) -> bytes:
+    async def _full_version_id(self, object_key: bytes, random: bytes) -> bytes:
         """Return the full version id that ends in these random bytes, or an unused id if none
         does.
         """
         async for kv in self._all_versions(object_key):
-            version_id = record_in_place(kv.key, kv.value).version_id
+            version_id = record_or_placeholder(kv.key, kv.value).version_id
             if version_id.endswith(random):
                 return version_id
-        return id_at(0, random)
+        return make_version_id(0, random)
 
     async def _all_versions(self, object_key: bytes) -> AsyncIterator[KeyValue]:
         """Yield every version of a key, some possibly twice.
@@ -190,14 +194,14 @@ class VersionCommits:
         The current version is read again at the end, because a noncurrent one may have been
         promoted during the scan.
         """
-        places = object_key, keys.marker(object_key)
-        for kv in await self._metastore.get_many(places):
+        version_keys = object_key, keys.marker(object_key)
+        for kv in await self._metastore.get_many(version_keys):
             if kv is not None:
                 yield kv
         others = keys.versions_of(object_key)
-        async for each in all_under(self._metastore, others, page_keys=_VERSIONS_A_PAGE):
+        async for each in all_under(self._metastore, others, page_keys=_VERSIONS_PER_PAGE):
             yield each
-        for kv in await self._metastore.get_many(places):
+        for kv in await self._metastore.get_many(version_keys):
             if kv is not None:
                 yield kv
 
@@ -205,16 +209,16 @@ class VersionCommits:
         """Return the key's current delete marker, for responses that explain a missing object."""
         key = keys.marker(object_key)
         (found,) = await self._metastore.get_many([key])
-        return entry_in_place(key, found)
+        return entry_or_placeholder(key, found)
 
-    async def slot(
+    async def read_key_state(
         self,
         entry: BucketEntry,
         object_key: bytes,
         *,
         new_group: bytes | None = None,
-        relied: Sequence[Compare] = (),
-    ) -> tuple[BucketEntry, Slot]:
+        preconditions: Sequence[Compare] = (),
+    ) -> tuple[BucketEntry, KeyState]:
         """Read a key's current version, and check that a write's preconditions still hold.
 
         Raises NoSuchBucket, GroupReclaimed or CommitPreconditionFailed.
@@ -224,109 +228,115 @@ class VersionCommits:
             entry.key,
             object_key,
             marker_key,
-            keys.narrow(object_key),
+            keys.reduced_width(object_key),
             keys.null_version(object_key),
         ]
         own = len(wanted)
-        wanted.extend(compare.key for compare in relied)
+        wanted.extend(compare.key for compare in preconditions)
         if new_group is not None:
             wanted.append(keys.garbage(new_group))
         found = await self._metastore.get_many(wanted)
-        entry = self._buckets.same(entry, found[0])
+        entry = self._buckets.require_same(entry, found[0])
         if new_group is not None and found[-1] is not None:
             raise GroupReclaimed(new_group)
-        for compare, kv in zip(relied, found[own:], strict=False):
+        for compare, kv in zip(preconditions, found[own:], strict=False):
             if not matches(compare, kv):
-                raise RelianceBroken(compare.key)
-        _, on_object, on_marker, narrow, pointed = found[:own]
+                raise CommitPreconditionFailed(compare.key)
+        _, on_object, on_marker, reencode, pointed = found[:own]
         null: ObjectEntry | None = None
         if pointed is not None and entry.record.versioning != ENABLED:
             key = keys.versions_of(object_key) + _suffix(pointed)
             (kv,) = await self._metastore.get_many([key])
-            null = entry_in_place(key, kv)
-        slot = Slot(
+            null = entry_or_placeholder(key, kv)
+        state = KeyState(
             object_key,
             0 if on_object is None else on_object.mod_revision,
             0 if on_marker is None else on_marker.mod_revision,
-            entry_in_place(object_key, on_object) or entry_in_place(marker_key, on_marker),
+            entry_or_placeholder(object_key, on_object)
+            or entry_or_placeholder(marker_key, on_marker),
             null,
-            narrow is not None,
+            reencode is not None,
         )
-        return entry, slot
+        return entry, state
 
     # Writing
 
     async def commit(
-        self, entry: BucketEntry, write: Write, doubt: Doubt, turn: KeyLock
+        self, entry: BucketEntry, write: PendingWrite, guard: UnknownOutcomeGuard, key_lock: KeyLock
     ) -> ObjectRecord:
         """Commit a record as the current version of its key, for `Commits.commit`."""
         record, conditions = write.record, write.conditions
         new_group = record.group if write.is_new else None
         for race in range(RACES_MAX):
             try:
-                entry, slot = await self.slot(
-                    entry, write.object_key, new_group=new_group, relied=write.relied
+                entry, state = await self.read_key_state(
+                    entry, write.object_key, new_group=new_group, preconditions=write.preconditions
                 )
-            except (GroupReclaimed, RelianceBroken):
-                if doubt.raised and await self._was_committed(write, record):
+            except (GroupReclaimed, CommitPreconditionFailed):
+                if guard.is_unknown and await self._was_committed(write, record):
                     return record  # an earlier attempt arrived late
                 raise
             if conditions is not None:
-                demand_write(conditions, write.object_key, slot.object)
-            if await self._known(entry, write.object_key, write.cause) is not None:
+                check_write_conditions(conditions, write.object_key, state.object)
+            if await self._find_existing_replica(entry, write.object_key, write.cause) is not None:
                 raise PreconditionFailed(REPLICA_HEADER)  # the new blob is not needed
-            record = self._in_place(entry, slot, record, write.cause)
-            record, tasks = queued(entry, write.object_key, record, write.cause)
-            ended = versions.replaced_null(slot, record)
-            self.demand_unlocked(ended)
+            record = self._with_final_stamp(entry, state, record, write.cause)
+            record, tasks = queue_new_version(entry, write.object_key, record, write.cause)
+            ended = versions.replaced_null(state, record)
+            self.require_unlocked(ended)
             now_ms = self._clock.now_ms()
-            told = announced(entry, write.cause, write.object_key, record, now_ms)
-            telling = () if write.telling is None else (write.telling(record),)
-            compares = [entry.unchanged, *slot.compares, *null_unchanged(slot), *write.relied]
-            operations = (*write.operations, *telling, *told, *tasks)
-            if record.order > slot.order:
+            events = queue_event(entry, write.cause, write.object_key, record, now_ms)
+            extra_writes = () if write.extra_write is None else (write.extra_write(record),)
+            compares = [
+                entry.unchanged,
+                *state.compares,
+                *null_unchanged(state),
+                *write.preconditions,
+            ]
+            operations = (*write.operations, *extra_writes, *events, *tasks)
+            if record.order > state.order:
                 value = write.value if record is write.record else encode(record)
-                writes = versions.succeed(slot, record, value, now_ms)
+                writes = versions.make_current(state, record, value, now_ms)
             else:
-                place, writes = versions.insert(slot, record)
-                compares.append(absent(place))
-                operations = _narrow_at(place, write.object_key, operations)
+                version_key, writes = versions.insert_noncurrent(state, record)
+                compares.append(absent(version_key))
+                operations = _move_reencode_marker(version_key, write.object_key, operations)
             if write.is_new:
-                compares.append(blob_groups.first_commit_of(record.group))
-            elif write.is_copy and slot.present is None:
+                compares.append(blob_groups.first_commit_compare(record.group))
+            elif write.is_copy and state.present is None:
                 compares.extend(
-                    await blob_groups.for_once(self._metastore, keys.garbage(record.group))
+                    await blob_groups.replay_guard(self._metastore, keys.garbage(record.group))
                 )
             txn = Txn(tuple(compares), writes.operations(operations))
-            gone = None if ended is None else ended.record
-            growth = partial(growth_of, record, gone, write.counted_bytes)
+            replaced = None if ended is None else ended.record
+            growth = partial(growth_of, record, replaced, write.counted_bytes)
             applied = await self._quotas.run(entry, growth, txn, write.carrier)
             if applied.succeeded:
                 return record
             if not applied.certain:
-                doubt.raised = True
+                guard.is_unknown = True
                 if await self._was_committed(write, record):
                     return record
-            await self._transactions.pause(race, first_seconds=0.001)
-            await turn.wait()
-        raise races_lost("write", conditional=conditions is not None)
+            await self._transactions.back_off(race, first_seconds=0.001)
+            await key_lock.wait()
+        raise contention_error("write", conditional=conditions is not None)
 
-    async def _was_committed(self, write: Write, record: ObjectRecord) -> bool:
+    async def _was_committed(self, write: PendingWrite, record: ObjectRecord) -> bool:
         """Return whether an attempt with an unknown outcome committed `record`, as last sent."""
         return await self.was_committed(
-            write.object_key, record, is_new=write.is_new, window=window_of(write.relied)
+            write.object_key, record, is_new=write.is_new, window=window_of(write.preconditions)
         )
 
-    async def _known(
-        self, entry: BucketEntry, object_key: bytes, cause: Cause | None
+    async def _find_existing_replica(
+        self, entry: BucketEntry, object_key: bytes, cause: EventCause | None
     ) -> ObjectEntry | None:
         """Return the version that a replica write carries, if this store already has it."""
         if cause is None or cause.replica is None or not cause.replica.version_id:
             return None
         return (await self.find(entry, object_key, cause.replica.version_id))[1]
 
-    def _in_place(
-        self, entry: BucketEntry, slot: Slot, record: ObjectRecord, cause: Cause | None
+    def _with_final_stamp(
+        self, entry: BucketEntry, state: KeyState, record: ObjectRecord, cause: EventCause | None
     ) -> ObjectRecord:
         """Return the record stamped as newer than the key's current version.
 
@@ -336,12 +346,16 @@ class VersionCommits:
         if replica is not None:
             record = msgspec.structs.replace(record, modified_ms=replica.modified_ms)
             version_id = replica.version_id if entry.record.versioning == ENABLED else b""
-            if version_id and order_of(version_id) != slot.order:
+            if version_id and order_of(version_id) != state.order:
                 order = order_of(version_id)
                 return msgspec.structs.replace(record, version_id=version_id, order=order)
-        if fits(Stamp(record.version_id, record.order), entry.record.versioning, above=slot.order):
+        if is_valid_stamp(
+            VersionStamp(record.version_id, record.order),
+            entry.record.versioning,
+            above=state.order,
+        ):
             return record
-        return self.stamped(entry, record, above=slot.order)
+        return self.with_new_stamp(entry, record, above=state.order)
 
     async def was_committed(
         self,
@@ -359,29 +373,29 @@ class VersionCommits:
         not hold for a copy's shared group, or for an upload's group, which another completion may
         have committed. Raises OutcomeUnknown if the evidence is inconclusive.
         """
-        places = [
+        version_keys = [
             keys.marker(object_key) if record.delete_marker else object_key,
             keys.version(object_key, record.order),
         ]
-        wanted = [*places, keys.garbage(record.group)] if record.group else places
+        wanted = [*version_keys, keys.garbage(record.group)] if record.group else version_keys
         if window is not None:
             wanted = [*wanted, window.key]
         found = await self._metastore.get_many(wanted)
-        for key, kv in zip(places, found, strict=False):
+        for key, kv in zip(version_keys, found, strict=False):
             if kv is None:
                 continue
-            there = record_in_place(key, kv.value)
-            same = bool(record.version_id) and there.version_id == record.version_id
-            if there.commit_id == record.commit_id or same:
+            existing = record_or_placeholder(key, kv.value)
+            same = bool(record.version_id) and existing.version_id == record.version_id
+            if existing.commit_id == record.commit_id or same:
                 return True
-            if is_new and blob_groups.share_new_blob(there, record):
+            if is_new and blob_groups.shares_new_blob(existing, record):
                 return True
         queued = found[2] if record.group else None
         if queued is not None:
             ended = decode(GarbageRecord, queued.value)
-            if blob_groups.tells_of(ended, record, is_new=is_new):
+            if blob_groups.proves_commit(ended, record, is_new=is_new):
                 return True
-        if (is_new and blob_groups.stays_told(window, found[-1])) or (
+        if (is_new and blob_groups.is_window_open(window, found[-1])) or (
             record.delete_marker and record.version_id
         ):
             return False  # if a first marker was added and deleted, a second is harmless
@@ -393,46 +407,46 @@ class VersionCommits:
         object_key: bytes,
         *,
         conditions: DeleteConditions | None = None,
-        cause: Cause | None = None,
-    ) -> Deleted:
+        cause: EventCause | None = None,
+    ) -> CommittedDelete:
         """Add a delete marker. If versioning is suspended, it replaces the null version.
 
         Conditions apply to the current version, and a marker does not count as an object. A
         conditional delete of a key without versions does nothing.
         """
         marker = self.new_marker(entry)
-        with self._transactions.turns.at(object_key) as turn:
+        with self._transactions.key_locks.for_key(object_key) as key_lock:
             for race in range(RACES_MAX):
-                entry, slot = await self.slot(entry, object_key)
+                entry, state = await self.read_key_state(entry, object_key)
                 if conditions is not None:
-                    demand_delete(conditions, object_key, slot.present)
-                    if slot.present is None:
-                        return Deleted(None)
-                known = await self._known(entry, object_key, cause)
+                    check_delete_conditions(conditions, object_key, state.present)
+                    if state.present is None:
+                        return CommittedDelete(None)
+                known = await self._find_existing_replica(entry, object_key, cause)
                 if known is not None:
-                    return Deleted(None, known.record)
-                marker = self.stamped(entry, marker, above=slot.order)
-                marker = self._in_place(entry, slot, marker, cause)
-                marker, tasks = queued(entry, object_key, marker, cause)
+                    return CommittedDelete(None, known.record)
+                marker = self.with_new_stamp(entry, marker, above=state.order)
+                marker = self._with_final_stamp(entry, state, marker, cause)
+                marker, tasks = queue_new_version(entry, object_key, marker, cause)
                 now_ms = self._clock.now_ms()
-                told = announced(entry, cause, object_key, marker, now_ms, kind=MARKED)
-                compares = (entry.unchanged, *slot.compares, *null_unchanged(slot))
-                if marker.order > slot.order:
-                    writes = versions.succeed(slot, marker, encode(marker), now_ms)
+                events = queue_event(entry, cause, object_key, marker, now_ms, kind=MARKER_CREATED)
+                compares = (entry.unchanged, *state.compares, *null_unchanged(state))
+                if marker.order > state.order:
+                    writes = versions.make_current(state, marker, encode(marker), now_ms)
                 else:
-                    place, writes = versions.insert(slot, marker)
-                    compares = (*compares, absent(place))
-                txn = Txn(compares, writes.operations((*told, *tasks)))
+                    version_key, writes = versions.insert_noncurrent(state, marker)
+                    compares = (*compares, absent(version_key))
+                txn = Txn(compares, writes.operations((*events, *tasks)))
                 applied = await self._transactions.run(txn)
                 if applied.succeeded:
-                    return Deleted(slot.object, marker)
+                    return CommittedDelete(state.object, marker)
                 if not applied.certain and await self.was_committed(
                     object_key, marker, is_new=False
                 ):
-                    return Deleted(slot.object, marker)
-                await self._transactions.pause(race, first_seconds=0.001)
-                await turn.wait()
-        raise races_lost("delete", conditional=conditions is not None)
+                    return CommittedDelete(state.object, marker)
+                await self._transactions.back_off(race, first_seconds=0.001)
+                await key_lock.wait()
+        raise contention_error("delete", conditional=conditions is not None)
 
     async def delete_version(
         self,
@@ -442,85 +456,87 @@ class VersionCommits:
         *,
         conditions: DeleteConditions | None = None,
         bypass_governance: bool = False,
-        cause: Cause | None = None,
+        cause: EventCause | None = None,
     ) -> ObjectEntry | None:
         """Delete one version and return it, or return None if it does not exist.
 
         If it was current, the newest remaining version becomes current. Conditions apply to the
         version. Raises ObjectLocked if it is protected.
         """
-        unsure: ObjectEntry | None = None
+        maybe_deleted: ObjectEntry | None = None
         for race in range(RACES_MAX):
             entry, found = await self.find(entry, object_key, version_id)
-            if unsure is not None and not _is_still_there(unsure, found):
-                return unsure  # it was deleted, at the latest just before its replacement
+            if maybe_deleted is not None and not _is_same_version(maybe_deleted, found):
+                return maybe_deleted  # it was deleted, at the latest just before its replacement
             if found is None:
                 return None
             if conditions is not None:
-                demand_delete(conditions, object_key, found)
+                check_delete_conditions(conditions, object_key, found)
             if entry.record.object_lock and isinstance(found.record, UnreadableRecord):
                 raise ObjectLocked(found.key.encode())  # its retention is unknown
-            self.demand_unlocked(found, bypass=bypass_governance)
-            txn = await self._removal(entry, object_key, found, cause)
+            self.require_unlocked(found, bypass=bypass_governance)
+            txn = await self._delete_version_txn(entry, object_key, found, cause)
             if txn is not None:
                 applied = await self._transactions.run(txn)
                 if applied.succeeded:
                     return found
                 if not applied.certain:
-                    unsure = found
-            await self._transactions.pause(race, first_seconds=0.001)
-        raise races_lost("delete", conditional=conditions is not None)
+                    maybe_deleted = found
+            await self._transactions.back_off(race, first_seconds=0.001)
+        raise contention_error("delete", conditional=conditions is not None)
 
-    async def _removal(
+    async def _delete_version_txn(
         self,
         entry: BucketEntry,
         object_key: bytes,
         version: ObjectEntry,
-        cause: Cause | None,
+        cause: EventCause | None,
     ) -> Txn | None:
         """Build the transaction that deletes a version, or return None if the version has moved."""
         now_ms = self._clock.now_ms()
-        told = announced(entry, cause, object_key, version.record, now_ms, kind=DELETED)
+        events = queue_event(entry, cause, object_key, version.record, now_ms, kind=DELETED)
         if version.record_key.startswith(keys.VERSIONS):
             writes = versions.remove(version, now_ms)
             compares = (entry.unchanged, unchanged(version.record_key, version.mod_revision))
-            return Txn(compares, writes.operations(told))
-        entry, slot = await self.slot(entry, object_key)
-        present = slot.present
+            return Txn(compares, writes.operations(events))
+        entry, state = await self.read_key_state(entry, object_key)
+        present = state.present
         if present is None or present.mod_revision != version.mod_revision:
             return None
         others = keys.versions_of(object_key)
         result = await self._metastore.range(Range(others, prefix_end(others), limit=1))
         newest: ObjectEntry | None = None
-        narrow: KeyValue | None = None
+        reencode: KeyValue | None = None
         extra: tuple[Compare, ...] = ()
         if result.kvs:
             (kv,) = result.kvs
-            newest = entry_in_place(kv.key, kv)
-            (narrow,) = await self._metastore.get_many([keys.narrow(kv.key)])
+            newest = entry_or_placeholder(kv.key, kv)
+            (reencode,) = await self._metastore.get_many([keys.reduced_width(kv.key)])
             extra = (unchanged(kv.key, kv.mod_revision),)
-        writes = versions.promote(slot, newest, narrow=narrow is not None, now_ms=now_ms)
-        return Txn((entry.unchanged, *slot.compares, *extra), writes.operations(told))
+        writes = versions.promote(state, newest, reduced_width=reencode is not None, now_ms=now_ms)
+        return Txn((entry.unchanged, *state.compares, *extra), writes.operations(events))
 
-    def demand_unlocked(self, version: ObjectEntry | None, *, bypass: bool = False) -> None:
+    def require_unlocked(self, version: ObjectEntry | None, *, bypass: bool = False) -> None:
         """Raise ObjectLocked if retention or a legal hold protects the version.
 
         Every transaction that deletes a version calls this first, on the record that it compares.
         """
         if version is None:
             return
-        lock = Lock(version.record.retention, version.record.hold)
+        lock = ObjectLock(version.record.retention, version.record.hold)
         if is_locked(lock, now_ms=self._clock.now_ms(), bypass=bypass):
             raise ObjectLocked(version.key.encode())
 
 
-def _narrow_at(
-    place: bytes, object_key: bytes, operations: Sequence[Operation]
+def _move_reencode_marker(
+    version_key: bytes, object_key: bytes, operations: Sequence[Operation]
 ) -> tuple[Operation, ...]:
-    """Redirect a re-encoding request among `operations` from the current version to `place`."""
-    narrow = keys.narrow(object_key)
+    """Redirect a re-encoding request among `operations` from the current version to `version_key`."""
+    reencode = keys.reduced_width(object_key)
     return tuple(
-        Put(keys.narrow(place), b"") if isinstance(each, Put) and each.key == narrow else each
+        Put(keys.reduced_width(version_key), b"")
+        if isinstance(each, Put) and each.key == reencode
+        else each
         for each in operations
     )
 
@@ -530,7 +546,7 @@ def _suffix(pointer: KeyValue) -> bytes:
     return keys.order_suffix(int.from_bytes(pointer.value, "big"))
 
 
-def _is_still_there(version: ObjectEntry, found: ObjectEntry | None) -> bool:
+def _is_same_version(version: ObjectEntry, found: ObjectEntry | None) -> bool:
     """Return whether `found` is still the same version. Null versions all share one id."""
     if found is None or version.record.version_id:
         return found is not None
@@ -539,18 +555,18 @@ def _is_still_there(version: ObjectEntry, found: ObjectEntry | None) -> bool:
     return found.record.group == version.record.group
 
 
-def null_unchanged(slot: Slot) -> tuple[Compare, ...]:
+def null_unchanged(state: KeyState) -> tuple[Compare, ...]:
     """Return a compare that the noncurrent null version is unchanged, if it was read."""
-    if slot.null is None:
+    if state.null is None:
         return ()
-    return (unchanged(slot.null.record_key, slot.null.mod_revision),)
+    return (unchanged(state.null.record_key, state.null.mod_revision),)
 
 
-def _with_id(
-    places: Sequence[bytes], found: Sequence[KeyValue | None], version_id: bytes
+def _pick_version(
+    version_keys: Sequence[bytes], found: Sequence[KeyValue | None], version_id: bytes
 ) -> ObjectEntry | None:
-    for key, kv in zip(places, found, strict=True):
-        entry = entry_in_place(key, kv)
+    for key, kv in zip(version_keys, found, strict=True):
+        entry = entry_or_placeholder(key, kv)
         if entry is None:
             continue
         # A noncurrent version's key comes from its id, so it matches even if unreadable.

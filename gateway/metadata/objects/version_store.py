@@ -4,17 +4,17 @@ from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from gateway.domain.conditions import DeleteConditions
-from gateway.domain.listing import From
-from gateway.domain.notifications import Cause
-from gateway.domain.version_listing import Item, VersionPage, VersionPosition
-from gateway.domain.versions import UNVERSIONED, Stamp
+from gateway.domain.listing import StartMode
+from gateway.domain.notifications import EventCause
+from gateway.domain.version_listing import VersionItem, VersionPage, VersionPosition
+from gateway.domain.versions import UNVERSIONED, VersionStamp
 from gateway.metadata import keys
-from gateway.metadata.access_check import admit_to_object
+from gateway.metadata.access_check import check_object_access
 from gateway.metadata.buckets.buckets import Buckets
-from gateway.metadata.buckets.replication import queued_again
-from gateway.metadata.entries import BucketEntry, Deleted, ObjectEntry
+from gateway.metadata.buckets.replication import queue_updated_version
+from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import BucketBusy, NoSuchBucket
-from gateway.metadata.objects.event_queue import announced
+from gateway.metadata.objects.event_queue import queue_event
 from gateway.metadata.objects.version_commits import VersionCommits
 from gateway.metadata.records import ListedVersion, ObjectRecord, encode
 from gateway.metadata.transactions.retry import Transactions
@@ -33,7 +33,7 @@ from placement.metastore.interface import (
 _REFRESHES_MAX = 8
 
 
-class Snapshots(Protocol):
+class SnapshotReader(Protocol):
     """The signature of `Metadata.snapshot`."""
 
     async def __call__(
@@ -51,7 +51,7 @@ class Versions:
         buckets: Buckets,
         transactions: Transactions,
         commits: VersionCommits,
-        snapshot: Snapshots,
+        snapshot: SnapshotReader,
         now_ms: Callable[[], int],
     ) -> None:
         self._buckets = buckets
@@ -60,7 +60,7 @@ class Versions:
         self._snapshot = snapshot
         self._now_ms = now_ms
 
-    def stamp(self, entry: BucketEntry, previous: ObjectEntry | None) -> Stamp:
+    def stamp(self, entry: BucketEntry, previous: ObjectEntry | None) -> VersionStamp:
         """Return a provisional version id and order for a record that is about to be stored.
 
         The commit replaces them if a newer version has appeared.
@@ -74,12 +74,12 @@ class Versions:
     ) -> tuple[BucketEntry, ObjectEntry | None]:
         """Look up a bucket and one version or delete marker, and check the principal's access."""
         for _ in range(_REFRESHES_MAX):
-            entry = await self._buckets.guess(bucket)
+            entry = await self._buckets.get_cached_or_read(bucket)
             try:
                 current, found = await self._commits.find(entry, entry.object_key(key), version_id)
             except NoSuchBucket:
                 continue  # the bucket may have been recreated; the cache is corrected now
-            admit_to_object(current, found, principal)
+            check_object_access(current, found, principal)
             return current, found
         raise BucketBusy(bucket)
 
@@ -99,8 +99,8 @@ class Versions:
         key: str,
         *,
         conditions: DeleteConditions | None = None,
-        cause: Cause | None = None,
-    ) -> Deleted:
+        cause: EventCause | None = None,
+    ) -> CommittedDelete:
         """Add a delete marker in a versioned bucket. Raises the errors of `Commits.delete`."""
         return await self._commits.delete(
             entry, entry.object_key(key), conditions=conditions, cause=cause
@@ -114,7 +114,7 @@ class Versions:
         *,
         conditions: DeleteConditions | None = None,
         bypass_governance: bool = False,
-        cause: Cause | None = None,
+        cause: EventCause | None = None,
     ) -> ObjectEntry | None:
         """Delete one version and return it, or return None if it does not exist.
 
@@ -129,12 +129,12 @@ class Versions:
             cause=cause,
         )
 
-    async def amend(
+    async def update(
         self,
         entry: BucketEntry,
         version: ObjectEntry,
         record: ObjectRecord,
-        cause: Cause | None = None,
+        cause: EventCause | None = None,
     ) -> ObjectEntry | None:
         """Update a current or noncurrent version's record in place, keeping its group, id and
         order.
@@ -146,13 +146,13 @@ class Versions:
         assert (record.group, record.group_owner) == (old.group, old.group_owner)
         assert (record.version_id, record.order) == (old.version_id, old.order)
         key = version.record_key
-        told = announced(entry, cause, key, record, self._now_ms())
+        writes = queue_event(entry, cause, key, record, self._now_ms())
         if record.replication:
-            record, tasks = queued_again(entry, keys.object_of(key), record)
-            told = (*told, *tasks)
+            record, tasks = queue_updated_version(entry, keys.object_of(key), record)
+            writes = (*writes, *tasks)
         txn = Txn(
             (entry.unchanged, unchanged(key, version.mod_revision)),
-            (Put(key, encode(record)), *told),
+            (Put(key, encode(record)), *writes),
         )
         applied = await self._transactions.run(txn)
         return ObjectEntry(key, record, applied.revision) if applied.succeeded else None
@@ -168,7 +168,7 @@ class BucketVersions:
     Each page is read atomically. An unversioned bucket has only current objects.
     """
 
-    def __init__(self, snapshot: Snapshots, entry: BucketEntry) -> None:
+    def __init__(self, snapshot: SnapshotReader, entry: BucketEntry) -> None:
         self._snapshot = snapshot
         self._entry = entry
         objects = keys.objects_of(entry.bucket_id)
@@ -181,10 +181,10 @@ class BucketVersions:
     ) -> VersionPage[ListedVersion]:
         """Return a page of versions. Raises NoSuchBucket if the bucket was deleted or recreated."""
         ranges = [self._range(family, prefix, start, limit) for family in self._families]
-        asked = [each for each in ranges if each is not None]
-        if not asked:
+        requests = [each for each in ranges if each is not None]
+        if not requests:
             return VersionPage([], None)
-        results = await self._snapshot(self._entry, asked)
+        results = await self._snapshot(self._entry, requests)
         found: list[KeyValue] = []
         last: bytes | None = None  # every key family has been read up to here
         for result in results:
@@ -199,7 +199,7 @@ class BucketVersions:
         items = _items(found)
         after = None
         if last is not None:
-            after = VersionPosition(From.AT, items[-1].key, items[-1].order)
+            after = VersionPosition(StartMode.AT, items[-1].key, items[-1].order)
         if start.below is not None:
             below = start.below
             items = [item for item in items if item.key != start.key or item.order < below]
@@ -210,9 +210,9 @@ class BucketVersions:
     ) -> Range | None:
         first = family + keys.escape(prefix)
         bound = family + keys.escape(start.key)
-        if start.origin is From.AFTER:
+        if start.origin is StartMode.AFTER:
             bound = prefix_end(bound + keys.END)
-        elif start.origin is From.PAST:
+        elif start.origin is StartMode.PAST:
             bound = prefix_end(bound)
         elif start.below is not None and family.startswith(keys.VERSIONS):
             bound += keys.END + keys.order_suffix(start.below) + b"\x00"
@@ -222,10 +222,10 @@ class BucketVersions:
         return Range(begin, end, limit) if begin < end else None
 
 
-def _items(found: Sequence[KeyValue]) -> list[Item[ListedVersion]]:
+def _items(found: Sequence[KeyValue]) -> list[VersionItem[ListedVersion]]:
     heads = listed_versions(found)
     return [
-        Item(
+        VersionItem(
             keys.key_of_object(keys.object_of(kv.key)),
             head.order,
             head,

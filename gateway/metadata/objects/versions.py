@@ -22,7 +22,7 @@ from gateway.metadata.transactions import blob_groups
 from placement.metastore.interface import Compare, DeleteRange, Operation, Put, unchanged
 
 
-class Slot(NamedTuple):
+class KeyState(NamedTuple):
     """A key's current version as read, with the other state needed to change it.
 
     `present` is the current object or delete marker. `null` is the noncurrent null version, read
@@ -34,7 +34,7 @@ class Slot(NamedTuple):
     marker_revision: int
     present: ObjectEntry | None = None
     null: ObjectEntry | None = None
-    narrow: bool = False
+    reduced_width: bool = False
 
     @property
     def object(self) -> ObjectEntry | None:
@@ -57,7 +57,7 @@ class Slot(NamedTuple):
         )
 
 
-class Writes:
+class WriteSet:
     """Collects a transaction's writes by key. The last put wins, and a put overrides a delete."""
 
     def __init__(self) -> None:
@@ -82,125 +82,127 @@ class Writes:
         )
 
 
-def succeed(slot: Slot, record: ObjectRecord, value: bytes, now_ms: int) -> Writes:
+def make_current(state: KeyState, record: ObjectRecord, value: bytes, now_ms: int) -> WriteSet:
     """Return the writes that make `record`, whose encoding is `value`, the current version.
 
     The previous version becomes noncurrent. An existing null version is deleted if `record` is a
     null version too.
     """
-    writes = Writes()
-    target = keys.marker(slot.object_key) if record.delete_marker else slot.object_key
+    writes = WriteSet()
+    target = keys.marker(state.object_key) if record.delete_marker else state.object_key
     writes.put(target, value)
     if record.group_owner:
         writes.put(keys.reference(record.group, target), b"")
-    present = slot.present
+    present = state.present
     if present is not None:
         if present.record_key != target:
             writes.delete(present.record_key)
         if record.version_id or present.record.version_id:
-            _demote(writes, slot, present, now_group=record.group)
+            _demote(writes, state, present, new_group=record.group)
         else:
-            _end_use(writes, present, now_ms, successor=record)
-    if slot.null is not None and not record.version_id:
-        _end_version(writes, slot.null, now_ms)
+            _release_group(writes, present, now_ms, successor=record)
+    if state.null is not None and not record.version_id:
+        _delete_noncurrent(writes, state.null, now_ms)
     return writes
 
 
-def insert(slot: Slot, record: ObjectRecord) -> tuple[bytes, Writes]:
+def insert_noncurrent(state: KeyState, record: ObjectRecord) -> tuple[bytes, WriteSet]:
     """Return the key and the writes that add `record` as a noncurrent version.
 
     The caller must compare that the key is absent.
     """
-    target, writes = keys.version(slot.object_key, record.order), Writes()
-    assert slot.present is not None
+    target, writes = keys.version(state.object_key, record.order), WriteSet()
+    assert state.present is not None
     # Rewrite the current version, so that a concurrent delete of it fails and picks its successor
     # again.
-    writes.put(slot.present.record_key, encode(slot.present.record))
+    writes.put(state.present.record_key, encode(state.present.record))
     if not record.delete_marker:
-        owner = record.group_owner or slot.object_key
+        owner = record.group_owner or state.object_key
         record = msgspec.structs.replace(record, group_owner=owner)
         writes.put(keys.reference(record.group, target), b"")
     writes.put(target, encode(record))
     return target, writes
 
 
-def rename(source: Slot, destination: Slot, record: ObjectRecord, now_ms: int) -> Writes:
+def rename(source: KeyState, destination: KeyState, record: ObjectRecord, now_ms: int) -> WriteSet:
     """Return the writes that move an unversioned object to another key, as `record`.
 
     The group is queued as garbage although it is in use, as when a copy's source is deleted. It
     cannot be claimed, and the entry proves to a write of the source with an unknown outcome that it
     was committed.
     """
-    writes = Writes()
+    writes = WriteSet()
     present = source.present
     assert present is not None
     writes.delete(present.record_key)
-    _end_use(writes, present, now_ms, successor=None)
+    _release_group(writes, present, now_ms, successor=None)
     writes.put(destination.object_key, encode(record))
     if record.group_owner:
         writes.put(keys.reference(record.group, destination.object_key), b"")
     if destination.present is not None:
-        _end_use(writes, destination.present, now_ms, successor=record)
+        _release_group(writes, destination.present, now_ms, successor=record)
     return writes
 
 
-def replaced_null(slot: Slot, record: ObjectRecord) -> ObjectEntry | None:
+def replaced_null(state: KeyState, record: ObjectRecord) -> ObjectEntry | None:
     """Return the null version that `record` replaces, if `record` is a null version itself."""
     if record.version_id:
         return None
-    if slot.present is not None and not slot.present.record.version_id:
-        return slot.present
-    return slot.null
+    if state.present is not None and not state.present.record.version_id:
+        return state.present
+    return state.null
 
 
-def remove(version: ObjectEntry, now_ms: int) -> Writes:
+def remove(version: ObjectEntry, now_ms: int) -> WriteSet:
     """Return the writes that delete a noncurrent version."""
-    writes = Writes()
-    _end_version(writes, version, now_ms)
+    writes = WriteSet()
+    _delete_noncurrent(writes, version, now_ms)
     return writes
 
 
-def promote(slot: Slot, newest: ObjectEntry | None, *, narrow: bool, now_ms: int) -> Writes:
+def promote(
+    state: KeyState, newest: ObjectEntry | None, *, reduced_width: bool, now_ms: int
+) -> WriteSet:
     """Return the writes that delete the current version and make `newest`, if any, current.
 
     `reduced_width` means that `newest` is queued for re-encoding.
     """
-    present = slot.present
+    present = state.present
     assert present is not None
-    writes = Writes()
+    writes = WriteSet()
     writes.delete(present.record_key)
-    if slot.narrow:
-        writes.delete(keys.narrow(slot.object_key))
+    if state.reduced_width:
+        writes.delete(keys.reduced_width(state.object_key))
     successor: ObjectRecord | None = None
     if newest is not None:
         marker = newest.record.delete_marker
-        target = keys.marker(slot.object_key) if marker else slot.object_key
+        target = keys.marker(state.object_key) if marker else state.object_key
         writes.delete(newest.record_key)
         if not newest.record.version_id:
-            writes.delete(keys.null_version(slot.object_key))
+            writes.delete(keys.null_version(state.object_key))
         successor = _move(writes, newest, target)
-        if narrow:
-            writes.delete(keys.narrow(newest.record_key))
+        if reduced_width:
+            writes.delete(keys.reduced_width(newest.record_key))
             if not marker:
-                writes.put(keys.narrow(target), b"")
-    _end_use(writes, present, now_ms, successor=successor)
+                writes.put(keys.reduced_width(target), b"")
+    _release_group(writes, present, now_ms, successor=successor)
     return writes
 
 
-def _demote(writes: Writes, slot: Slot, present: ObjectEntry, *, now_group: bytes) -> None:
-    target = keys.version(slot.object_key, present.record.order)
+def _demote(writes: WriteSet, state: KeyState, present: ObjectEntry, *, new_group: bytes) -> None:
+    target = keys.version(state.object_key, present.record.order)
     _move(writes, present, target)
     if not present.record.version_id:
         order = present.record.order.to_bytes(8, "big")
-        writes.put(keys.null_version(slot.object_key), order)
-    if slot.narrow:
+        writes.put(keys.null_version(state.object_key), order)
+    if state.reduced_width:
         if not present.record.delete_marker:  # a marker has nothing to re-encode
-            writes.put(keys.narrow(target), b"")
-        if present.record.group != now_group:
-            writes.delete(keys.narrow(slot.object_key))
+            writes.put(keys.reduced_width(target), b"")
+        if present.record.group != new_group:
+            writes.delete(keys.reduced_width(state.object_key))
 
 
-def _move(writes: Writes, version: ObjectEntry, target: bytes) -> ObjectRecord:
+def _move(writes: WriteSet, version: ObjectEntry, target: bytes) -> ObjectRecord:
     """Add the writes that move a version and its group reference, and return its new record."""
     record = version.record
     if not record.delete_marker:
@@ -216,15 +218,15 @@ def _move(writes: Writes, version: ObjectEntry, target: bytes) -> ObjectRecord:
     return record
 
 
-def _end_version(writes: Writes, version: ObjectEntry, now_ms: int) -> None:
+def _delete_noncurrent(writes: WriteSet, version: ObjectEntry, now_ms: int) -> None:
     writes.delete(version.record_key)
     if not version.record.version_id:
         writes.delete(keys.null_version(keys.object_of(version.record_key)))
-    _end_use(writes, version, now_ms, successor=None)
+    _release_group(writes, version, now_ms, successor=None)
 
 
-def _end_use(
-    writes: Writes, version: ObjectEntry, now_ms: int, *, successor: ObjectRecord | None
+def _release_group(
+    writes: WriteSet, version: ObjectEntry, now_ms: int, *, successor: ObjectRecord | None
 ) -> None:
     """Release a version's blob group, and queue it as garbage unless the successor uses it."""
     record = version.record
@@ -233,5 +235,5 @@ def _end_use(
     if record.group_owner:
         writes.delete(keys.reference(record.group, version.record_key))
     if successor is None or successor.group != record.group:
-        garbage = blob_groups.garbage_of(version.record_key, record, now_ms)
+        garbage = blob_groups.garbage_write(version.record_key, record, now_ms)
         writes.put(garbage.key, garbage.value)

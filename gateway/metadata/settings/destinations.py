@@ -57,7 +57,7 @@ class Destinations(NamedRecords[DestinationRecord]):
             raise DestinationInvalid(
                 "a name must have 1 to 80 letters, digits, dashes and underscores"
             )
-        _demand_address(url, authorization)
+        _validate_address(url, authorization)
         if not await self._has_room(name, DESTINATIONS_MAX):
             raise DestinationInvalid(
                 f"the limit of {DESTINATIONS_MAX} destinations is reached; delete one first"
@@ -77,7 +77,7 @@ class Destinations(NamedRecords[DestinationRecord]):
         Events from rules that still name it are dropped.
         """
         events = keys.events_of(name)
-        if not await self._end(name, DeleteRange(events, prefix_end(events))):
+        if not await self._delete(name, DeleteRange(events, prefix_end(events))):
             raise NoSuchDestination(f"there is no destination {name!r}")
 
     def authorization_of(self, record: DestinationRecord) -> str:
@@ -89,7 +89,7 @@ class Destinations(NamedRecords[DestinationRecord]):
         return self._credentials.open(record.authorization, keys.destination(record.name)).decode()
 
 
-def _demand_address(url: str, authorization: str) -> None:
+def _validate_address(url: str, authorization: str) -> None:
     """Validate a destination's URL and credentials. Raises DestinationInvalid."""
     to_broker = bool(system_of(url))
     if "@" in re.split(r"[/?#]", url.partition("://")[2], maxsplit=1)[0]:

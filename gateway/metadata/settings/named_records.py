@@ -75,7 +75,7 @@ class NamedRecords(Generic[R]):
         applied = await self._transactions.run(Txn(compares, (Put(key, encode(record)),)))
         return applied.succeeded or (not applied.certain and await self.read(record.name) == record)
 
-    async def _end(self, name: str, *more: Operation) -> bool:
+    async def _delete(self, name: str, *more: Operation) -> bool:
         """Delete a record and apply `more` atomically. Return False if the record does not
         exist.
         """

@@ -10,19 +10,19 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from gateway.domain.quotas import NOTHING, Amount, Quota, exceeded
+from gateway.domain.quotas import NOTHING, Amount, Quota, exceeded_limit
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import QuotaExceeded
 from gateway.metadata.limit_records import (
-    GarbageWaiting,
+    GarbageCountRecord,
     QuotaRecord,
     StoreSettings,
     UsageRecord,
 )
 from gateway.metadata.records import ObjectRecord, RecordError, decode
-from gateway.metadata.transactions.retry import Applied, Transactions
-from gateway.metadata.transactions.stored_blob import Carrier
+from gateway.metadata.transactions.retry import Transactions, TxnOutcome
+from gateway.metadata.transactions.stored_blob import ShardCarrier
 from gateway.metadata.watched_cache import WatchedCache
 from placement.metastore.interface import Metastore, Txn
 from placement.runtime.clock import Clock, Randomness
@@ -36,7 +36,7 @@ ones are merged, which only makes them count for longer.
 
 
 @dataclass(slots=True)
-class _Holding:
+class _BucketUsage:
     """A bucket's published usage, and this process's writes that it does not include yet."""
 
     owner: str
@@ -65,24 +65,24 @@ class Quotas:
         self.usage: dict[bytes, UsageRecord] = {}
         self.buckets: dict[bytes, QuotaRecord] = {}
         self.accounts: dict[str, QuotaRecord] = {}
-        self._holdings: dict[bytes, _Holding] = {}
-        self._held_by_bucket: dict[bytes, Amount] = {}
-        self._held_by_account: dict[str, Amount] = {}
+        self._bucket_usages: dict[bytes, _BucketUsage] = {}
+        self._used_by_bucket: dict[bytes, Amount] = {}
+        self._used_by_account: dict[str, Amount] = {}
         self.mirror = WatchedCache(
-            metastore, keys.LIMITS, clock=clock, randomness=randomness, changed=self._changed
+            metastore, keys.LIMITS, clock=clock, randomness=randomness, changed=self._on_change
         )
 
     # Updates from the watch
 
-    def _changed(self, key: bytes, value: bytes | None) -> None:
+    def _on_change(self, key: bytes, value: bytes | None) -> None:
         try:
-            self._adopt(key, value)
+            self._apply_change(key, value)
         except RecordError:  # written by a newer release: keep the last known value
             return
         finally:
             self.active = bool(self.buckets or self.accounts)
 
-    def _adopt(self, key: bytes, value: bytes | None) -> None:
+    def _apply_change(self, key: bytes, value: bytes | None) -> None:
         if key.startswith(keys.USAGE):
             bucket_id = key[len(keys.USAGE) :]
             if value is None:
@@ -96,85 +96,85 @@ class Quotas:
         elif key.startswith(keys.ACCOUNT_QUOTAS):
             _set(self.accounts, key[len(keys.ACCOUNT_QUOTAS) :].decode(), value)
         elif key == keys.GARBAGE_WAITING:
-            told = GarbageWaiting(entries=0, revision=0)
+            empty = GarbageCountRecord(entries=0, revision=0)
             self._transactions.backlog.publish(
-                told if value is None else decode(GarbageWaiting, value)
+                empty if value is None else decode(GarbageCountRecord, value)
             )
         elif key == keys.STORE_SETTINGS:
             self.settings = StoreSettings() if value is None else decode(StoreSettings, value)
 
     def _publish(self, bucket_id: bytes, record: UsageRecord) -> None:
-        holding = self._holding(bucket_id, record.owner)
+        usage = self._bucket_usage(bucket_id, record.owner)
         known = record.amount
-        while holding.unpublished and holding.unpublished[0][0] <= record.revision:
-            _, amount = holding.unpublished.popleft()
+        while usage.unpublished and usage.unpublished[0][0] <= record.revision:
+            _, amount = usage.unpublished.popleft()
             known = known.minus(amount)
-        self._shift(bucket_id, holding.owner, known.minus(holding.published))
-        holding.published, holding.revision = record.amount, record.revision
+        self._add_usage(bucket_id, usage.owner, known.minus(usage.published))
+        usage.published, usage.revision = record.amount, record.revision
 
     def _forget(self, bucket_id: bytes) -> None:
         """Drop a bucket that is no longer counted. Writes in flight count until they finish."""
-        holding = self._holdings.pop(bucket_id, None)
-        if holding is None:
+        usage = self._bucket_usages.pop(bucket_id, None)
+        if usage is None:
             return
-        for _, amount in holding.unpublished:
-            self._shift(bucket_id, holding.owner, NOTHING.minus(amount))
-        self._shift(bucket_id, holding.owner, NOTHING.minus(holding.published))
-        if self._held_by_bucket.get(bucket_id) == NOTHING:
-            del self._held_by_bucket[bucket_id]
+        for _, amount in usage.unpublished:
+            self._add_usage(bucket_id, usage.owner, NOTHING.minus(amount))
+        self._add_usage(bucket_id, usage.owner, NOTHING.minus(usage.published))
+        if self._used_by_bucket.get(bucket_id) == NOTHING:
+            del self._used_by_bucket[bucket_id]
 
-    def _holding(self, bucket_id: bytes, owner: str) -> _Holding:
-        holding = self._holdings.get(bucket_id)
-        if holding is None:
-            holding = self._holdings[bucket_id] = _Holding(owner)
-        return holding
+    def _bucket_usage(self, bucket_id: bytes, owner: str) -> _BucketUsage:
+        usage = self._bucket_usages.get(bucket_id)
+        if usage is None:
+            usage = self._bucket_usages[bucket_id] = _BucketUsage(owner)
+        return usage
 
-    def _shift(self, bucket_id: bytes, owner: str, by: Amount) -> None:
-        held, of_account = self._held_by_bucket, self._held_by_account
-        held[bucket_id] = held.get(bucket_id, NOTHING).plus(by)
+    def _add_usage(self, bucket_id: bytes, owner: str, by: Amount) -> None:
+        used, of_account = self._used_by_bucket, self._used_by_account
+        used[bucket_id] = used.get(bucket_id, NOTHING).plus(by)
         of_account[owner] = of_account.get(owner, NOTHING).plus(by)
 
     # Checks
 
-    def held_by_account(self, account_id: str) -> Amount:
+    def used_by_account(self, account_id: str) -> Amount:
         """Return the published usage of an account's buckets plus this process's later writes."""
-        return self._held_by_account.get(account_id, NOTHING)
+        return self._used_by_account.get(account_id, NOTHING)
 
-    def demand(self, entry: BucketEntry, growth: Amount) -> None:
+    def require_room(self, entry: BucketEntry, growth: Amount) -> None:
         """Raise QuotaExceeded if `growth` would exceed the bucket's or its account's quota."""
         owner = entry.record.owner
         quota = self.buckets.get(entry.bucket_id)
         if quota is not None:
-            held = self._held_by_bucket.get(entry.bucket_id, NOTHING)
-            _demand(quota.quota, held, growth, f"bucket {entry.name}")
+            used = self._used_by_bucket.get(entry.bucket_id, NOTHING)
+            _require_room(quota.quota, used, growth, f"bucket {entry.name}")
         quota = self.accounts.get(owner)
         if quota is not None:
-            _demand(quota.quota, self.held_by_account(owner), growth, "the bucket's account")
+            _require_room(quota.quota, self.used_by_account(owner), growth, "the bucket's account")
 
     def run(
         self,
         entry: BucketEntry,
-        work_out: Callable[[], Amount],
+        compute_growth: Callable[[], Amount],
         txn: Txn,
-        carrier: Carrier | None = None,
-    ) -> Coroutine[Any, Any, Applied]:
+        carrier: ShardCarrier | None = None,
+    ) -> Coroutine[Any, Any, TxnOutcome]:
         """Run a transaction that adds to a bucket, enforcing quotas.
 
         `compute_growth` is called only if a quota applies. Raises QuotaExceeded and the errors of
         `Transactions.run`.
         """
         if entry.bucket_id in self.buckets or entry.record.owner in self.accounts:
-            return self._run_within(entry, work_out(), txn, carrier)
+            return self._run_within_quota(entry, compute_growth(), txn, carrier)
         return self._transactions.run(txn, carrier)
 
-    async def _run_within(
-        self, entry: BucketEntry, growth: Amount, txn: Txn, carrier: Carrier | None
-    ) -> Applied:
+    async def _run_within_quota(
+        self, entry: BucketEntry, growth: Amount, txn: Txn, carrier: ShardCarrier | None
+    ) -> TxnOutcome:
         owner, bucket_id = entry.record.owner, entry.bucket_id
-        self.demand(entry, growth)
-        under_way = growth.demand
-        self._holding(bucket_id, owner)
-        self._shift(bucket_id, owner, under_way)
+        self.require_room(entry, growth)
+        in_flight = growth.positive_part
+        self._bucket_usage(bucket_id, owner)
+        self._add_usage(bucket_id, owner, in_flight)
         succeeded, revision = False, 0
         try:
             applied = await self._transactions.run(txn, carrier)
@@ -182,21 +182,21 @@ class Quotas:
             return applied
         finally:
             # A write with an unknown outcome counts once the keeper has seen it.
-            self._settle(bucket_id, owner, under_way, growth if succeeded else None, revision)
+            self._finish_write(bucket_id, owner, in_flight, growth if succeeded else None, revision)
 
-    def _settle(
-        self, bucket_id: bytes, owner: str, under_way: Amount, done: Amount | None, revision: int
+    def _finish_write(
+        self, bucket_id: bytes, owner: str, in_flight: Amount, done: Amount | None, revision: int
     ) -> None:
-        holding = self._holding(bucket_id, owner)
-        self._shift(bucket_id, owner, NOTHING.minus(under_way))
-        if done is None or revision <= holding.revision:
+        usage = self._bucket_usage(bucket_id, owner)
+        self._add_usage(bucket_id, owner, NOTHING.minus(in_flight))
+        if done is None or revision <= usage.revision:
             return
-        self._shift(bucket_id, owner, done)
-        holding.unpublished.append((revision, done))
-        if len(holding.unpublished) > UNPUBLISHED_MAX:
-            _, oldest = holding.unpublished.popleft()
-            later, next_one = holding.unpublished.popleft()
-            holding.unpublished.appendleft((later, oldest.plus(next_one)))
+        self._add_usage(bucket_id, owner, done)
+        usage.unpublished.append((revision, done))
+        if len(usage.unpublished) > UNPUBLISHED_MAX:
+            _, oldest = usage.unpublished.popleft()
+            later, next_one = usage.unpublished.popleft()
+            usage.unpublished.appendleft((later, oldest.plus(next_one)))
 
 
 def growth_of(record: ObjectRecord, ended: ObjectRecord | None, counted_bytes: int = 0) -> Amount:
@@ -218,7 +218,7 @@ def _set(quotas: dict[K, QuotaRecord], key: K, value: bytes | None) -> None:
         quotas[key] = decode(QuotaRecord, value)
 
 
-def _demand(quota: Quota, held: Amount, growth: Amount, whose: str) -> None:
-    broken = exceeded(quota, held, growth)
+def _require_room(quota: Quota, used: Amount, growth: Amount, whose: str) -> None:
+    broken = exceeded_limit(quota, used, growth)
     if broken is not None:
         raise QuotaExceeded(f"The quota of {whose}, {broken}, does not leave room for this.")

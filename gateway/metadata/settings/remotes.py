@@ -47,7 +47,7 @@ class RemoteRecord(NamedRecord, frozen=True, kw_only=True):
     created_ms: int
     account_id: str = ""
 
-    def is_for(self, account_id: str) -> bool:
+    def allows_account(self, account_id: str) -> bool:
         """Return whether this account's buckets may replicate to the remote."""
         return self.account_id in ("", account_id)
 
@@ -87,12 +87,12 @@ class Remotes(NamedRecords[RemoteRecord]):
             raise RemoteInvalid(
                 "the access key and secret key must be visible ASCII without spaces"
             )
-        place = _place_of(url)
+        endpoint = _normalize_url(url)
         if not await self._has_room(name, REMOTES_MAX):
             raise RemoteInvalid(f"the limit of {REMOTES_MAX} remotes is reached; delete one first")
         record = RemoteRecord(
             name=name,
-            url=place,
+            url=endpoint,
             region=region,
             access_key=access_key,
             secret=self._credentials.seal(secret_key.encode(), keys.remote(name)),
@@ -105,7 +105,7 @@ class Remotes(NamedRecords[RemoteRecord]):
 
     async def delete(self, name: str) -> None:
         """Delete a remote, even if replication rules still name it. Raises NoSuchRemote."""
-        if not await self._end(name):
+        if not await self._delete(name):
             raise NoSuchRemote(f"there is no remote {name!r}")
 
     def secret_of(self, record: RemoteRecord) -> str:
@@ -113,7 +113,7 @@ class Remotes(NamedRecords[RemoteRecord]):
         return self._credentials.open(record.secret, keys.remote(record.name)).decode()
 
 
-def _place_of(url: str) -> str:
+def _normalize_url(url: str) -> str:
     """Validate a remote's URL and strip a trailing slash.
 
     Raises RemoteInvalid, whose message never includes a password.

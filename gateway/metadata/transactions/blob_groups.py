@@ -60,7 +60,7 @@ def blobs_of(record: ObjectRecord) -> tuple[BlobRef, ...]:
     return tuple(part.data for part in record.parts)
 
 
-def garbage_of(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
+def garbage_write(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
     """Return the write that queues a deleted or replaced record's blob group as garbage."""
     entry = GarbageRecord(
         commit_id=record.commit_id,
@@ -73,15 +73,15 @@ def garbage_of(record_key: bytes, record: ObjectRecord, now_ms: int) -> Put:
     return Put(keys.garbage(record.group), encode(entry))
 
 
-def end_of(record_key: bytes, record: ObjectRecord, now_ms: int) -> tuple[Operation, ...]:
+def release_writes(record_key: bytes, record: ObjectRecord, now_ms: int) -> tuple[Operation, ...]:
     """Return the writes that queue a record's blob group as garbage and drop its reference."""
-    garbage = garbage_of(record_key, record, now_ms)
+    garbage = garbage_write(record_key, record, now_ms)
     if record.group_owner:
         return (garbage, DeleteRange(keys.reference(record.group, record_key)))
     return (garbage,)
 
 
-def replace(
+def replace_writes(
     record_key: bytes,
     record: ObjectRecord,
     value: bytes,
@@ -93,7 +93,7 @@ def replace(
     if record.group_owner:
         operations.append(Put(keys.reference(record.group, record_key), b""))
     if previous is not None and previous.group != record.group:
-        operations.extend(end_of(record_key, previous, now_ms))
+        operations.extend(release_writes(record_key, previous, now_ms))
     return tuple(operations)
 
 
@@ -110,7 +110,7 @@ def group_owner_of_copy(
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class ObjectToDelete:
     """An object to delete, with the revision at which it was read."""
 
     record_key: bytes
@@ -119,7 +119,10 @@ class Ending:
 
 
 def delete_txn(
-    bucket: Compare, endings: Sequence[Ending], now_ms: int, others: Sequence[Operation] = ()
+    bucket: Compare,
+    targets: Sequence[ObjectToDelete],
+    now_ms: int,
+    others: Sequence[Operation] = (),
 ) -> Txn:
     """Build a transaction that deletes all the objects or none.
 
@@ -127,14 +130,14 @@ def delete_txn(
     one of `others` per object. The compares go at the top level. The writes go into nested
     transactions that are as large as etcd allows (a level's limit shrinks by its parent's size).
     """
-    assert len(endings) <= ENDINGS_MAX
-    assert len({ending.record.group for ending in endings}) == len(endings)
-    compares = (bucket, *(unchanged(e.record_key, e.mod_revision) for e in endings))
+    assert len(targets) <= DELETES_PER_TXN_MAX
+    assert len({target.record.group for target in targets}) == len(targets)
+    compares = (bucket, *(unchanged(e.record_key, e.mod_revision) for e in targets))
     operations: list[Operation] = []
-    for ending in endings:
-        operations.append(DeleteRange(ending.record_key))
-        operations.extend(end_of(ending.record_key, ending.record, now_ms))
-    assert len(others) <= len(endings)
+    for target in targets:
+        operations.append(DeleteRange(target.record_key))
+        operations.extend(release_writes(target.record_key, target.record, now_ms))
+    assert len(others) <= len(targets)
     operations.extend(others)
     if len(operations) <= OPERATIONS_MAX:
         return Txn(compares, tuple(operations))
@@ -147,7 +150,7 @@ def delete_txn(
     return Txn(compares, tuple(nested))
 
 
-ENDINGS_MAX = 100
+DELETES_PER_TXN_MAX = 100
 """Maximum number of objects in one delete transaction. 101 compares leave 27 writes per nested
 transaction, which is enough for four writes per object.
 """
@@ -174,7 +177,7 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
         ]
     )
     present = {kv.key: kv for result in found for kv in result.kvs}
-    if used.kvs or any(_uses(kv, group) for kv in present.values()):
+    if used.kvs or any(_owner_uses_group(kv, group) for kv in present.values()):
         return None
     if queued.kvs:
         entry = decode(GarbageRecord, queued.kvs[0].value)
@@ -213,7 +216,7 @@ def _permits_deletion(garbage_value: bytes) -> bool:
     return entry.claimed or not entry.group
 
 
-def _uses(owner: KeyValue, group: bytes) -> bool:
+def _owner_uses_group(owner: KeyValue, group: bytes) -> bool:
     """Return whether a group's first owner may still use it. An upload does until it is done."""
     try:
         if owner.key.startswith(keys.UPLOADS):
@@ -224,12 +227,12 @@ def _uses(owner: KeyValue, group: bytes) -> bool:
         return True
 
 
-def first_commit_of(group: bytes) -> Compare:
+def first_commit_compare(group: bytes) -> Compare:
     """Return the compare that a blob group's first commit needs: no garbage entry exists for it."""
     return absent(keys.garbage(group))
 
 
-async def for_once(metastore: Metastore, garbage: bytes) -> tuple[Compare, Compare]:
+async def replay_guard(metastore: Metastore, garbage: bytes) -> tuple[Compare, Compare]:
     """Return compares that stop a delayed duplicate of a create from undoing a later delete.
 
     Every delete writes the `garbage` key (a group's garbage entry or a tombstone), which stays at
@@ -245,34 +248,34 @@ async def for_once(metastore: Metastore, garbage: bytes) -> tuple[Compare, Compa
     )
 
 
-def end_told(name: bytes, now_ms: int) -> Put:
+def tombstone_write(name: bytes, now_ms: int) -> Put:
     """Return the write that records the deletion of a bucket, account or IAM entity by its id."""
-    return Put(keys.ended(name), encode(GarbageRecord(commit_id=b"", queued_ms=now_ms)))
+    return Put(keys.tombstone(name), encode(GarbageRecord(commit_id=b"", queued_ms=now_ms)))
 
 
-def share_new_blob(there: ObjectRecord | GarbageRecord, record: ObjectRecord) -> bool:
+def shares_new_blob(other: ObjectRecord | GarbageRecord, record: ObjectRecord) -> bool:
     """Return whether another record or garbage entry names the blob stored for `record`.
 
     That blob is the object's data or its part table. Shared upload parts prove nothing, because
     every attempt to complete the upload names them.
     """
     if record.data is not None:
-        return there.group == record.group
-    return record.manifest is not None and there.manifest == record.manifest
+        return other.group == record.group
+    return record.manifest is not None and other.manifest == record.manifest
 
 
-def tells_of(ended: GarbageRecord, record: ObjectRecord, *, is_new: bool) -> bool:
+def proves_commit(garbage: GarbageRecord, record: ObjectRecord, *, is_new: bool) -> bool:
     """Return whether the garbage entry of a record's group proves that the record was committed.
 
     It does if it has the record's commit id or, when the blob `is_new`, if any other commit used
     that blob. A claim by the sweep has no commit id.
     """
-    if ended.commit_id == record.commit_id:
+    if garbage.commit_id == record.commit_id:
         return True
-    return is_new and bool(ended.commit_id) and share_new_blob(ended, record)
+    return is_new and bool(garbage.commit_id) and shares_new_blob(garbage, record)
 
 
-def stays_told(window: Compare | None, found: KeyValue | None) -> bool:
+def is_window_open(window: Compare | None, found: KeyValue | None) -> bool:
     """Return whether a write window, whose key was read as `found`, is still open.
 
     While it is, the garbage entry of a group first committed in the window cannot have been

@@ -11,7 +11,7 @@ from collections import deque
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
 from gateway.metadata.errors import GarbageBacklogged
-from gateway.metadata.limit_records import GarbageWaiting
+from gateway.metadata.limit_records import GarbageCountRecord
 from placement.metastore.interface import Operation, Put, Txn
 from placement.runtime.clock import Clock
 
@@ -21,7 +21,7 @@ Older ones are merged, which only makes them count for longer.
 """
 
 
-def entries_queued(operations: tuple[Operation, ...]) -> int:
+def count_garbage_entries(operations: tuple[Operation, ...]) -> int:
     """Count the garbage entries that the operations queue. Tombstones need no work and are
     ignored.
     """
@@ -29,9 +29,9 @@ def entries_queued(operations: tuple[Operation, ...]) -> int:
     for operation in operations:
         if isinstance(operation, Put):
             key = operation.key
-            queued += key.startswith(keys.GARBAGE) and not key.startswith(keys.ENDED)
+            queued += key.startswith(keys.GARBAGE) and not key.startswith(keys.TOMBSTONES)
         elif isinstance(operation, Txn):
-            queued += entries_queued(operation.success)
+            queued += count_garbage_entries(operation.success)
     return queued
 
 
@@ -40,22 +40,22 @@ class GarbageBacklog:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._published = GarbageWaiting(entries=0, revision=0)
+        self._published = GarbageCountRecord(entries=0, revision=0)
         self._unpublished: deque[tuple[int, int]] = deque()
         self._own = 0
-        self._under_way = 0
+        self._in_flight = 0
         self.slowed = 0
-        self.refused = 0
+        self.rejected = 0
 
     @property
     def waiting(self) -> int:
         """The estimated number of uncollected garbage entries."""
-        return self._published.entries + self._own + self._under_way
+        return self._published.entries + self._own + self._in_flight
 
-    def publish(self, told: GarbageWaiting) -> None:
+    def publish(self, count: GarbageCountRecord) -> None:
         """Adopt a new count from the keeper, and drop the local entries that it includes."""
-        self._published = told
-        while self._unpublished and self._unpublished[0][0] <= told.revision:
+        self._published = count
+        while self._unpublished and self._unpublished[0][0] <= count.revision:
             self._own -= self._unpublished.popleft()[1]
 
     def copy_of_published(self) -> "GarbageBacklog":
@@ -70,24 +70,26 @@ class GarbageBacklog:
         Call `end` afterwards. Raises GarbageBacklogged if the backlog is full.
         """
         delay = garbage_backlog.delay_seconds(
-            self.waiting + entries, garbage_backlog.ENTRIES_SLOWED, garbage_backlog.ENTRIES_MAX
+            self.waiting + entries,
+            garbage_backlog.ENTRIES_BEFORE_SLOWDOWN,
+            garbage_backlog.ENTRIES_MAX,
         )
         if delay is None:
-            self.refused += 1
+            self.rejected += 1
             raise GarbageBacklogged(f"{self.waiting} garbage entries are waiting to be collected")
-        self._under_way += entries
+        self._in_flight += entries
         if not delay:
             return
         self.slowed += 1
         try:
             await self._clock.sleep(delay)
         except BaseException:
-            self._under_way -= entries
+            self._in_flight -= entries
             raise
 
     def end(self, entries: int, revision: int) -> None:
         """Record that a commit finished at `revision`, which is 0 if it failed or may have."""
-        self._under_way -= entries
+        self._in_flight -= entries
         if revision <= self._published.revision:
             return
         self._own += entries

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Self
 from weakref import WeakValueDictionary
 
-TURN_SECONDS_MAX = 2.0
+WAIT_SECONDS_MAX = 2.0
 """Longest wait for a key's lock. The metadata store may not be responding to the lock's holder."""
 
 
@@ -19,7 +19,7 @@ class KeyLocks:
     def __init__(self) -> None:
         self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
 
-    def at(self, key: bytes) -> "KeyLock":
+    def for_key(self, key: bytes) -> "KeyLock":
         """Return a context manager to put around all attempts of one write to `key`."""
         return KeyLock(self._locks, key)
 
@@ -27,22 +27,22 @@ class KeyLocks:
 class KeyLock:
     """One write's handle on a key's lock. It is acquired after a lost race and released on exit."""
 
-    __slots__ = ("_asked", "_held", "_key", "_locks")
+    __slots__ = ("_held", "_key", "_locks", "_waited")
 
     def __init__(self, locks: WeakValueDictionary[bytes, asyncio.Lock], key: bytes) -> None:
         self._locks = locks
         self._key = key
-        self._asked = False
+        self._waited = False
         self._held: asyncio.Lock | None = None
 
     async def wait(self) -> None:
         """Acquire the lock, or continue without it after a timeout. Later calls return at once."""
-        if self._asked:
+        if self._waited:
             return
-        self._asked = True
+        self._waited = True
         lock = self._locks.setdefault(self._key, asyncio.Lock())
         try:
-            async with asyncio.timeout(TURN_SECONDS_MAX):
+            async with asyncio.timeout(WAIT_SECONDS_MAX):
                 await lock.acquire()
         except TimeoutError:
             return

@@ -8,14 +8,14 @@ import msgspec
 
 from gateway.metadata import keys
 from gateway.metadata.errors import (
+    CommitPreconditionFailed,
     GroupReclaimed,
     MetadataError,
     NoSuchBucket,
-    RelianceBroken,
 )
-from gateway.metadata.transactions.garbage_backlog import GarbageBacklog, entries_queued
+from gateway.metadata.transactions.garbage_backlog import GarbageBacklog, count_garbage_entries
 from gateway.metadata.transactions.key_locks import KeyLocks
-from gateway.metadata.transactions.stored_blob import Carrier, ShardsLeftBehind
+from gateway.metadata.transactions.stored_blob import ShardCarrier, ShardsNotStored
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import Metastore, Txn
 from placement.runtime.clock import Clock, Randomness
@@ -32,7 +32,7 @@ Otherwise the client would retry and conflict with its own write.
 PAUSE_SECONDS_MAX = 0.5
 
 
-class Applied(msgspec.Struct, frozen=True, gc=False):
+class TxnOutcome(msgspec.Struct, frozen=True, gc=False):
     """The result of running a transaction with retries.
 
     `certain` is False if a response was lost and the retry's compares failed. The first attempt may
@@ -44,7 +44,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     revision: int
 
 
-class Doubt:
+class UnknownOutcomeGuard:
     """Wraps a write's attempts, and turns errors into OutcomeUnknown once `is_unknown` is set.
 
     An attempt whose response was lost may still be in transit, and may succeed later even though a
@@ -53,7 +53,7 @@ class Doubt:
     """
 
     def __init__(self) -> None:
-        self.raised = False
+        self.is_unknown = False
 
     def __enter__(self) -> Self:
         return self
@@ -67,21 +67,21 @@ class Doubt:
         """Raise OutcomeUnknown instead of an error that would wrongly imply that the write
         failed.
         """
-        if not self.raised or isinstance(error, OutcomeUnknown):
+        if not self.is_unknown or isinstance(error, OutcomeUnknown):
             return
-        if isinstance(error, MetadataError | MetastoreUnavailable) and not _is_for_good(error):
+        if isinstance(error, MetadataError | MetastoreUnavailable) and not _is_permanent(error):
             raise OutcomeUnknown(
                 "an earlier attempt of the write may still be committed"
             ) from error
 
 
-def _is_for_good(error: Exception) -> bool:
+def _is_permanent(error: Exception) -> bool:
     """Return whether an error proves that the transaction's compares can never hold again.
 
     That is true of deleted buckets, reclaimed groups and changed revisions. Damage marks can
     reappear.
     """
-    if isinstance(error, RelianceBroken):
+    if isinstance(error, CommitPreconditionFailed):
         return not error.key.startswith(keys.DAMAGE)
     return isinstance(error, NoSuchBucket | GroupReclaimed)
 
@@ -94,21 +94,23 @@ class Transactions:
         self._clock = clock
         self._randomness = randomness
         self.backlog = GarbageBacklog(clock)
-        self.turns = KeyLocks()
+        self.key_locks = KeyLocks()
 
-    def run(self, txn: Txn, carrier: Carrier | None = None) -> Coroutine[Any, Any, Applied]:
+    def run(self, txn: Txn, carrier: ShardCarrier | None = None) -> Coroutine[Any, Any, TxnOutcome]:
         """Run a transaction, resending it if its response is lost.
 
         Raises OutcomeUnknown if no attempt got a response, and MetastoreUnavailable if none was
         sent. Raises ShardsNotStored if the carrier fails, and GarbageBacklogged if the transaction
         queues garbage while the backlog is full; in both cases nothing was applied.
         """
-        queued = entries_queued(txn.success)
+        queued = count_garbage_entries(txn.success)
         if queued:
             return self._run_queueing(queued, txn, carrier)
         return self._run(txn, carrier)
 
-    async def _run_queueing(self, queued: int, txn: Txn, carrier: Carrier | None) -> Applied:
+    async def _run_queueing(
+        self, queued: int, txn: Txn, carrier: ShardCarrier | None
+    ) -> TxnOutcome:
         await self.backlog.begin(queued)
         revision = 0
         try:
@@ -119,7 +121,7 @@ class Transactions:
             # A write with an unknown outcome counts once the keeper has seen it.
             self.backlog.end(queued, revision)
 
-    async def _run(self, txn: Txn, carrier: Carrier | None) -> Applied:
+    async def _run(self, txn: Txn, carrier: ShardCarrier | None) -> TxnOutcome:
         unknown: OutcomeUnknown | None = None
         began = self._clock.monotonic()
         tries = pauses = 0
@@ -135,23 +137,23 @@ class Transactions:
                 if unknown is None:
                     raise
                 tries += isinstance(error, MetastoreFull)  # waiting will not free space
-            except ShardsLeftBehind:
+            except ShardsNotStored:
                 if unknown is None:
                     raise
                 break  # this attempt was not applied, but an earlier one may have been
             else:
                 succeeded = result.succeeded
-                return Applied(succeeded, succeeded or unknown is None, result.revision)
+                return TxnOutcome(succeeded, succeeded or unknown is None, result.revision)
             if self._clock.monotonic() - began >= UNKNOWN_SECONDS_MAX:
                 break
-            await self.pause(pauses, first_seconds=0.05)
+            await self.back_off(pauses, first_seconds=0.05)
             pauses += 1
         assert unknown is not None
         raise OutcomeUnknown(
             "the metadata store did not confirm whether the transaction was committed"
         ) from unknown
 
-    async def pause(self, attempt: int, *, first_seconds: float) -> None:
+    async def back_off(self, attempt: int, *, first_seconds: float) -> None:
         """Sleep after failed attempt `attempt` (from 0), with exponential backoff and jitter."""
         longest = min(first_seconds * (1 << min(attempt, 16)), PAUSE_SECONDS_MAX)
         await self._clock.sleep(longest * (0.5 + self._randomness.uniform() / 2))

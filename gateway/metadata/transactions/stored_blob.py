@@ -8,14 +8,14 @@ from gateway.metadata.records import BlobRef
 from placement.metastore.interface import Compare, Put, Txn, TxnResult
 
 
-class ShardsLeftBehind(Exception):
-    """A `Carrier` could not store every shard, so its transaction was not run.
+class ShardsNotStored(Exception):
+    """A `ShardCarrier` could not store every shard, so its transaction was not run.
 
     `gateway.objects.commit.commit_blob` catches this and stores the shards on other drives.
     """
 
 
-class Carrier(Protocol):
+class ShardCarrier(Protocol):
     """Sends a blob's shards and the transaction that commits the blob in a single call.
 
     The shards are durable before the transaction is evaluated.
@@ -27,11 +27,11 @@ class Carrier(Protocol):
         ...
 
     async def txn(self, txn: Txn) -> TxnResult:
-        """Store the shards, then run `txn` like `Metastore.txn`. Raises ShardsLeftBehind."""
+        """Store the shards, then run `txn` like `Metastore.txn`. Raises ShardsNotStored."""
         ...
 
 
-class Stored(msgspec.Struct, frozen=True, gc=False):
+class StoredBlob(msgspec.Struct, frozen=True, gc=False):
     """A blob whose shards are durable, with the requirements for committing its record.
 
     The transaction that commits the record must include `compares` (map epoch, write window and
@@ -41,7 +41,7 @@ class Stored(msgspec.Struct, frozen=True, gc=False):
     ref: BlobRef
     compares: tuple[Compare, ...]
     puts: tuple[Put, ...]
-    narrow: bool
+    reduced_width: bool
     """Whether the blob was written at reduced width. If so, queue its record for re-encoding."""
-    carrier: Carrier | None = None
+    carrier: ShardCarrier | None = None
     """If set, the shards are not stored yet, and the transaction must run through this carrier."""

@@ -18,14 +18,14 @@ from placement.metastore.interface import Compare, absent, exists
 def window_compare(open_windows: Collection[int]) -> Compare:
     """Return the compare for the newest write window, for a blob that is stored from now on."""
     if not open_windows:
-        return _BEFORE_ALL
+        return _INITIAL_WINDOW
     return exists(keys.window(max(open_windows)))
 
 
 def is_open(window: Compare, open_windows: Collection[int]) -> bool:
     """Return whether the write window that this compare refers to is still open."""
     if not open_windows:
-        return window == _BEFORE_ALL
+        return window == _INITIAL_WINDOW
     return window in {exists(keys.window(number)) for number in open_windows}
 
 
@@ -39,4 +39,4 @@ def is_window(compare: Compare) -> bool:
     return compare.key == keys.WINDOWED or compare.key.startswith(keys.WINDOWS)
 
 
-_BEFORE_ALL = absent(keys.WINDOWED)
+_INITIAL_WINDOW = absent(keys.WINDOWED)

@@ -56,7 +56,7 @@ async def _read_target_bucket(context: Context, owner: str, bucket: str) -> Buck
     Raises InvalidTargetBucketForLogging.
     """
     try:
-        entry = await context.metadata.buckets.read_unasked(bucket)
+        entry = await context.metadata.buckets.read_unchecked(bucket)
     except NoSuchBucket:
         raise S3Error(
             ErrorCode.INVALID_LOGGING_TARGET,

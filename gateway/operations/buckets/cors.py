@@ -9,8 +9,8 @@ from gateway.context import Context
 from gateway.domain.cors import (
     CorsRule,
     CorsRules,
-    answer_headers,
-    answering_rule,
+    find_cors_rule,
+    headers_for_rule,
     requested_headers,
 )
 from gateway.metadata.buckets.cors import pack_cors
@@ -95,7 +95,7 @@ async def handle_preflight(context: Context, request: S3Request) -> S3Response:
         "ResourceType": "BUCKET" if request.key is None else "OBJECT",
     }
     try:
-        entry = await context.metadata.buckets.read_unasked(request.bucket)
+        entry = await context.metadata.buckets.read_unchecked(request.bucket)
     except NoSuchBucket:
         raise S3Error(
             ErrorCode.ACCESS_FORBIDDEN, "CORSResponse: Bucket not found", details=details
@@ -112,7 +112,7 @@ async def handle_preflight(context: Context, request: S3Request) -> S3Response:
                 ErrorCode.BAD_REQUEST,
                 f'Access-Control-Request-Headers "{name}" contains invalid character.',
             )
-    rule = answering_rule(entry.cors, origin, method, headers)
+    rule = find_cors_rule(entry.cors, origin, method, headers)
     if rule is None:
         raise S3Error(
             ErrorCode.ACCESS_FORBIDDEN,
@@ -121,7 +121,7 @@ async def handle_preflight(context: Context, request: S3Request) -> S3Response:
             "Access-Control-Request-Headers are not whitelisted by the resource's CORS spec.",
             details=details,
         )
-    return S3Response(200, answer_headers(rule, origin, headers))
+    return S3Response(200, headers_for_rule(rule, origin, headers))
 
 
 async def cors_response_headers(
@@ -132,7 +132,7 @@ async def cors_response_headers(
     If the bucket cannot be read, no headers are added, because the response is already complete.
     """
     try:
-        entry = await context.metadata.buckets.guess(bucket)
+        entry = await context.metadata.buckets.get_cached_or_read(bucket)
     except (MetadataError, PlacementError):
         return []
     if not entry.cors:
@@ -141,8 +141,8 @@ async def cors_response_headers(
     method = headers.get(_REQUESTED_METHOD, method)
     header_names = requested_headers(headers.get(_REQUESTED_HEADERS, ""))
     origin = headers["origin"]
-    rule = answering_rule(entry.cors, origin, method, header_names)
-    return [] if rule is None else answer_headers(rule, origin)
+    rule = find_cors_rule(entry.cors, origin, method, header_names)
+    return [] if rule is None else headers_for_rule(rule, origin)
 
 
 OPERATIONS: tuple[AnyOperation, ...] = (

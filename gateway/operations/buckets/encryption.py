@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from gateway.context import Context
-from gateway.domain.encryption import default_rule
+from gateway.domain.encryption import parse_default_encryption
 from gateway.metadata.records import BucketEncryption
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
@@ -34,7 +34,7 @@ def _decode_put(request: S3Request) -> PutEncryptionInput:
 
 async def _put(context: Context, params: PutEncryptionInput) -> None:
     await find_bucket(context, params.target)
-    rule = default_rule(*params.rule)
+    rule = parse_default_encryption(*params.rule)
     stored = BucketEncryption(
         algorithm=rule.algorithm,
         key_id=rule.key_id,

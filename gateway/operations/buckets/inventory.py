@@ -19,7 +19,7 @@ from gateway.domain.bucket_inventory import (
 from gateway.metadata.buckets.inventories import (
     PACKED_SIZE_BYTES_MAX,
     pack_inventories,
-    stored_inventories,
+    unpack_inventories,
 )
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import NoSuchBucket
@@ -97,7 +97,7 @@ async def _put(context: Context, params: PutInventoryInput) -> None:
     require_delivery_permission(params.target.principal, INVENTORY_SERVICE, entry, destination, key)
 
     def change(record: BucketRecord) -> BucketRecord:
-        rules = stored_inventories(record.inventories, entry.name)
+        rules = unpack_inventories(record.inventories, entry.name)
         return _with_rules(record, (*(each for each in rules if each.id != rule.id), rule))
 
     await change_bucket(context, params.target, change)
@@ -119,7 +119,7 @@ async def _read_destination_bucket(
     Raises InvalidS3DestinationBucket.
     """
     try:
-        entry = await context.metadata.buckets.read_unasked(rule.bucket)
+        entry = await context.metadata.buckets.read_unchecked(rule.bucket)
     except NoSuchBucket:
         raise S3Error(
             ErrorCode.INVALID_INVENTORY_DESTINATION, "The destination bucket does not exist."
@@ -145,14 +145,14 @@ async def _get(context: Context, params: InventoryIdInput) -> InventoryRule:
 
 async def _read_rules(context: Context, target: BucketTarget) -> InventoryRules:
     entry = await find_bucket(context, target)
-    return stored_inventories(entry.record.inventories, entry.name)
+    return unpack_inventories(entry.record.inventories, entry.name)
 
 
 async def _delete(context: Context, params: InventoryIdInput) -> None:
     await _get(context, params)
 
     def change(record: BucketRecord) -> BucketRecord:
-        rules = stored_inventories(record.inventories, params.target.bucket)
+        rules = unpack_inventories(record.inventories, params.target.bucket)
         return _with_rules(record, tuple(rule for rule in rules if rule.id != params.id))
 
     await change_bucket(context, params.target, change)

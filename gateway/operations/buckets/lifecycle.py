@@ -6,8 +6,8 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.lifecycle import LifecycleRule, LifecycleRules, Transition
-from gateway.domain.storage_classes import WATERFALL, why_not_offered
-from gateway.domain.transitions import ALL_CLASSES, MINIMUMS, why_refused
+from gateway.domain.storage_classes import TRANSITION_ORDER, unsupported_reason
+from gateway.domain.transitions import ALL_CLASSES, MINIMUMS, find_transition_error
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
@@ -84,7 +84,7 @@ def _build_rule(context: Context, fields: LifecycleFields, minimum: str) -> Life
     rule = lifecycle_rule({**fields, "id": rule_id, "transition_minimum": minimum})
     for transition in (*rule.transitions, *rule.noncurrent_transitions):
         _check_storage_class(context, transition.storage_class)
-    reason = why_refused(rule)
+    reason = find_transition_error(rule)
     if reason is not None:
         raise S3Error(ErrorCode.INVALID_ARGUMENT, reason)
     return rule
@@ -92,10 +92,10 @@ def _build_rule(context: Context, fields: LifecycleFields, minimum: str) -> Life
 
 def _check_storage_class(context: Context, name: str) -> None:
     """Raise NotImplemented or MalformedXML unless objects can transition to this storage class."""
-    reason = why_not_offered(name)
+    reason = unsupported_reason(name)
     if reason is not None:
         raise S3Error(ErrorCode.NOT_IMPLEMENTED, f"The storage class {reason}.")
-    if name not in WATERFALL and context.objects.schemes.for_class(name) is None:
+    if name not in TRANSITION_ORDER and context.objects.schemes.for_class(name) is None:
         raise malformed_xml("StorageClass must be a class that objects can transition to")
 
 

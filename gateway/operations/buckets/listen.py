@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, quote_plus
 from gateway.authorization import refresh_principal, require_service_action
 from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
-from gateway.domain.notifications import EVENTS_OF_MINIO
+from gateway.domain.notifications import MINIO_EVENTS
 from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, etag_text
@@ -73,7 +73,7 @@ class ListenInput:
 def _decode(request: S3Request) -> ListenInput:
     parameters = parse_qsl(request.raw_query.decode("latin-1"), keep_blank_values=True)
     events = frozenset(value for name, value in parameters if name == "events")
-    for event in events - EVENTS_OF_MINIO:
+    for event in events - MINIO_EVENTS:
         raise invalid_argument("events", event, "A specified event is not supported.")
     ping = request.query.get("ping", "0")
     ping_seconds = parse_digits(ping, 4)

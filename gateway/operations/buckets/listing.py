@@ -12,10 +12,10 @@ from gateway.authorization import ANONYMOUS_ACCOUNT_ID
 from gateway.context import Context
 from gateway.domain.listing import (
     KEYS_MAX,
-    From,
     Listing,
-    Position,
-    Question,
+    ListingPosition,
+    ListingQuery,
+    StartMode,
     after_marker,
     after_start,
     list_keys,
@@ -35,7 +35,7 @@ _TOKEN_VERSION = 1
 _URL_SAFE = "/*"
 _OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
 _TOKEN_LENGTH_MAX = 2048
-_TOKEN_ORIGINS = {From.AFTER: 0, From.PAST: 1}
+_TOKEN_ORIGINS = {StartMode.AFTER: 0, StartMode.PAST: 1}
 _ORIGINS = {number: origin for origin, number in _TOKEN_ORIGINS.items()}
 
 
@@ -49,7 +49,7 @@ class ListObjectsInput:
     delimiter: str
     marker: str
     """The marker or start-after parameter, as the client sent it."""
-    question: Question
+    question: ListingQuery
     url_encoded: bool
     token: str | None = None
     fetch_owner: bool = False
@@ -110,7 +110,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
     marker = query.get(marker_name, "")
     prefix_bytes, delimiter_bytes = prefix.encode(), delimiter.encode()
     if token:  # an empty token is echoed but otherwise ignored
-        after: Position | None = _parse_token(token)
+        after: ListingPosition | None = _parse_token(token)
     else:
         position_of = after_marker if marker_name == "marker" else after_start
         after = position_of(marker.encode(), prefix_bytes, delimiter_bytes)
@@ -120,7 +120,7 @@ def _decode(request: S3Request, marker_name: str, *, token: str | None = None) -
         prefix=prefix,
         delimiter=delimiter,
         marker=marker,
-        question=Question(
+        question=ListingQuery(
             prefix_bytes, delimiter_bytes, after, parse_max_keys(query.get("max-keys"))
         ),
         url_encoded=url_encoded,
@@ -159,19 +159,19 @@ def _decode_v2(request: S3Request) -> ListObjectsInput:
     return _decode(request, "start-after", token=token)
 
 
-def make_token(position: Position) -> str:
+def make_token(position: ListingPosition) -> str:
     """Encode a listing position as a continuation token that survives restarts and deletes."""
     raw = bytes((_TOKEN_VERSION, _TOKEN_ORIGINS[position.origin])) + position.key
     return urlsafe_b64encode(raw).decode()
 
 
-def _parse_token(token: str) -> Position:
+def _parse_token(token: str) -> ListingPosition:
     try:
         if 0 < len(token) <= _TOKEN_LENGTH_MAX and token.isascii():
             raw = urlsafe_b64decode(token)
             if len(raw) > 2 and raw[0] == _TOKEN_VERSION and raw[1] in _ORIGINS:
                 raw[2:].decode()
-                return Position(_ORIGINS[raw[1]], raw[2:])
+                return ListingPosition(_ORIGINS[raw[1]], raw[2:])
     except (binascii.Error, ValueError):
         pass
     raise invalid_token(token)

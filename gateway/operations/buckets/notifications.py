@@ -11,15 +11,15 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.notifications import (
-    Cause,
+    EventCause,
     NotificationRule,
     NotificationRules,
     destination_of,
     events_for,
-    overlapping,
+    has_overlapping_rules,
 )
 from gateway.metadata.buckets.notifications import pack_notifications
-from gateway.metadata.objects.event_queue import TEST_EVENT, tested
+from gateway.metadata.objects.event_queue import TEST_EVENT, queue_test_event
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
 from gateway.operations.bucket_settings import (
@@ -54,7 +54,7 @@ class PutNotificationsInput:
     target: BucketTarget
     rules: list[NotificationFields]
     skip_test_event: bool
-    cause: Cause
+    cause: EventCause
 
 
 def _decode_put(request: S3Request) -> PutNotificationsInput:
@@ -92,7 +92,7 @@ async def _check_destinations(context: Context, rules: NotificationRules) -> Non
 async def _put(context: Context, params: PutNotificationsInput) -> None:
     await find_bucket(context, params.target)
     rules = tuple(_build_rule(context, fields) for fields in params.rules)
-    if overlapping(rules):
+    if has_overlapping_rules(rules):
         raise S3Error(
             ErrorCode.INVALID_ARGUMENT,
             "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if "
@@ -112,7 +112,7 @@ async def _put(context: Context, params: PutNotificationsInput) -> None:
         tests = [
             put
             for rule in entry.notifications
-            for put in tested(
+            for put in queue_test_event(
                 entry, rule, params.cause, now_ms, context.randomness.token(_UNIQUE_SIZE_BYTES)
             )
         ]

@@ -8,8 +8,8 @@ from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED
-from gateway.domain.policy.actions import refuse_unknown_actions
-from gateway.domain.policy.applicability import refuse_mismatches
+from gateway.domain.policy.actions import reject_unknown_actions
+from gateway.domain.policy.applicability import reject_inapplicable_statements
 from gateway.domain.policy.document import (
     BUCKET_POLICY_SIZE_BYTES_MAX,
     Policy,
@@ -18,7 +18,7 @@ from gateway.domain.policy.document import (
 from gateway.domain.policy.public_access import is_public
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
-from gateway.metadata.policy_principals import bind_principals, policy_today
+from gateway.metadata.policy_principals import bind_principals, policy_with_current_arns
 from gateway.metadata.records import BucketRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
@@ -44,8 +44,8 @@ class PutPolicyInput:
 def _decode_put(request: S3Request) -> PutPolicyInput:
     target = decode_bucket_target(request)
     policy = read_bucket_policy(request.document, target.bucket)
-    refuse_unknown_actions(policy)
-    refuse_mismatches(policy)
+    reject_unknown_actions(policy)
+    reject_inapplicable_statements(policy)
     return PutPolicyInput(target, request.document, policy)
 
 
@@ -82,7 +82,7 @@ async def _get(context: Context, params: BucketTarget) -> bytes:
     _require_owner_account(entry.record, params)
     if not entry.record.policy:
         raise S3Error(ErrorCode.NO_SUCH_BUCKET_POLICY, details={"BucketName": params.bucket})
-    return await policy_today(
+    return await policy_with_current_arns(
         context.metadata.identities,
         unpack_policy(entry.record.policy),
         entry.record.policy_principals,

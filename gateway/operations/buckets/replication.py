@@ -14,14 +14,14 @@ from gateway.domain.replication import (
     REMOTE_NAME,
     Replication,
     ReplicationRule,
-    Target,
+    ReplicationTarget,
     destination_id,
     target_of,
 )
 from gateway.domain.tags import OBJECT_TAGS_MAX, check_tags
 from gateway.domain.versions import ENABLED
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import ExistingRecord, pack_replication
+from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
 from gateway.metadata.records import BucketRecord, encode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
@@ -91,7 +91,7 @@ async def _check_destinations(
     for name in sorted({target.remote for target in targets}):
         is_name = REMOTE_NAME.fullmatch(name) is not None
         remote = await context.metadata.remotes.read(name) if is_name else None
-        if remote is None or not remote.is_for(owner):
+        if remote is None or not remote.allows_account(owner):
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
                 f"No remote store {name!r} is configured for this account. The operator must add "
@@ -99,7 +99,7 @@ async def _check_destinations(
             )
 
 
-def _parse_destination(arn: str) -> Target:
+def _parse_destination(arn: str) -> ReplicationTarget:
     """Parse a destination ARN, which must specify a remote store.
 
     Raises InvalidArgument or NotImplemented.
@@ -120,7 +120,7 @@ async def _put(context: Context, params: PutReplicationInput) -> None:
     current = await find_bucket(context, params.target)
     rules = tuple(_build_rule(context, fields) for fields in params.rules)
     await _check_destinations(context, current.record.owner, rules)
-    earlier = "" if current.replication is None else current.replication.unnamed
+    earlier = "" if current.replication is None else current.replication.legacy_destination
     packed = pack_replication(Replication(role=params.role, rules=rules, earlier=earlier))
     if len(packed) > PACKED_SIZE_BYTES_MAX:
         raise S3Error(ErrorCode.INVALID_REQUEST, "The replication configuration is too large.")
@@ -139,8 +139,8 @@ async def _put(context: Context, params: PutReplicationInput) -> None:
         keys.replication_queue(entry.bucket_id, destination_id(each)) for each in destinations
     ]
     if queues:
-        initial_record = encode(ExistingRecord(bucket=entry.name))
-        puts = tuple(Put(keys.existing(queue), initial_record) for queue in queues)
+        initial_record = encode(BackfillRecord(bucket=entry.name))
+        puts = tuple(Put(keys.backfill(queue), initial_record) for queue in queues)
         await context.metadata.transactions.run(Txn((), puts))
 
 

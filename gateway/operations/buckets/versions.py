@@ -5,12 +5,12 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.listing import From
+from gateway.domain.listing import StartMode
 from gateway.domain.version_listing import (
-    Item,
+    VersionItem,
     VersionListing,
     VersionPosition,
-    VersionQuestion,
+    VersionQuery,
     after_key_marker,
     list_versions,
 )
@@ -139,7 +139,7 @@ def _decode_list(request: S3Request) -> ListVersionsInput:
 
 async def _list(context: Context, params: ListVersionsInput) -> ListVersionsResult:
     entry = await context.metadata.bucket(params.bucket, params.principal)
-    question = VersionQuestion(
+    question = VersionQuery(
         params.prefix.encode(),
         params.delimiter.encode(),
         await _start_position(context, entry, params),
@@ -158,15 +158,15 @@ async def _start_position(
 ) -> VersionPosition | None:
     key, version = params.key_marker.encode(), params.marker_version
     after_key = after_key_marker(key, params.prefix.encode(), params.delimiter.encode())
-    if version is None or (after_key is not None and after_key.origin is From.PAST):
+    if version is None or (after_key is not None and after_key.origin is StartMode.PAST):
         return after_key
     if len(version) > RANDOM_SIZE_BYTES:
-        return VersionPosition(From.AT, key, order_of(version))
+        return VersionPosition(StartMode.AT, key, order_of(version))
     marker_entry = await context.metadata.versions.find(entry, params.key_marker, version)
     # If the marker's null version has been deleted, its position is unknown. Repeating some
     # versions of the key is safer than skipping any.
     return VersionPosition(
-        From.AT, key, None if marker_entry is None else marker_entry.record.order
+        StartMode.AT, key, None if marker_entry is None else marker_entry.record.order
     )
 
 
@@ -199,7 +199,7 @@ def _next_marker_elements(output: ListVersionsResult) -> list[str]:
     match output.listing.last:
         case None:
             return []
-        case Item() as item:
+        case VersionItem() as item:
             return [
                 key_element("NextKeyMarker", item.key.decode(), output.params),
                 element("NextVersionIdMarker", version_text(item.value.version_id)),
@@ -208,7 +208,7 @@ def _next_marker_elements(output: ListVersionsResult) -> list[str]:
             return [key_element("NextKeyMarker", prefix.decode(), output.params)]
 
 
-def _version_element(name: str, item: Item[ListedVersion], owner: str) -> str:
+def _version_element(name: str, item: VersionItem[ListedVersion], owner: str) -> str:
     record = item.value
     head = (
         f"<Key>{name}</Key><VersionId>{version_text(record.version_id)}</VersionId>"

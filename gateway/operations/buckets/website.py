@@ -6,7 +6,7 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.website import Redirect, RoutingRule, Website
-from gateway.metadata.buckets.website import pack_website, stored_website
+from gateway.metadata.buckets.website import pack_website, unpack_website
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.bucket_settings import (
     BucketTarget,
@@ -74,7 +74,7 @@ async def _set(context: Context, params: SetWebsiteInput) -> None:
 
 async def _get(context: Context, params: BucketTarget) -> Website:
     entry = await find_bucket(context, params)
-    website = stored_website(entry.record.website, params.bucket)
+    website = unpack_website(entry.record.website, params.bucket)
     if website is None:
         raise S3Error(ErrorCode.NO_SUCH_WEBSITE, details={"BucketName": params.bucket})
     return website

@@ -14,20 +14,20 @@ from gateway.domain.conditions import WriteConditions
 from gateway.domain.multipart import (
     PART_NUMBER_MAX,
     PART_SIZE_BYTES_MIN,
-    KnownPart,
     ListedPart,
-    NotAscending,
+    PartListProblem,
     PartNotFound,
+    PartsNotAscending,
     PartTooSmall,
-    Refusal,
+    UploadedPart,
+    check_part_list,
     completion_token,
     etag_of_parts,
-    judge_parts,
 )
-from gateway.domain.notifications import Cause
-from gateway.domain.storage_classes import scheme_named
+from gateway.domain.notifications import EventCause
+from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import Contended, MetadataError, NoSuchBucket, RelianceBroken
+from gateway.metadata.errors import CommitPreconditionFailed, Contended, MetadataError, NoSuchBucket
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, Parts, UploadEntry
 from gateway.metadata.records import (
@@ -38,7 +38,7 @@ from gateway.metadata.records import (
     UploadRecord,
     encode,
 )
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.minio_replication import with_source_version
 from gateway.objects.commit import commit_blob
 from gateway.objects.errors import ObjectsError
@@ -108,7 +108,7 @@ class CompleteUploadInput:
     conditions: WriteConditions | None
     location: str
     encryption: RequestedEncryption | None
-    cause: Cause
+    cause: EventCause
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,9 +191,9 @@ def assemble(
     Raises InvalidPart, InvalidPartOrder, EntityTooSmall, BadDigest or InvalidRequest.
     """
     known = {
-        entry.number: KnownPart(entry.record.etag, entry.record.size_bytes) for entry in entries
+        entry.number: UploadedPart(entry.record.etag, entry.record.size_bytes) for entry in entries
     }
-    problem = judge_parts(params.listed, known)
+    problem = check_part_list(params.listed, known)
     if problem is not None:
         raise _part_list_error(problem, params)
     by_number = {entry.number: entry for entry in entries}
@@ -226,9 +226,9 @@ def assemble(
     )
 
 
-def _part_list_error(problem: Refusal, params: CompleteUploadInput) -> S3Error:
+def _part_list_error(problem: PartListProblem, params: CompleteUploadInput) -> S3Error:
     match problem:
-        case NotAscending():
+        case PartsNotAscending():
             return S3Error(
                 ErrorCode.INVALID_PART_ORDER, details={"UploadId": params.target.upload_id}
             )
@@ -420,7 +420,7 @@ async def _finish_or_reopen(
     """
     try:
         return await _finish(context, params, bucket, upload, previous, assembly)
-    except RelianceBroken:
+    except CommitPreconditionFailed:
         return None
     except NoSuchBucket:
         raise
@@ -473,7 +473,9 @@ async def _finish(
             encryption=upload.record.encryption,
         )
 
-    async def publish(record: ObjectRecord, value: bytes, stored: Stored | None) -> ObjectRecord:
+    async def publish(
+        record: ObjectRecord, value: bytes, stored: StoredBlob | None
+    ) -> ObjectRecord:
         return await upload_commits.finish(
             context.metadata,
             bucket,
@@ -485,7 +487,7 @@ async def _finish(
             previous=previous,
             conditions=params.conditions,
             unused=assembly.unused,
-            narrow=assembly.narrow,
+            reduced_width=assembly.narrow,
             now_ms=now_ms,
             cause=with_source_version(params.cause, upload.record.source_version),
         )
@@ -494,7 +496,7 @@ async def _finish(
         record = build(None)
         return await publish(record, encode(record), None)
     staged = await context.objects.stage_bytes(
-        table, group=GroupId(upload.upload_id), scheme=scheme_named(upload.record.scheme)
+        table, group=GroupId(upload.upload_id), scheme=scheme_from_record(upload.record.scheme)
     )
     return await commit_blob(context.objects, staged, upload.key, build, publish)
 

@@ -6,9 +6,9 @@ from gateway.context import Context
 from gateway.domain.multipart_listing import (
     UPLOADS_MAX,
     AfterUpload,
-    Listing,
     PastPrefix,
-    Question,
+    UploadListing,
+    UploadQuery,
     after_markers,
     list_uploads,
 )
@@ -153,7 +153,7 @@ class ListUploadsInput:
     delimiter: str
     key_marker: str
     upload_id_marker: str
-    question: Question
+    question: UploadQuery
     url_encoded: bool
 
 
@@ -162,7 +162,7 @@ class ListUploadsResult:
     """A page of uploads and the ListMultipartUploads input that produced it."""
 
     params: ListUploadsInput
-    listing: Listing[UploadRecord]
+    listing: UploadListing[UploadRecord]
     accounts: dict[str, AccountDisplay]
 
 
@@ -185,7 +185,7 @@ def _decode_uploads(request: S3Request) -> ListUploadsInput:
         delimiter=delimiter,
         key_marker=key_marker,
         upload_id_marker=id_marker,
-        question=Question(prefix.encode(), delimiter.encode(), after, uploads_max),
+        question=UploadQuery(prefix.encode(), delimiter.encode(), after, uploads_max),
         url_encoded=parse_encoding_type(request),
     )
 

@@ -6,16 +6,16 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.encryption import demand_part_key
+from gateway.domain.encryption import require_part_key
 from gateway.domain.quotas import Amount
-from gateway.domain.storage_classes import scheme_named
+from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import QuotaExceeded, RelianceBroken
+from gateway.metadata.errors import CommitPreconditionFailed, QuotaExceeded
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.multipart.uploads import COMPLETING, DONE, OPEN, UploadEntry
 from gateway.metadata.records import BlobRef, PartRecord, UploadRecord, decode, encode
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import SALT_SIZE_BYTES, BlobCipher, stage_body
 from gateway.operation import get_principal
@@ -152,9 +152,9 @@ async def part_data_key(
     envelope = decode_envelope(upload.encryption)
     customer = part_customer_key(context, requested)
     if envelope is None:
-        demand_part_key("", "", customer)
+        require_part_key("", "", customer)
         return None
-    demand_part_key(envelope.kind, envelope.key_md5, customer)
+    require_part_key(envelope.kind, envelope.key_md5, customer)
     return await unwrap_data_key(context, envelope, customer)
 
 
@@ -210,14 +210,14 @@ async def _check_part_quota(
     """
     quotas = context.metadata.quotas
     try:
-        quotas.demand(bucket, Amount(size_bytes))
+        quotas.require_room(bucket, Amount(size_bytes))
     except QuotaExceeded:
         key = keys.part(upload.upload_id, number)
         (existing,) = await context.metadata.metastore.get_many((key,))
         if existing is None:
             raise
         replaced = decode(PartRecord, existing.value)
-        quotas.demand(bucket, Amount(size_bytes - replaced.size_bytes))
+        quotas.require_room(bucket, Amount(size_bytes - replaced.size_bytes))
 
 
 async def store_part(
@@ -246,7 +246,7 @@ async def store_part(
         digests,
         None if data_key is None else BlobCipher(data_key, salt),
         group=GroupId(upload.upload_id),
-        scheme=scheme_named(upload.record.scheme),
+        scheme=scheme_from_record(upload.record.scheme),
     )
     try:
         verify()
@@ -272,8 +272,8 @@ async def store_part(
             encryption=upload.record.encryption,
         )
 
-    async def publish(part: PartRecord, value: bytes, stored: Stored) -> PartRecord:
-        if stored.narrow:
+    async def publish(part: PartRecord, value: bytes, stored: StoredBlob) -> PartRecord:
+        if stored.reduced_width:
             part = msgspec.structs.replace(part, narrow=True)
             value = encode(part)
         await upload_commits.commit_part(
@@ -290,7 +290,7 @@ async def store_part(
 
     try:
         part = await commit_blob(context.objects, staged, upload.key, build, publish)
-    except RelianceBroken as error:
+    except CommitPreconditionFailed as error:
         if error.key != upload.key:
             raise
         await find_open_upload(context, target)  # raises NoSuchUpload if the upload has ended

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from gateway.condition_keys import upload_condition_headers
 from gateway.context import Context
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
-from gateway.domain.object_lock import Lock
+from gateway.domain.object_lock import ObjectLock
 from gateway.domain.tags import Tags
 from gateway.metadata.errors import Contended
 from gateway.metadata.multipart import upload_commits, uploads
@@ -78,7 +78,7 @@ class CreateUploadInput:
     headers: ObjectHeaders
     checksum: tuple[ChecksumAlgorithm, ChecksumType] | None
     tags: Tags
-    lock: Lock
+    lock: ObjectLock
     acl: RequestedAcl | None
     encryption: RequestedEncryption | None
     storage_class: str
@@ -148,7 +148,7 @@ async def _create(context: Context, params: CreateUploadInput) -> CreateUploadRe
         headers=params.headers.headers,
         metadata=params.headers.metadata,
         storage_class=storage.storage_class,
-        scheme=storage.named,
+        scheme=storage.recorded_scheme,
         tags=params.tags,
         retention=params.lock.retention,
         legal_hold=params.lock.is_held,

@@ -8,7 +8,7 @@ from gateway.authorization import access_denied
 from gateway.context import Context
 from gateway.domain import acl
 from gateway.domain.access import ENFORCED
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
@@ -63,7 +63,7 @@ class PutObjectAclInput:
 
     target: ObjectTarget
     new: AclUpdate
-    cause: Cause
+    cause: EventCause
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +185,7 @@ async def _render_acl(
     """Render an ACL. With ACLs disabled, it shows only the bucket owner's full control."""
     if entry.record.ownership == ENFORCED:
         owner, grants = entry.record.owner, None
-    grantees = {grantee for grantee, _ in acl.effective(grants, owner)} - acl.GROUPS.keys()
+    grantees = {grantee for grantee, _ in acl.effective_grants(grants, owner)} - acl.GROUPS.keys()
     return acl_elements(
         owner, grants, await look_up_accounts(context, grantees | {owner}, principal)
     )

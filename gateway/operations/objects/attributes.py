@@ -8,10 +8,10 @@ import msgspec
 from gateway.authorization import get_authorizer
 from gateway.context import Context
 from gateway.domain.versions import version_text
-from gateway.metadata.access_check import admit_to_object
+from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import etag_text
 from gateway.metadata.records import ObjectRecord, PartRef
-from gateway.objects.manifest import shown_parts
+from gateway.objects.manifest import visible_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
@@ -107,13 +107,13 @@ async def _handle(context: Context, params: GetAttributesInput) -> GetAttributes
     if authorizer is not None:
         version_id = None if params.version is None else version_text(params.version)
         reader = authorizer.for_key(params.key, "s3:GetObject", version_id)
-        admit_to_object(entry, current, reader)
+        check_object_access(entry, current, reader)
     encryption = current.record.encryption
     if encryption or params.encryption is not None:
         check_read_key(context, encryption, params.encryption)
     parts: Sequence[PartRef] = ()
     if "ObjectParts" in params.attributes:
-        parts = await shown_parts(current.record, context.objects)
+        parts = await visible_parts(current.record, context.objects)
     return GetAttributesResult(
         params, current.record, parts, response_version_id(entry, current.record)
     )

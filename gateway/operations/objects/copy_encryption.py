@@ -10,9 +10,9 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.conditions import WriteConditions
-from gateway.domain.encryption import Kind, Wanted
-from gateway.domain.notifications import Cause
-from gateway.domain.storage_classes import Kept
+from gateway.domain.encryption import EncryptionKind, EncryptionSpec
+from gateway.domain.notifications import EventCause
+from gateway.domain.storage_classes import StorageChoice
 from gateway.kms.customer import unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
 from gateway.metadata.entries import BucketEntry, ObjectEntry
@@ -21,7 +21,7 @@ from gateway.metadata.records import (
     EncryptionEnvelope,
     ObjectRecord,
 )
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.bodies import StreamBody
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
@@ -69,8 +69,8 @@ class CopyDestination(NamedTuple):
     previous: ObjectEntry | None
     record: ObjectRecord
     conditions: WriteConditions | None
-    storage: Kept
-    cause: Cause
+    storage: StorageChoice
+    cause: EventCause
 
 
 async def plan_copy(
@@ -78,7 +78,7 @@ async def plan_copy(
     requested: RequestedEncryption | None,
     source: ObjectRecord,
     entry: BucketEntry,
-    storage: Kept,
+    storage: StorageChoice,
 ) -> CopyPlan:
     """Decide whether a copy shares the source's blobs or rewrites them, and obtain the keys.
 
@@ -92,7 +92,7 @@ async def plan_copy(
         is_too_large and storage.scheme is None and source.scheme is None
     ) or await shares_scheme(context, storage, source)
     decryption_key: bytes | None = None
-    settings: Wanted | None = None
+    settings: EncryptionSpec | None = None
     if (
         requested is not None
         or source.encryption
@@ -114,7 +114,7 @@ async def plan_copy(
     return CopyPlan(decryption_key, encryption_key, rewrites=True)
 
 
-def has_same_encryption(source: EncryptionEnvelope | None, settings: Wanted | None) -> bool:
+def has_same_encryption(source: EncryptionEnvelope | None, settings: EncryptionSpec | None) -> bool:
     """Return whether the source's encryption and key match those required for the copy.
 
     Data that was only encrypted at rest may be shared with a copy that requests no encryption.
@@ -122,7 +122,7 @@ def has_same_encryption(source: EncryptionEnvelope | None, settings: Wanted | No
     if source is None:
         return settings is None
     if settings is None:
-        return source.kind == Kind.AT_REST.value
+        return source.kind == EncryptionKind.AT_REST.value
     if source.kind != settings.kind.value:
         return False
     if settings.customer is not None:
@@ -131,7 +131,7 @@ def has_same_encryption(source: EncryptionEnvelope | None, settings: Wanted | No
         except KeyUnusable:
             return False
         return True
-    if settings.kind is Kind.SSE_KMS:
+    if settings.kind is EncryptionKind.SSE_KMS:
         return (source.key_id, source.context, source.bucket_key) == (
             settings.key_id,
             settings.context,
@@ -177,7 +177,7 @@ async def rewrite_copy(
             checksum=checksum_record(digests),
         )
 
-    def publish(record: ObjectRecord, value: bytes, stored: Stored) -> Awaitable[ObjectRecord]:
+    def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> Awaitable[ObjectRecord]:
         return context.metadata.commits.commit(
             copy.entry,
             record_key,
@@ -189,4 +189,4 @@ async def rewrite_copy(
             cause=copy.cause,
         )
 
-    return await commit_blob(context.objects, staged, record_key, build, publish, along=True)
+    return await commit_blob(context.objects, staged, record_key, build, publish, use_carrier=True)

@@ -13,18 +13,18 @@ import msgspec
 from gateway.authorization import access_denied, get_authorizer
 from gateway.context import Context
 from gateway.domain.conditions import (
+    ConditionOutcome,
     ReadConditions,
-    Verdict,
     WriteConditions,
-    judge_copy_source,
+    evaluate_copy_source,
 )
-from gateway.domain.notifications import Cause
-from gateway.domain.object_lock import Lock
-from gateway.domain.storage_classes import Kept
+from gateway.domain.notifications import EventCause
+from gateway.domain.object_lock import ObjectLock
+from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import version_text
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
-from gateway.metadata.errors import PreconditionFailed, RelianceBroken
+from gateway.metadata.errors import CommitPreconditionFailed, PreconditionFailed
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.metadata.transactions.blob_groups import group_owner_of_copy
 from gateway.objects.errors import BlobDamaged
@@ -112,13 +112,13 @@ class CopyObjectInput:
     bucket: str
     key: str
     principal: Principal
-    cause: Cause
+    cause: EventCause
     source: CopySource
     headers: ObjectHeaders | None
     algorithm: ChecksumAlgorithm | None
     conditions: WriteConditions | None
     tags: Tags | None
-    lock: Lock
+    lock: ObjectLock
     acl: RequestedAcl | None
     encryption: RequestedEncryption | None
     redirect: tuple[tuple[str, str], ...] = ()
@@ -186,11 +186,11 @@ async def find_source(
         ) from None
     if source.conditions is not None:
         record = current.record
-        conditions = source.conditions.at(context.clock.now_ms())
-        outcome = judge_copy_source(
+        conditions = source.conditions.without_future_date(context.clock.now_ms())
+        outcome = evaluate_copy_source(
             conditions, etag=etag_text(record), modified_ms=record.modified_ms
         )
-        if outcome.verdict is not Verdict.PROCEED:
+        if outcome.outcome is not ConditionOutcome.PROCEED:
             raise PreconditionFailed(outcome.header)
     return entry, current
 
@@ -272,7 +272,7 @@ async def _handle(
                 record = msgspec.structs.replace(record, **digests._asdict())
                 # The data may not have been read, so check that its shards exist before committing.
                 blobs = await body_blobs(source.record, context.objects)
-                await context.objects.demand_shards(blobs)
+                await context.objects.require_shards(blobs)
                 committed = await context.metadata.commits.commit(
                     entry,
                     entry.object_key(copy.key),
@@ -282,7 +282,7 @@ async def _handle(
                     conditions=copy.conditions,
                     cause=copy.cause,
                 )
-        except (RelianceBroken, BlobDamaged) as error:
+        except (CommitPreconditionFailed, BlobDamaged) as error:
             # Retry if the source was replaced or deleted concurrently. Otherwise its data is
             # unreadable.
             _, reread = await find_source(context, copy.source, copy.principal)
@@ -338,7 +338,7 @@ async def _build_record(
     entry: BucketEntry,
     previous: ObjectEntry | None,
     plan: CopyPlan,
-    storage: Kept,
+    storage: StorageChoice,
 ) -> ObjectRecord:
     """Build the copy's record from the source's data and the requested headers.
 
@@ -378,7 +378,7 @@ async def _build_record(
         headers=headers.headers,
         metadata=headers.metadata,
         storage_class=storage.storage_class,
-        scheme=storage.named,
+        scheme=storage.recorded_scheme,
         tags=source_record.tags if copy.tags is None else copy.tags,
         version_id=stamp.version_id,
         order=stamp.order,

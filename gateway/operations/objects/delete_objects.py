@@ -8,9 +8,9 @@ from typing import NamedTuple
 from gateway.authorization import get_authorizer, is_action_allowed
 from gateway.context import Context
 from gateway.domain.conditions import DeleteConditions
-from gateway.domain.notifications import Cause
-from gateway.domain.versions import VersionAsked, version_asked, version_text
-from gateway.metadata.entries import BucketEntry, Deleted, ObjectEntry
+from gateway.domain.notifications import EventCause
+from gateway.domain.versions import VersionIdKind, classify_version_id, version_text
+from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import MetadataError
 from gateway.metadata.objects.commits import Deletion
 from gateway.operation import (
@@ -67,7 +67,7 @@ class DeleteObjectInput:
 
     bucket: str
     principal: Principal
-    cause: Cause
+    cause: EventCause
     item: DeleteItem
 
 
@@ -77,7 +77,7 @@ class DeleteObjectsInput:
 
     bucket: str
     principal: Principal
-    cause: Cause
+    cause: EventCause
     objects: tuple[ObjectIdentifier, ...]
     quiet: bool
     bypass: bool
@@ -159,7 +159,7 @@ async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteResu
     return _result_of_delete(deleted)
 
 
-def _result_of_delete(deleted: Deleted) -> DeleteResult:
+def _result_of_delete(deleted: CommittedDelete) -> DeleteResult:
     if deleted.marker is None:
         return DeleteResult()
     return DeleteResult(version_text(deleted.marker.version_id), marker=True)
@@ -170,7 +170,7 @@ async def _delete_version(
     entry: BucketEntry,
     item: DeleteItem,
     current: ObjectEntry | None,
-    cause: Cause,
+    cause: EventCause,
 ) -> DeleteResult:
     """Delete one version, succeeding if it does not exist.
 
@@ -270,7 +270,7 @@ async def _delete_unversioned(
     entry: BucketEntry,
     items: Sequence[tuple[int, DeleteItem]],
     outcomes: list[DeleteResult | S3Error],
-    cause: Cause,
+    cause: EventCause,
 ) -> None:
     """Delete keys from an unversioned bucket, a hundred per transaction."""
     # No version but the null version exists, so deleting any other succeeds trivially.
@@ -289,7 +289,7 @@ async def _delete_versioned(
     entry: BucketEntry,
     items: Sequence[tuple[int, DeleteItem]],
     outcomes: list[DeleteResult | S3Error],
-    cause: Cause,
+    cause: EventCause,
 ) -> None:
     """Delete from a versioned bucket with one commit each, in request order for each key."""
     by_key: dict[str, list[tuple[int, DeleteItem]]] = {}
@@ -308,7 +308,7 @@ async def _delete_versioned(
 
 
 async def _delete_item(
-    context: Context, entry: BucketEntry, item: DeleteItem, cause: Cause
+    context: Context, entry: BucketEntry, item: DeleteItem, cause: EventCause
 ) -> DeleteResult | S3Error:
     try:
         if item.version is not None:
@@ -324,7 +324,7 @@ async def _delete_item(
 
 def _parse_item(identifier: ObjectIdentifier, *, bypass: bool) -> DeleteItem:
     check_key_length(identifier.key)
-    if version_asked(identifier.version_id) is VersionAsked.MALFORMED:
+    if classify_version_id(identifier.version_id) is VersionIdKind.MALFORMED:
         raise S3Error(ErrorCode.NO_SUCH_VERSION)
     version = parse_version_id(identifier.version_id)
     if identifier.etag is None and identifier.size is None and identifier.last_modified is None:

@@ -21,18 +21,18 @@ from gateway.domain.encryption import (
     KMS,
     SOURCE,
     CustomerKey,
-    Default,
-    EncryptionRefused,
-    Kind,
-    Refusal,
-    Wanted,
+    DefaultEncryption,
+    EncryptionError,
+    EncryptionErrorCode,
+    EncryptionKind,
+    EncryptionSpec,
     customer_key,
-    demand_confidential,
-    demand_fitting_key,
-    demand_part_key,
-    refuse_on_read,
-    wanted_encryption,
-    wrong_key,
+    reject_write_only_headers,
+    requested_encryption,
+    require_matching_key,
+    require_part_key,
+    require_secure_transport,
+    wrong_key_error,
 )
 from gateway.domain.storage.ciphertext import plain_size
 from gateway.domain.storage.ranges import pieces_of
@@ -53,7 +53,7 @@ from gateway.objects.manifest import parts_of
 from gateway.operations.objects.headers import Headers
 from gateway.s3.message import ResponseStream, S3Request
 
-_MD5_ETAG_KINDS = frozenset({Kind.SSE_S3.value, Kind.AT_REST.value})
+_MD5_ETAG_KINDS = frozenset({EncryptionKind.SSE_S3.value, EncryptionKind.AT_REST.value})
 
 
 class RequestedEncryption(NamedTuple):
@@ -123,7 +123,7 @@ async def new_encryption_key(
 
 def resolve_encryption(
     context: Context, requested: RequestedEncryption | None, entry: BucketEntry
-) -> Wanted | None:
+) -> EncryptionSpec | None:
     """Return the encryption that applies to a new object, or None. Invalid headers are rejected."""
     rule, key_services = (
         effective_encryption_rule(context, entry.record.encryption),
@@ -136,9 +136,9 @@ def resolve_encryption(
         _require_secure_transport(key_services, requested)
     if requested is not None or rule is not None:
         headers = {} if requested is None else requested.headers
-        settings = wanted_encryption(headers, None if rule is None else _to_default(rule))
+        settings = requested_encryption(headers, None if rule is None else _to_default(rule))
     if settings is None and key_services is not None and key_services.at_rest:
-        return Wanted(Kind.AT_REST)
+        return EncryptionSpec(EncryptionKind.AT_REST)
     return settings
 
 
@@ -152,12 +152,12 @@ def effective_encryption_rule(
     return BucketEncryption(algorithm=default, blocked=() if rule is None else rule.blocked)
 
 
-def _to_default(rule: BucketEncryption) -> Default:
-    return Default(rule.algorithm, rule.key_id, rule.bucket_key, rule.blocked)
+def _to_default(rule: BucketEncryption) -> DefaultEncryption:
+    return DefaultEncryption(rule.algorithm, rule.key_id, rule.bucket_key, rule.blocked)
 
 
 def _require_secure_transport(key_services: Encryption, requested: RequestedEncryption) -> None:
-    demand_confidential(
+    require_secure_transport(
         requested.headers,
         secure=requested.secure,
         remote=requested.remote,
@@ -165,7 +165,9 @@ def _require_secure_transport(key_services: Encryption, requested: RequestedEncr
     )
 
 
-async def generate_encryption_key(context: Context, settings: Wanted) -> ObjectEncryptionKey:
+async def generate_encryption_key(
+    context: Context, settings: EncryptionSpec
+) -> ObjectEncryptionKey:
     """Generate a data key and wrap it in an envelope of the given kind of encryption."""
     key_services = context.encryption
     if key_services is None:
@@ -174,7 +176,7 @@ async def generate_encryption_key(context: Context, settings: Wanted) -> ObjectE
     if settings.customer is not None:
         generated = new_customer_data_key(settings.customer.key, context.randomness)
         key_md5 = settings.customer.md5
-    elif settings.kind is Kind.SSE_KMS:
+    elif settings.kind is EncryptionKind.SSE_KMS:
         generated = await key_services.kms.new_data_key(key_id, settings.context.encode())
     else:
         key_id = STORE_KEY
@@ -190,8 +192,10 @@ async def generate_encryption_key(context: Context, settings: Wanted) -> ObjectE
     return ObjectEncryptionKey(envelope, encode(envelope), generated.key)
 
 
-def _no_keys_error() -> EncryptionRefused:
-    return EncryptionRefused(Refusal.NOT_OFFERED, "This server has no encryption keys configured.")
+def _no_keys_error() -> EncryptionError:
+    return EncryptionError(
+        EncryptionErrorCode.NOT_IMPLEMENTED, "This server has no encryption keys configured."
+    )
 
 
 # Reading
@@ -237,7 +241,7 @@ def check_read_key(context: Context, encoded: bytes, requested: RequestedEncrypt
     """Validate a read's SSE-C key without unwrapping the data key, as HeadObject needs."""
     envelope = decode_envelope(encoded)
     kind, key_md5 = (None, "") if envelope is None else (envelope.kind, envelope.key_md5)
-    demand_fitting_key(kind, key_md5, _customer_key_for_read(context, requested))
+    require_matching_key(kind, key_md5, _customer_key_for_read(context, requested))
 
 
 def _customer_key_for_read(
@@ -245,7 +249,7 @@ def _customer_key_for_read(
 ) -> CustomerKey | None:
     if requested is None:
         return None
-    refuse_on_read(requested.headers)
+    reject_write_only_headers(requested.headers)
     return _parse_customer_key(context, requested, "x-amz-")
 
 
@@ -278,7 +282,7 @@ def check_completion_key(
         return
     envelope = decode_envelope(encoded)
     kind, key_md5 = ("", "") if envelope is None else (envelope.kind, envelope.key_md5)
-    demand_part_key(kind, key_md5, part_customer_key(context, requested))
+    require_part_key(kind, key_md5, part_customer_key(context, requested))
 
 
 def part_customer_key(
@@ -293,9 +297,9 @@ async def unwrap_data_key(
 ) -> bytes | None:
     """Validate the SSE-C key and unwrap the envelope's data key. Return None if unencrypted."""
     if envelope is None:
-        demand_fitting_key(None, "", customer)
+        require_matching_key(None, "", customer)
         return None
-    demand_fitting_key(envelope.kind, envelope.key_md5, customer)
+    require_matching_key(envelope.kind, envelope.key_md5, customer)
     key_services = context.encryption
     if key_services is None:
         raise _no_keys_error()
@@ -303,8 +307,12 @@ async def unwrap_data_key(
         try:
             return unwrap_customer_data_key(customer.key, envelope.wrapped_key)
         except KeyUnusable:
-            raise wrong_key() from None
-    keys = key_services.kms if envelope.kind == Kind.SSE_KMS.value else key_services.store_keys
+            raise wrong_key_error() from None
+    keys = (
+        key_services.kms
+        if envelope.kind == EncryptionKind.SSE_KMS.value
+        else key_services.store_keys
+    )
     return await keys.unwrap_data_key(
         envelope.key_id, envelope.wrapped_key, envelope.context.encode()
     )
@@ -342,9 +350,9 @@ def encryption_headers(encoded: bytes, *, created: bool = False) -> Headers:
     With `created`, which is for the response to a write, the KMS context is included.
     """
     envelope = decode_envelope(encoded)
-    if envelope is None or envelope.kind == Kind.AT_REST.value:
+    if envelope is None or envelope.kind == EncryptionKind.AT_REST.value:
         return []
-    if envelope.kind == Kind.SSE_C.value:
+    if envelope.kind == EncryptionKind.SSE_C.value:
         return [(CUSTOMER_ALGORITHM, AES256), (CUSTOMER_KEY_MD5, envelope.key_md5)]
     headers = [(ENCRYPTION, envelope.kind)]
     if envelope.kind == KMS:

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.encryption import Wanted, demand_updatable, updated_encryption
-from gateway.domain.object_lock import Lock, is_locked
+from gateway.domain.encryption import EncryptionSpec, require_updatable, validate_encryption_update
+from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.metadata.records import EncryptionEnvelope, ObjectRecord, encode
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch
 from gateway.operations.objects.encryption import decode_envelope, unwrap_data_key
@@ -27,13 +27,13 @@ class UpdateEncryptionInput:
     """Input of UpdateObjectEncryption."""
 
     target: ObjectTarget
-    settings: Wanted
+    settings: EncryptionSpec
 
 
 def _decode(request: S3Request) -> UpdateEncryptionInput:
     return UpdateEncryptionInput(
         decode_object_target(request),
-        updated_encryption(*parse_encryption_update(request.document)),
+        validate_encryption_update(*parse_encryption_update(request.document)),
     )
 
 
@@ -44,7 +44,7 @@ async def _update(context: Context, params: UpdateEncryptionInput) -> None:
     )
     before = current.record.encryption
     envelope = decode_envelope(before)
-    demand_updatable(None if envelope is None else envelope.kind)
+    require_updatable(None if envelope is None else envelope.kind)
     assert envelope is not None
     after = encode(await _rewrap_data_key(context, envelope, params.settings))
 
@@ -58,7 +58,7 @@ async def _update(context: Context, params: UpdateEncryptionInput) -> None:
 
 
 async def _rewrap_data_key(
-    context: Context, envelope: EncryptionEnvelope, settings: Wanted
+    context: Context, envelope: EncryptionEnvelope, settings: EncryptionSpec
 ) -> EncryptionEnvelope:
     """Wrap the envelope's data key with another KMS key, keeping the encryption context."""
     data_key = await unwrap_data_key(context, envelope, None)
@@ -77,7 +77,7 @@ async def _rewrap_data_key(
 
 
 def _require_unlocked(context: Context, record: ObjectRecord) -> None:
-    lock, now_ms = Lock(record.retention, record.hold), context.clock.now_ms()
+    lock, now_ms = ObjectLock(record.retention, record.hold), context.clock.now_ms()
     if is_locked(lock, now_ms=now_ms, bypass=False):
         raise S3Error(
             ErrorCode.ACCESS_DENIED,

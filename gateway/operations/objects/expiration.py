@@ -9,7 +9,7 @@ import string
 from typing import Final
 from urllib.parse import quote
 
-from gateway.domain.lifecycle import current_due, upload_due
+from gateway.domain.lifecycle import current_expiry, upload_expiry
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.headers import Headers, http_date
@@ -22,7 +22,7 @@ def format_expiration(entry: BucketEntry, key: str, record: ObjectRecord) -> str
 
     Call this only if the bucket has lifecycle rules.
     """
-    due = current_due(
+    due = current_expiry(
         entry.lifecycle,
         key,
         tags=record.tags,
@@ -42,7 +42,7 @@ def expiration_headers(expiration: str) -> Headers:
 
 def abort_headers(entry: BucketEntry, key: str, initiated_ms: int) -> Headers:
     """Return the x-amz-abort-* headers of an upload, or none if no lifecycle rule aborts it."""
-    due = upload_due(entry.lifecycle, key, begun_ms=initiated_ms)
+    due = upload_expiry(entry.lifecycle, key, begun_ms=initiated_ms)
     if due is None:
         return []
     return [

@@ -3,13 +3,13 @@
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.conditions import ReadConditions, Verdict, judge_read
+from gateway.domain.conditions import ConditionOutcome, ReadConditions, evaluate_read
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord, PartRef
-from gateway.metadata.unreadable import demand_readable
-from gateway.objects.errors import BlobDamaged, BlobOutOfReach
-from gateway.objects.manifest import shown_parts
+from gateway.metadata.unreadable import require_readable
+from gateway.objects.errors import BlobDamaged, BlobUnavailable
+from gateway.objects.manifest import visible_parts
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.objects.encryption import (
     RequestedEncryption,
@@ -189,7 +189,7 @@ async def _get(context: Context, params: ReadObjectInput) -> ReadObjectResult:
             if unreadable is not None and unreadable.record.group == current.record.group:
                 raise
             unreadable = current
-    raise BlobOutOfReach("the object is being replaced faster than it can be read")
+    raise BlobUnavailable("the object is being replaced faster than it can be read")
 
 
 def _try_look_up_now(
@@ -201,7 +201,7 @@ def _try_look_up_now(
     """
     if params.version is not None or params.part_number is not None:
         return None
-    entries = context.metadata.lookup_now(params.bucket, params.key, params.principal)
+    entries = context.metadata.try_lookup_sync(params.bucket, params.key, params.principal)
     if entries is None:
         return None
     entry, current = entries
@@ -209,7 +209,7 @@ def _try_look_up_now(
         if entry.record.versioning:
             return None
         raise NoSuchKey(params.key.encode())
-    demand_readable(current)
+    require_readable(current)
     return entry, current
 
 
@@ -229,11 +229,11 @@ def _is_not_modified(context: Context, params: ReadObjectInput, record: ObjectRe
     """Evaluate the read's conditions and return whether to send 304. Raises PreconditionFailed."""
     if params.conditions is None:
         return False
-    conditions = params.conditions.at(context.clock.now_ms())
-    outcome = judge_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
-    if outcome.verdict is Verdict.FAILED:
+    conditions = params.conditions.without_future_date(context.clock.now_ms())
+    outcome = evaluate_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
+    if outcome.outcome is ConditionOutcome.FAILED:
         raise PreconditionFailed(outcome.header)
-    return outcome.verdict is Verdict.NOT_MODIFIED
+    return outcome.outcome is ConditionOutcome.NOT_MODIFIED
 
 
 def _resolve_byte_range(params: ReadObjectInput, record: ObjectRecord) -> ResponseRange:
@@ -261,7 +261,7 @@ async def _resolve_range(
     if params.part_number is None:
         return _resolve_byte_range(params, record)
     size = record.size_bytes
-    parts = await shown_parts(record, context.objects)
+    parts = await visible_parts(record, context.objects)
     if not parts:
         if params.part_number == 1:
             return ResponseRange(0, size, partial=size > 0)

@@ -10,7 +10,7 @@ from typing import Final
 
 from gateway.domain.conditions import ReadConditions, WriteConditions
 from gateway.domain.multipart import PART_NUMBER_MAX
-from gateway.domain.versions import VersionAsked, version_asked, version_bytes
+from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes
 from gateway.metadata.entries import etag_text
 from gateway.metadata.records import Checksum, ObjectRecord
 from gateway.s3.checksums import ALGORITHM_BY_NAME, format_checksum
@@ -145,13 +145,13 @@ def parse_version_parameter(request: S3Request) -> bytes | None:
 
 def parse_version_id(text: str | None) -> bytes | None:
     """Parse a version ID: None if absent, b"" for the null version. Raises InvalidArgument."""
-    match version_asked(text):
-        case VersionAsked.CURRENT:
+    match classify_version_id(text):
+        case VersionIdKind.CURRENT:
             return None
-        case VersionAsked.NAMED:
+        case VersionIdKind.NAMED:
             assert text is not None
             return version_bytes(text)
-        case VersionAsked.MALFORMED:
+        case VersionIdKind.MALFORMED:
             raise invalid_argument("versionId", text or "", "Invalid version id specified")
 
 

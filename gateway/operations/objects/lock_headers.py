@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from gateway.domain.object_lock import MODES, UNLOCKED, Lock, default_retention
+from gateway.domain.object_lock import MODES, UNLOCKED, ObjectLock, default_retention
 from gateway.metadata.records import BucketRecord, ObjectRecord, UploadRecord
 from gateway.operations.objects.headers import Headers
 from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
@@ -15,7 +15,7 @@ HOLD = "x-amz-object-lock-legal-hold"
 BYPASS = "x-amz-bypass-governance-retention"
 
 
-def parse_lock_headers(headers: Mapping[str, str]) -> Lock:
+def parse_lock_headers(headers: Mapping[str, str]) -> ObjectLock:
     """Parse the Object Lock headers of a write. Raises InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD)
     if mode is None and until is None and hold is None:
@@ -38,10 +38,10 @@ def parse_lock_headers(headers: Mapping[str, str]) -> Lock:
         retention = (mode, until_ms)
     if hold not in (None, "ON", "OFF"):
         raise invalid_argument(HOLD, hold or "", "Legal Hold must be either of 'ON' or 'OFF'")
-    return Lock(retention, None if hold is None else hold == "ON")
+    return ObjectLock(retention, None if hold is None else hold == "ON")
 
 
-def resolve_version_lock(bucket: BucketRecord, requested: Lock, clock: Clock) -> Lock:
+def resolve_version_lock(bucket: BucketRecord, requested: ObjectLock, clock: Clock) -> ObjectLock:
     """Return the lock for a new version: the requested lock, or else the bucket's default.
 
     Raises InvalidRequest if the bucket does not have Object Lock, and InvalidArgument if the
@@ -53,12 +53,14 @@ def resolve_version_lock(bucket: BucketRecord, requested: Lock, clock: Clock) ->
         return UNLOCKED
     now_ms = clock.now_ms()
     if requested.retention is None:
-        return Lock(default_retention(bucket.lock_default, now_ms), requested.legal_hold)
+        return ObjectLock(default_retention(bucket.lock_default, now_ms), requested.legal_hold)
     require_future_date(requested.retention[1], now_ms)
     return requested
 
 
-def require_checksum_if_locked(lock: Lock, operation_name: str, *, has_checksum: bool) -> None:
+def require_checksum_if_locked(
+    lock: ObjectLock, operation_name: str, *, has_checksum: bool
+) -> None:
     """Raise InvalidRequest if data that will be locked was sent without a checksum.
 
     A version corrupted in transit could not be replaced. `operation_name` is the operation's name for the
@@ -72,10 +74,10 @@ def require_checksum_if_locked(lock: Lock, operation_name: str, *, has_checksum:
         )
 
 
-def resolve_upload_lock(bucket: BucketRecord, upload: UploadRecord, now_ms: int) -> Lock:
+def resolve_upload_lock(bucket: BucketRecord, upload: UploadRecord, now_ms: int) -> ObjectLock:
     """Return the lock for a completed upload: the one it was created with, or else the default."""
     retention = upload.retention or default_retention(bucket.lock_default, now_ms)
-    return Lock(retention, upload.hold)
+    return ObjectLock(retention, upload.hold)
 
 
 def require_future_date(until_ms: int, now_ms: int) -> None:

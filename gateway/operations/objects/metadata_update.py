@@ -5,7 +5,7 @@ from collections.abc import Callable
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord
 from gateway.operations.objects.versions import ObjectTarget, find_version
@@ -20,7 +20,7 @@ async def change_object(
     change: Callable[[ObjectRecord], ObjectRecord],
     *,
     method: str = "PUT",
-    cause: Cause | None = None,
+    cause: EventCause | None = None,
 ) -> tuple[BucketEntry, ObjectRecord]:
     """Apply `change` to a version's record, and return the bucket and the updated record.
 
@@ -37,7 +37,7 @@ async def change_object(
         record = msgspec.structs.replace(
             change(current.record), commit_id=context.randomness.token(8)
         )
-        amended = await context.metadata.versions.amend(entry, current, record, cause)
+        amended = await context.metadata.versions.update(entry, current, record, cause)
         if amended is not None:
             return entry, amended.record
     raise S3Error(ErrorCode.OPERATION_ABORTED)

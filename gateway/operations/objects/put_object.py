@@ -7,28 +7,28 @@ from typing import Final
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.conditions import Verdict, WriteConditions, judge_write
-from gateway.domain.encryption import EncryptionRefused
-from gateway.domain.notifications import Cause
-from gateway.domain.object_lock import UNLOCKED, Lock
+from gateway.domain.conditions import ConditionOutcome, WriteConditions, evaluate_write
+from gateway.domain.encryption import EncryptionError
+from gateway.domain.notifications import EventCause
+from gateway.domain.object_lock import UNLOCKED, ObjectLock
 from gateway.domain.quotas import NOTHING, Amount
-from gateway.domain.storage_classes import Kept
+from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
 from gateway.kms.interface import KeyServiceError
-from gateway.metadata.access_check import admit_to_object
+from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import (
     MetadataError,
+    NewKeyPredictionFailed,
     NoSuchKey,
     PreconditionFailed,
-    PresumptionBroken,
 )
 from gateway.metadata.records import BlobRef, Checksum, ObjectRecord
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.commit import commit_blob
 from gateway.objects.encrypted import stage_body
-from gateway.objects.interface import Staged
+from gateway.objects.interface import StagedWrite
 from gateway.operation import (
     AnyOperation,
     Operation,
@@ -107,12 +107,12 @@ class PutObjectInput(msgspec.Struct, frozen=True, gc=False):
     bucket: str
     key: str
     principal: Principal
-    cause: Cause
+    cause: EventCause
     payload: Payload
     headers: ObjectHeaders
     conditions: WriteConditions | None
     tags: Tags
-    lock: Lock
+    lock: ObjectLock
     acl: RequestedAcl | None = None
     encryption: RequestedEncryption | None = None
     storage_class: str = ""
@@ -128,14 +128,14 @@ class ObjectWrite(msgspec.Struct, frozen=True, gc=False):
     entry: BucketEntry
     previous: ObjectEntry | None
     key: str
-    cause: Cause
+    cause: EventCause
     access: ObjectOwnership
     headers: ObjectHeaders
     conditions: WriteConditions | None
     tags: Tags
-    lock: Lock
+    lock: ObjectLock
     encryption_key: ObjectEncryptionKey | None = None
-    storage: Kept = Kept()
+    storage: StorageChoice = StorageChoice()
     presumed: bool = False
     """True for an optimistic write, which uses the cached bucket and assumes a new key."""
 
@@ -214,10 +214,10 @@ def check_write_conditions(
     """Evaluate a write's conditions early, to fail before the body is received."""
     if conditions is None:
         return
-    outcome = judge_write(conditions, None if previous is None else etag_text(previous.record))
-    if outcome.verdict is Verdict.NO_SUCH_KEY:
+    outcome = evaluate_write(conditions, None if previous is None else etag_text(previous.record))
+    if outcome.outcome is ConditionOutcome.NO_SUCH_KEY:
         raise NoSuchKey(key.encode())
-    if outcome.verdict is not Verdict.PROCEED:
+    if outcome.outcome is not ConditionOutcome.PROCEED:
         raise PreconditionFailed(outcome.header)
 
 
@@ -243,16 +243,16 @@ async def _handle(context: Context, put: PutObjectInput) -> CommittedObject:
         put.payload.put_back(data)
         try:
             result = await _write(context, put, entry, None, presumed=True)
-        except PresumptionBroken:
-            context.metadata.newness.saw(entry.bucket_id, new=False)
-        except (S3Error, MetadataError, EncryptionRefused, KeyServiceError):
+        except NewKeyPredictionFailed:
+            context.metadata.new_key_prediction.record_write(entry.bucket_id, new=False)
+        except (S3Error, MetadataError, EncryptionError, KeyServiceError):
             pass  # the cached bucket may be stale, so retry with a fresh read
         else:
-            context.metadata.newness.saw(entry.bucket_id, new=True)
+            context.metadata.new_key_prediction.record_write(entry.bucket_id, new=True)
             return result
         put.payload.put_back(data)
     entry, previous = await context.metadata.lookup(put.bucket, put.key, put.principal)
-    context.metadata.newness.saw(entry.bucket_id, new=previous is None)
+    context.metadata.new_key_prediction.record_write(entry.bucket_id, new=previous is None)
     return await _write(context, put, entry, previous)
 
 
@@ -266,11 +266,11 @@ def _bucket_for_optimistic_write(context: Context, put: PutObjectInput) -> Bucke
         return None
     if put.conditions is not None or put.acl is not None or put.lock != UNLOCKED:
         return None
-    entry = context.metadata.bucket_for_new(put.bucket)
+    entry = context.metadata.bucket_for_new_key(put.bucket)
     if entry is None:
         return None
     try:
-        admit_to_object(entry, None, put.principal)
+        check_object_access(entry, None, put.principal)
     except (S3Error, MetadataError):
         return None
     return entry
@@ -287,7 +287,9 @@ async def _write(
     check_write_conditions(put.conditions, put.key, previous)
     storage = resolve_storage(context, entry, put.storage_class)
     if context.metadata.quotas.active:
-        context.metadata.quotas.demand(entry, estimate_put_usage(entry, previous, put.payload))
+        context.metadata.quotas.require_room(
+            entry, estimate_put_usage(entry, previous, put.payload)
+        )
     lock = resolve_version_lock(entry.record, put.lock, context.clock)
     if entry.record.object_lock:
         require_checksum_if_locked(lock, "Put Object", has_checksum=put.payload.has_integrity)
@@ -334,7 +336,7 @@ async def _write(
 
 
 async def commit_object(
-    context: Context, upload: ObjectWrite, staged: Staged, digests: Digests
+    context: Context, upload: ObjectWrite, staged: StagedWrite, digests: Digests
 ) -> CommittedObject:
     """Store a verified body durably and then commit its record. This consumes `staged`."""
     entry = upload.entry
@@ -364,7 +366,7 @@ async def commit_object(
             headers=upload.headers.headers,
             metadata=upload.headers.metadata,
             storage_class=upload.storage.storage_class,
-            scheme=upload.storage.named,
+            scheme=upload.storage.recorded_scheme,
             tags=upload.tags,
             version_id=stamp.version_id,
             order=stamp.order,
@@ -375,7 +377,7 @@ async def commit_object(
             acl=upload.access.grants,
         )
 
-    def publish(record: ObjectRecord, value: bytes, stored: Stored) -> Awaitable[ObjectRecord]:
+    def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> Awaitable[ObjectRecord]:
         return context.metadata.commits.commit(
             entry,
             record_key,
@@ -388,7 +390,9 @@ async def commit_object(
             cause=upload.cause,
         )
 
-    committed = await commit_blob(context.objects, staged, record_key, build, publish, along=True)
+    committed = await commit_blob(
+        context.objects, staged, record_key, build, publish, use_carrier=True
+    )
     expiration = format_expiration(entry, upload.key, committed) if entry.lifecycle else ""
     return CommittedObject(committed, written_version_id(committed), expiration)
 

@@ -30,7 +30,7 @@ async def read_range(
             return await read_decrypted(context, record, data_key, offset, length)
         return await context.objects.read(await _range_pieces(context, record, offset, length))
 
-    return await context.metadata.long_reads.held(record, start_read)
+    return await context.metadata.long_reads.protect(record, start_read)
 
 
 async def _range_pieces(

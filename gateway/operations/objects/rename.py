@@ -15,12 +15,17 @@ from urllib.parse import unquote
 
 from gateway.authorization import get_authorizer
 from gateway.context import Context
-from gateway.domain.conditions import ReadConditions, Verdict, WriteConditions, judge_read
-from gateway.domain.notifications import Cause
-from gateway.metadata.access_check import admit_to_object
+from gateway.domain.conditions import (
+    ConditionOutcome,
+    ReadConditions,
+    WriteConditions,
+    evaluate_read,
+)
+from gateway.domain.notifications import EventCause
+from gateway.metadata.access_check import check_object_access
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import NoSuchKey, PreconditionFailed
-from gateway.metadata.objects.renames import Rename
+from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import ObjectRecord
 from gateway.operation import (
     AnyOperation,
@@ -52,7 +57,7 @@ class RenameObjectInput:
     source: str
     key: str
     principal: Principal
-    cause: Cause
+    cause: EventCause
     source_conditions: ReadConditions | None
     existing: WriteConditions | None
     since: ReadConditions | None
@@ -109,7 +114,7 @@ def _parse_source(text: str | None) -> str:
 
 async def _handle(context: Context, params: RenameObjectInput) -> ObjectRecord:
     entry, _ = await context.metadata.lookup(params.bucket, params.key, params.principal)
-    rename = Rename(
+    rename = RenameRequest(
         entry.object_key(params.source),
         entry.object_key(params.key),
         _commit_id(context, entry, params),
@@ -140,13 +145,13 @@ def _authorize(
     existing: ObjectEntry | None,
 ) -> None:
     """Raise AccessDenied unless the caller may read and delete the source and write the new key."""
-    admit_to_object(entry, existing, params.principal)
+    check_object_access(entry, existing, params.principal)
     authorizer = get_authorizer(params.principal)
     for action in _SOURCE_ACTIONS:
         principal = params.principal
         if authorizer is not None:
             principal = authorizer.for_key(params.source, action)
-        admit_to_object(entry, source, principal)
+        check_object_access(entry, source, principal)
 
 
 def _check_conditions(
@@ -171,8 +176,8 @@ def _check_read_conditions(
     if conditions is None:
         return
     record = current.record
-    outcome = judge_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
-    if outcome.verdict is not Verdict.PROCEED:
+    outcome = evaluate_read(conditions, etag=etag_text(record), modified_ms=record.modified_ms)
+    if outcome.outcome is not ConditionOutcome.PROCEED:
         raise PreconditionFailed(f"{prefix}{outcome.header}")
 
 

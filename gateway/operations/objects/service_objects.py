@@ -1,8 +1,8 @@
 """Writes objects that the store itself creates, such as logs and reports."""
 
 from gateway.context import Context
-from gateway.domain.encryption import Wanted
-from gateway.domain.notifications import SERVICE, Cause
+from gateway.domain.encryption import EncryptionSpec
+from gateway.domain.notifications import SERVICE, EventCause
 from gateway.domain.object_lock import UNLOCKED
 from gateway.metadata.entries import BucketEntry
 from gateway.objects.bodies import StreamBody
@@ -28,7 +28,7 @@ async def put_service_object(
     data: bytes,
     *,
     content_type: str = "text/plain",
-    encryption: Wanted | None = None,
+    encryption: EncryptionSpec | None = None,
 ) -> None:
     """Store an object on behalf of the store itself, with the same errors as PutObject.
 
@@ -53,7 +53,7 @@ async def put_service_object(
         entry,
         None,
         key,
-        Cause(CREATED_EVENT, SERVICE, SERVICE),
+        EventCause(CREATED_EVENT, SERVICE, SERVICE),
         ObjectOwnership(entry.record.owner, None),
         object_headers({"content-type": content_type}),
         None,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, Tags, check_tags
 from gateway.metadata.records import ObjectRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, change_cause
@@ -34,7 +34,7 @@ class ObjectTaggingInput:
     """Input of the object tagging operations. `tags` is the new tag set of a put."""
 
     target: ObjectTarget
-    cause: Cause
+    cause: EventCause
     tags: Tags = ()
 
 

@@ -12,7 +12,7 @@ from gateway.domain.versions import NULL_VERSION, version_text
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import NoSuchKey
 from gateway.metadata.records import ObjectRecord
-from gateway.metadata.unreadable import demand_readable
+from gateway.metadata.unreadable import require_readable
 from gateway.operation import get_principal
 from gateway.operations.objects.headers import Headers, http_date, parse_version_parameter
 from gateway.s3.errors import ErrorCode, S3Error
@@ -64,12 +64,12 @@ async def find_version(
         entry, current = await context.metadata.lookup(bucket, key, principal)
         if current is None:
             raise await missing_object_error(context, entry, key, changing=changing)
-        demand_readable(current)
+        require_readable(current)
         return entry, current
     entry, version_entry = await context.metadata.versions.lookup(bucket, key, principal, version)
     if version_entry is None:
         raise no_such_version(key, version)
-    demand_readable(version_entry)
+    require_readable(version_entry)
     if version_entry.record.delete_marker:
         raise _not_allowed(version_entry.record, changing or "GET")
     return entry, version_entry

@@ -13,7 +13,7 @@ from fastapi.params import Depends
 
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
-from gateway.metadata.buckets.buckets import entry_of
+from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import RecordError
 from gateway.metadata.store import Metadata
@@ -68,7 +68,7 @@ async def bucket_sizes(
             BUCKETS_MAX, quotas.usage.items(), key=lambda item: item[1].amount.size_bytes
         )
         wanted = {usage.bucket for _, usage in found}
-    histories = await metadata.metastore.get_many([keys.sizes(each) for each, _ in found])
+    histories = await metadata.metastore.get_many([keys.size_history(each) for each, _ in found])
     entries = await _entries(metadata, sorted(wanted))
     sizes = []
     for (bucket_id, usage), history in zip(found, histories, strict=True):
@@ -104,7 +104,7 @@ async def _entries(metadata: Metadata, names: Sequence[str]) -> dict[str, Bucket
     for name, stored in zip(names, found, strict=True):
         if stored is not None:
             with contextlib.suppress(RecordError):
-                entries[name] = entry_of(name, stored)
+                entries[name] = decode_bucket_entry(name, stored)
     return entries
 
 

@@ -71,7 +71,7 @@ class ClusterBackend(AdminBackend):
         except (MetastoreUnavailable, TimeoutError):
             return "etcd does not answer: is it running, with most of its members?"
         drives = topology.map.drives
-        reached = {drive.slot for drive in drives if drive.drive_id not in topology.away}
+        reached = {drive.slot for drive in drives if drive.drive_id not in topology.offline}
         return why_drives_are_unready(
             len(reached | topology.writable), len(drives), topology.map.scheme.m
         ) or why_clock_is_unready(self._surveyor.recent_clock_offsets())

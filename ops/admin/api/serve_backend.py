@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
-from gateway.domain.identity.iam import IamRefused
+from gateway.domain.identity.iam import IamError
 from gateway.iam.operator_actions import act
 from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyServiceError
 from gateway.kms.ring import KeyInfo
@@ -297,7 +297,7 @@ class AdminBackend:
         self._failed_reads.sample(
             total.unreadable_reads,
             self._clients.clock.monotonic(),
-            are_drives_online=in_use.isdisjoint(topology.away),
+            are_drives_online=in_use.isdisjoint(topology.offline),
         )
         return total
 
@@ -412,8 +412,8 @@ class AdminBackend:
         """An action of IAM as an account's root. Raises AdminError."""
         try:
             answer = await act(self._clients.metadata, account, action, parameters)
-        except IamRefused as refused:
-            code, status = refused.refusal.value
+        except IamError as refused:
+            code, status = refused.code.value
             raise AdminError(
                 status, code, refused.message, "iam_rejected", action=action
             ) from refused

@@ -10,10 +10,10 @@ from urllib.parse import quote
 
 import msgspec
 
-from gateway.domain.acl import GROUPS, effective
+from gateway.domain.acl import GROUPS, effective_grants
 from gateway.domain.bucket_inventory import InventoryRule, columns_of
-from gateway.domain.encryption import Kind
-from gateway.domain.lifecycle import LifecycleRules, current_due
+from gateway.domain.encryption import EncryptionKind
+from gateway.domain.lifecycle import LifecycleRules, current_expiry
 from gateway.domain.versions import version_text
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry, etag_text
@@ -23,9 +23,9 @@ from gateway.s3.headers import format_iso8601, format_modified
 
 _KEY_SAFE: Final = "/-_.~!*'()"
 _ENCRYPTION: Final = {
-    Kind.SSE_S3.value: "SSE-S3",
-    Kind.SSE_KMS.value: "SSE-KMS",
-    Kind.SSE_C.value: "SSE-C",
+    EncryptionKind.SSE_S3.value: "SSE-S3",
+    EncryptionKind.SSE_KMS.value: "SSE-KMS",
+    EncryptionKind.SSE_C.value: "SSE-C",
 }
 """Encryption at rest that nobody asked for is not told, as in answers to requests."""
 _ACL_VERSION: Final = "2022-11-10"
@@ -50,7 +50,7 @@ def _encryption_status(listed: Listed) -> str:
 
 def _bucket_key(listed: Listed) -> str:
     envelope = decode_envelope(listed.record.encryption)
-    if envelope is None or envelope.kind != Kind.SSE_KMS.value:
+    if envelope is None or envelope.kind != EncryptionKind.SSE_KMS.value:
         return ""
     return "ENABLED" if envelope.bucket_key else "DISABLED"
 
@@ -65,7 +65,7 @@ def _access(listed: Listed) -> str:
             "type": "CanonicalUser",
             "permission": permission,
         }
-        for grantee, permission in effective(listed.record.acl, listed.record.owner)
+        for grantee, permission in effective_grants(listed.record.acl, listed.record.owner)
     ]
     told = {"version": _ACL_VERSION, "status": "AVAILABLE", "grants": grants}
     return b64encode(msgspec.json.encode(told)).decode()
@@ -75,7 +75,7 @@ def _expiration(listed: Listed) -> str:
     if not listed.is_latest:
         return ""
     record = listed.record
-    due = current_due(
+    due = current_expiry(
         listed.lifecycle,
         listed.key,
         tags=record.tags,

@@ -19,11 +19,11 @@ from gateway.domain.acl import GROUPS
 from gateway.domain.bucket_inventory import (
     InventoryRule,
     columns_of,
-    hive_moment,
-    moment,
+    format_hive_time,
+    format_manifest_time,
     reports_prefix,
 )
-from gateway.domain.encryption import Kind, Wanted
+from gateway.domain.encryption import EncryptionKind, EncryptionSpec
 from gateway.metadata import keys
 from gateway.metadata.buckets.inventories import ReportFile, ReportRecord
 from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
@@ -174,8 +174,8 @@ class Report:
         }
         text = msgspec.json.format(msgspec.json.encode(manifest))
         links = "\n".join(f"s3://{rule.bucket}/{file.key}" for file in files)
-        hive = f"{self._prefix}/hive/dt={hive_moment(at_ms)}/symlink.txt"
-        folder = f"{self._prefix}/{moment(at_ms)}"
+        hive = f"{self._prefix}/hive/dt={format_hive_time(at_ms)}/symlink.txt"
+        folder = f"{self._prefix}/{format_manifest_time(at_ms)}"
         await self._put(hive, links.encode(), "text/plain")
         await self._put(f"{folder}/manifest.json", text, "application/json")
         checksum = _md5(text).hexdigest().encode()
@@ -183,7 +183,11 @@ class Report:
 
     async def _put(self, key: str, data: bytes, content_type: str) -> None:
         rule = self._rule
-        wanted = Wanted(Kind(rule.encryption), rule.key_id) if rule.encryption else None
+        wanted = (
+            EncryptionSpec(EncryptionKind(rule.encryption), rule.key_id)
+            if rule.encryption
+            else None
+        )
         await put_service_object(
             self._context, self._target, key, data, content_type=content_type, encryption=wanted
         )

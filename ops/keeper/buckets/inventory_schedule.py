@@ -6,10 +6,10 @@ from typing import Final
 
 from gateway.context import Context
 from gateway.domain.bucket_inventory import InventoryRule, due_ms
-from gateway.domain.encryption import EncryptionRefused
+from gateway.domain.encryption import EncryptionError
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
-from gateway.metadata.buckets.inventories import ReportRecord, pack_inventories, stored_inventories
+from gateway.metadata.buckets.inventories import ReportRecord, pack_inventories, unpack_inventories
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
 from gateway.metadata.records import BucketRecord, RecordError, decode
@@ -25,7 +25,7 @@ PAGE_BUCKETS: Final = 500
 _EVERY_SECONDS_MAX: Final = 600.0
 _REFUSALS: Final = (
     *(S3Error, MetadataError, PlacementError, ObjectsError),
-    *(EncryptionRefused, KeyServiceError, RecordError),
+    *(EncryptionError, KeyServiceError, RecordError),
 )
 
 log = logging.getLogger("ostraka.keeper.inventories")
@@ -59,7 +59,7 @@ class InventoryReports:
         async for kv in all_under(self._metastore, keys.BUCKETS, page_keys=PAGE_BUCKETS):
             if (entry := await self._bucket(kv)) is None:
                 continue
-            for rule in stored_inventories(entry.record.inventories, entry.name):
+            for rule in unpack_inventories(entry.record.inventories, entry.name):
                 last = known.pop(keys.report(entry.bucket_id, rule.id), None)
                 if not rule.is_enabled:
                     continue
@@ -80,7 +80,7 @@ class InventoryReports:
         name = kv.key[len(keys.BUCKETS) :].decode()
         try:
             if decode(BucketRecord, kv.value).inventories:
-                return await self._context.metadata.buckets.read_unasked(name)
+                return await self._context.metadata.buckets.read_unchecked(name)
         except (MetadataError, RecordError) as error:
             log.warning("bucket %s is left out of inventories: %s", name, error)
         return None
@@ -108,7 +108,7 @@ class InventoryReports:
 
     async def _target(self, source: BucketEntry, rule: InventoryRule) -> BucketEntry:
         """Raises NoSuchBucket, also when it has another owner by now."""
-        target = await self._context.metadata.buckets.read_unasked(rule.bucket)
+        target = await self._context.metadata.buckets.read_unchecked(rule.bucket)
         if target.record.owner != source.record.owner:
             raise NoSuchBucket(rule.bucket)
         return target

@@ -16,22 +16,26 @@ from typing import NamedTuple
 
 from gateway.domain.lifecycle import (
     LifecycleRules,
-    current_due,
-    lone_marker_ends,
-    noncurrent_ends,
-    upload_due,
+    current_expiry,
+    is_lone_marker_expired,
+    is_noncurrent_expired,
+    upload_expiry,
 )
-from gateway.domain.notifications import SERVICE, Cause
-from gateway.domain.object_lock import Lock, is_locked
+from gateway.domain.notifications import SERVICE, EventCause
+from gateway.domain.object_lock import ObjectLock, is_locked
 from gateway.domain.storage_classes import ClassNotMapped
-from gateway.domain.transitions import current_class, has_transitions, noncurrent_class
+from gateway.domain.transitions import (
+    current_transition_target,
+    has_transitions,
+    noncurrent_transition_target,
+)
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import is_unreplicated, queued
+from gateway.metadata.buckets.replication import is_unreplicated, queue_new_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry, object_entry
 from gateway.metadata.errors import GarbageBacklogged, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.objects import event_queue, versions
-from gateway.metadata.objects.event_queue import DELETED, MARKED, announced
+from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.version_commits import null_unchanged
 from gateway.metadata.records import (
     BucketRecord,
@@ -60,8 +64,8 @@ from placement.runtime.clock import Clock
 
 PAGE_RECORDS = 200
 DAY_SECONDS = 24 * 60 * 60
-EXPIRATION = Cause("LifecycleExpiration", SERVICE, SERVICE)
-TRANSITION = Cause(event_queue.TRANSITION, SERVICE, SERVICE)
+EXPIRATION = EventCause("LifecycleExpiration", SERVICE, SERVICE)
+TRANSITION = EventCause(event_queue.TRANSITION, SERVICE, SERVICE)
 NOTE_SECONDS = 10.0
 """How often it is noted how far a pass is: what an outage does again."""
 _EVERY_SECONDS_MAX = 3600.0
@@ -109,7 +113,7 @@ class LifecyclePlace(Record, frozen=True, kw_only=True):
 
 
 class _NoncurrentVersion(NamedTuple):
-    """One as the rules judge it: see `gateway.domain.lifecycle.noncurrent_ends`."""
+    """One as the rules judge it: see `gateway.domain.lifecycle.is_noncurrent_expired`."""
 
     found: ObjectEntry
     succeeded_ms: int
@@ -207,7 +211,7 @@ class Lifecycle:
         return begun
 
     async def _bucket(self, name: str) -> AsyncIterator[None]:
-        entry = await self._metadata.buckets.read_unasked(name)
+        entry = await self._metadata.buckets.read_unchecked(name)
         objects = keys.objects_of(entry.bucket_id)
         async for page in self._pages(entry, objects):
             staying = await self._end_current(page)
@@ -236,7 +240,9 @@ class Lifecycle:
             bucket, found = await self._metadata.metastore.read(
                 (Range(entry.key), Range(start, end, limit=PAGE_RECORDS))
             )
-            entry = self._metadata.buckets.same(entry, bucket.kvs[0] if bucket.kvs else None)
+            entry = self._metadata.buckets.require_same(
+                entry, bucket.kvs[0] if bucket.kvs else None
+            )
             if not entry.lifecycle or not found.kvs:
                 return
             yield _Page(entry, entry.lifecycle, tuple(found.kvs))
@@ -269,7 +275,7 @@ class Lifecycle:
             record = found.record
             if is_unreplicated(page.entry, record):
                 continue
-            due = current_due(
+            due = current_expiry(
                 page.rules,
                 found.key,
                 tags=record.tags,
@@ -283,7 +289,7 @@ class Lifecycle:
             if page.entry.record.versioning:
                 self.progress.expired += await self._mark(page.entry, found)
                 continue
-            ending = blob_groups.Ending(found.record_key, record, found.mod_revision)
+            ending = blob_groups.ObjectToDelete(found.record_key, record, found.mod_revision)
             told = self._announced(page.entry, EXPIRATION, found, DELETED)
             txn = blob_groups.delete_txn(
                 page.entry.unchanged, (ending,), self._clock.now_ms(), told
@@ -294,7 +300,7 @@ class Lifecycle:
     async def _move_current(self, page: _Page, staying: list[ObjectEntry]) -> AsyncIterator[None]:
         for found in staying:
             record = found.record
-            target = current_class(
+            target = current_transition_target(
                 page.rules,
                 found.key,
                 tags=record.tags,
@@ -313,7 +319,7 @@ class Lifecycle:
     ) -> AsyncIterator[None]:
         for found, succeeded_ms, newer in staying:
             record = found.record
-            target = noncurrent_class(
+            target = noncurrent_transition_target(
                 page.rules,
                 found.key,
                 tags=record.tags,
@@ -335,7 +341,7 @@ class Lifecycle:
         try:
             wanted = self._recoding.in_class(record, target, entry.record.scheme)
             fits = self._recoding.fits(self._recoding.scheme_of(wanted))
-            told = announced(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
+            told = queue_event(entry, TRANSITION, found.record_key, wanted, self._clock.now_ms())
             moved = fits and await self._recoding.swap(found, wanted, (entry.unchanged,), told)
         except ClassNotMapped:
             moved = False  # since the rule was made: it moves nothing until the class has a scheme
@@ -351,14 +357,14 @@ class Lifecycle:
     async def _mark(self, entry: BucketEntry, found: ObjectEntry) -> bool:
         """A delete marker in front of the very object that was judged."""
         commits, now_ms = self._metadata.commits.versions, self._clock.now_ms()
-        _, slot = await commits.slot(entry, found.record_key)
+        _, slot = await commits.read_key_state(entry, found.record_key)
         if slot.object_revision != found.mod_revision:
             self.progress.skipped += 1
             return False
-        marker = commits.stamped(entry, commits.new_marker(entry), above=slot.order)
-        marker, _ = queued(entry, found.record_key, marker, EXPIRATION)
-        writes = versions.succeed(slot, marker, encode(marker), now_ms)
-        told = announced(entry, EXPIRATION, found.record_key, marker, now_ms, kind=MARKED)
+        marker = commits.with_new_stamp(entry, commits.new_marker(entry), above=slot.order)
+        marker, _ = queue_new_version(entry, found.record_key, marker, EXPIRATION)
+        writes = versions.make_current(slot, marker, encode(marker), now_ms)
+        told = queue_event(entry, EXPIRATION, found.record_key, marker, now_ms, kind=MARKER_CREATED)
         compares = (entry.unchanged, *slot.compares, *null_unchanged(slot))
         return await self._run(Txn(compares, writes.operations(told)))
 
@@ -395,9 +401,9 @@ class Lifecycle:
         self, rules: LifecycleRules, found: ObjectEntry, succeeded_ms: int, newer: int
     ) -> bool:
         record, now_ms = found.record, self._clock.now_ms()
-        if is_locked(Lock(record.retention, record.legal_hold), now_ms=now_ms, bypass=False):
+        if is_locked(ObjectLock(record.retention, record.legal_hold), now_ms=now_ms, bypass=False):
             return False
-        return noncurrent_ends(
+        return is_noncurrent_expired(
             rules,
             found.key,
             tags=record.tags,
@@ -423,7 +429,7 @@ class Lifecycle:
             if found is None or is_unreplicated(page.entry, found.record):
                 continue
             modified_ms, now_ms = found.record.modified_ms, self._clock.now_ms()
-            if not lone_marker_ends(
+            if not is_lone_marker_expired(
                 page.rules, found.key, modified_ms=modified_ms, now_ms=now_ms, day_ms=self._day_ms
             ):
                 continue
@@ -434,8 +440,8 @@ class Lifecycle:
             if others.kvs:
                 continue
             # The marker itself, not its id: in a suspended bucket a new object would have that too.
-            slot = versions.Slot(keys.object_of(kv.key), 0, kv.mod_revision, found)
-            writes = versions.promote(slot, None, narrow=False, now_ms=now_ms)
+            slot = versions.KeyState(keys.object_of(kv.key), 0, kv.mod_revision, found)
+            writes = versions.promote(slot, None, reduced_width=False, now_ms=now_ms)
             told = self._announced(page.entry, EXPIRATION, found, DELETED)
             txn = Txn((page.entry.unchanged, *slot.compares), writes.operations(told))
             self.progress.markers += await self._run(txn)
@@ -450,7 +456,7 @@ class Lifecycle:
             assert upload is not None
             record, now_ms = upload.record, self._clock.now_ms()
             key = keys.key_of_object(keys.object_of_upload(kv.key)).decode()
-            due = upload_due(page.rules, key, begun_ms=record.created_ms, day_ms=self._day_ms)
+            due = upload_expiry(page.rules, key, begun_ms=record.created_ms, day_ms=self._day_ms)
             if due is not None and due.at_ms <= now_ms and record.state == "open":
                 try:
                     self.progress.uploads += await upload_commits.abort(
@@ -460,9 +466,9 @@ class Lifecycle:
                     self.progress.skipped += 1
 
     def _announced(
-        self, entry: BucketEntry, cause: Cause, found: ObjectEntry, kind: str
+        self, entry: BucketEntry, cause: EventCause, found: ObjectEntry, kind: str
     ) -> tuple[Put, ...]:
-        return announced(
+        return queue_event(
             entry, cause, found.record_key, found.record, self._clock.now_ms(), kind=kind
         )
 

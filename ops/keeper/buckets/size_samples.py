@@ -59,7 +59,7 @@ class SizeSamples:
         return bool(self._left)
 
     async def _note_buckets(self, buckets: Sequence[bytes], now: int) -> None:
-        names = [keys.sizes(bucket) for bucket in buckets]
+        names = [keys.size_history(bucket) for bucket in buckets]
         changes: list[Operation] = []
         for bucket, name, found in zip(
             buckets, names, await self._metastore.get_many(names), strict=True
@@ -75,7 +75,7 @@ class SizeSamples:
 
     async def _forget(self, buckets: Collection[bytes]) -> None:
         """What is kept of buckets that are gone, or not counted any more."""
-        counted = {keys.sizes(bucket) for bucket in buckets}
+        counted = {keys.size_history(bucket) for bucket in buckets}
         gone = [
             DeleteRange(kv.key)
             async for kv in all_under(self._metastore, keys.SIZES, page_keys=PAGE_KEYS)

@@ -28,5 +28,5 @@ class EndedUploads:
             since = seen[as_it_is] = self._seen.get(as_it_is, now)
             return int((now - since) * 1000)
 
-        await uploads.tidy(self._metastore, age_ms)
+        await uploads.clean_up_stale(self._metastore, age_ms)
         self._seen = seen  # those that changed or went are forgotten with it

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from gateway.metadata import keys
-from gateway.metadata.multipart.uploads import forget_parts, remaining_parts
+from gateway.metadata.multipart.uploads import delete_part_records, remaining_parts
 from gateway.metadata.records import BlobRef, GarbageRecord, RecordError, decode
 from gateway.metadata.transactions.blob_groups import claim, confirm_claims
 from gateway.objects.errors import ObjectsError
@@ -141,9 +141,11 @@ class Garbage:
     async def _being_read(self) -> dict[bytes, int]:
         """The sizes of groups that are read for long, by the keys that their entries have."""
         sizes: dict[bytes, int] = {}
-        async for page in pages_under(self._metastore, keys.READINGS, page_keys=PAGE_ENTRIES):
+        async for page in pages_under(self._metastore, keys.LONG_READS, page_keys=PAGE_ENTRIES):
             for kv in page.kvs:
-                sizes[keys.garbage(keys.group_read(kv.key))] = int.from_bytes(kv.value, "big")
+                sizes[keys.garbage(keys.group_of_long_read(kv.key))] = int.from_bytes(
+                    kv.value, "big"
+                )
         return sizes
 
     async def _collect(self, due: Sequence[tuple[KeyValue, Entry]]) -> bool:
@@ -193,7 +195,7 @@ class Garbage:
                 error,
             )
             # Of an aborted upload the parts' records are there yet, and would keep their blobs in use.
-            await forget_parts(self._metastore, kv.key[len(keys.GARBAGE) :])
+            await delete_part_records(self._metastore, kv.key[len(keys.GARBAGE) :])
             self._finish(entry)
             return None
         if not record.group or record.claimed:
@@ -242,7 +244,7 @@ class Garbage:
                 some = [part.data for part in page[start : start + BLOBS_PER_CALL]]
                 await delete_blobs(self._nodes, some)
         if found:
-            await forget_parts(self._metastore, upload_id)
+            await delete_part_records(self._metastore, upload_id)
 
     async def _drop(self, kv: KeyValue) -> None:
         dropped = await self._metastore.txn(

@@ -8,7 +8,7 @@ import contextlib
 
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
-from gateway.metadata.limit_records import GarbageWaiting
+from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import RecordError, decode
 from ops.keeper.published_counts import Publication, publish
 from placement.metastore.interface import KeyValue, Metastore, Range, prefix_end
@@ -48,8 +48,10 @@ class GarbageCounts:
         if published.revision != self._told_revision:
             # Another has led since this process did last: what was collected meanwhile is not in our figures.
             self._told_revision, self._total_before, self._dropped = published.revision, 0, 0
-        waiting = GarbageWaiting(entries=max(found.count - collected, 0), revision=found.revision)
-        part = max(garbage_backlog.ENTRIES_SLOWED // PART, 1)
+        waiting = GarbageCountRecord(
+            entries=max(found.count - collected, 0), revision=found.revision
+        )
+        part = max(garbage_backlog.ENTRIES_BEFORE_SLOWDOWN // PART, 1)
         queued = found.count + self._dropped - self._total_before
         if abs(waiting.entries - published.entries) < part and queued < part:
             return
@@ -58,8 +60,8 @@ class GarbageCounts:
             self._total_before, self._dropped = found.count, 0
 
 
-def _waiting(before: KeyValue | None) -> GarbageWaiting:
+def _waiting(before: KeyValue | None) -> GarbageCountRecord:
     if before is not None:
         with contextlib.suppress(RecordError):  # of a later version
-            return decode(GarbageWaiting, before.value)
-    return GarbageWaiting(entries=0, revision=0)
+            return decode(GarbageCountRecord, before.value)
+    return GarbageCountRecord(entries=0, revision=0)

@@ -98,8 +98,8 @@ async def read_ledger(metastore: Metastore) -> Ledger:
     settings = StoreSettings() if found is None else decode(StoreSettings, found.value)
     set_aside: dict[BlobId, float] = {}
     invalid: list[BlobId] = []
-    async for kv in all_under(metastore, keys.SET_ASIDE, page_keys=PAGE_ENTRIES):
-        blob, at_seconds = BlobId(kv.key.removeprefix(keys.SET_ASIDE)), _set_aside_at(kv)
+    async for kv in all_under(metastore, keys.QUARANTINE, page_keys=PAGE_ENTRIES):
+        blob, at_seconds = BlobId(kv.key.removeprefix(keys.QUARANTINE)), _set_aside_at(kv)
         if at_seconds is None or at_seconds > state.clock_seconds:
             invalid.append(blob)
         else:
@@ -111,12 +111,12 @@ async def read_ledger(metastore: Metastore) -> Ledger:
 async def add_entries(metastore: Metastore, blobs: Iterable[BlobId], at_seconds: float) -> None:
     """Record that these blobs were set aside."""
     value = encode(SetAsideRecord(at_seconds=at_seconds))
-    await _apply(metastore, [Put(keys.SET_ASIDE + blob, value) for blob in blobs])
+    await _apply(metastore, [Put(keys.QUARANTINE + blob, value) for blob in blobs])
 
 
 async def remove_entries(metastore: Metastore, blobs: Iterable[BlobId]) -> None:
     """Forget blobs that were deleted or are in use again."""
-    await _apply(metastore, [DeleteRange(keys.SET_ASIDE + blob) for blob in blobs])
+    await _apply(metastore, [DeleteRange(keys.QUARANTINE + blob) for blob in blobs])
 
 
 async def resume_sweep(metastore: Metastore) -> None:

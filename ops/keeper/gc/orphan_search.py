@@ -217,7 +217,7 @@ class OrphanSearch:
         )
 
     @property
-    def _table_names(self) -> uploads.TableNames | None:
+    def _table_names(self) -> uploads.PartTableCheck | None:
         return None if self._tables is None else self._tables.names
 
 

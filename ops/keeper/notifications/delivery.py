@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from gateway.domain.broker_addresses import system_of
 from gateway.http_client.webhook import DeliveryFailed
 from gateway.metadata import keys
-from gateway.metadata.errors import SealBroken
+from gateway.metadata.errors import UnsealFailed
 from gateway.metadata.objects.event_queue import EventRecord
 from gateway.metadata.records import RecordError, decode
 from gateway.metadata.settings.destinations import DestinationRecord
@@ -128,7 +128,7 @@ class Notifications:
 
     async def _destinations_waited_for(self) -> list[str]:
         queues = await groups_under(
-            self._metadata.metastore, keys.EVENTS, keys.events_with, page_keys=_PAGE_KEYS
+            self._metadata.metastore, keys.EVENTS, keys.queue_of_event, page_keys=_PAGE_KEYS
         )
         return [queue[len(keys.EVENTS) : -1].decode() for queue in queues]
 
@@ -204,7 +204,7 @@ class Notifications:
         """The keys of what was taken, and of what was refused; and why."""
         try:
             authorization = self._metadata.destinations.authorization_of(destination)
-        except SealBroken as error:
+        except UnsealFailed as error:
             return [], [], str(error)
         target = Target(destination.url, authorization)
         to_broker = bool(system_of(destination.url))

@@ -12,7 +12,7 @@ from urllib.parse import quote_plus
 
 from gateway.metadata.objects.event_queue import (
     DELETED,
-    MARKED,
+    MARKER_CREATED,
     TEST_EVENT,
     TRANSITION,
     EventRecord,
@@ -97,7 +97,7 @@ def _object(event: EventRecord, order: int) -> dict[str, Any]:
     family, _, kind = event.event.partition(":")
     if family in _OF_SETTINGS:
         told["eTag"] = event.etag
-    elif kind == MARKED:
+    elif kind == MARKER_CREATED:
         told["eTag"] = _ETAG_OF_NOTHING
     elif kind != DELETED:
         told |= {"size": event.size_bytes, "eTag": event.etag}

@@ -14,22 +14,22 @@ from functools import partial
 import msgspec
 
 from gateway.domain.storage_classes import (
-    Kept,
-    SchemeOf,
-    kept_as,
-    scheme_named,
-    stays_put,
+    RecordedScheme,
+    StorageChoice,
+    already_has_scheme,
+    choose_storage,
+    scheme_from_record,
 )
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, encode
-from gateway.metadata.transactions.blob_groups import end_of, first_commit_of
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.blob_groups import first_commit_compare, release_writes
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.metadata.transactions.write_windows import is_window
 from gateway.objects.bodies import StreamBody
 from gateway.objects.hashing import NoHashing
-from gateway.objects.interface import Objects, Staged
-from gateway.objects.manifest import encode_parts, parts_of, ways_stored
+from gateway.objects.interface import Objects, StagedWrite
+from gateway.objects.manifest import blob_layouts, encode_parts, parts_of
 from placement.errors import LeaseNotFound, MetastoreUnavailable, OutcomeUnknown
 from placement.ids import GroupId
 from placement.metastore.interface import (
@@ -61,8 +61,8 @@ class _Copy:
     scheme: Scheme
     lease: int = 0
     renewed_at: float = 0.0
-    staged: list[Staged] = field(default_factory=list)
-    stored: list[Stored] = field(default_factory=list)
+    staged: list[StagedWrite] = field(default_factory=list)
+    stored: list[StoredBlob] = field(default_factory=list)
 
 
 class SchemeChange:
@@ -84,18 +84,20 @@ class SchemeChange:
 
     def scheme_of(self, record: ObjectRecord) -> Scheme:
         """What the record says that it is to be stored under."""
-        return scheme_named(record.scheme) or self._objects.schemes.default
+        return scheme_from_record(record.scheme) or self._objects.schemes.default
 
     def fits(self, scheme: Scheme) -> bool:
         """Whether enough drives take writes now."""
         return self.live_drives() >= scheme.width
 
     def in_class(
-        self, record: ObjectRecord, storage_class: str, bucket_scheme: SchemeOf | None
+        self, record: ObjectRecord, storage_class: str, bucket_scheme: RecordedScheme | None
     ) -> ObjectRecord:
         """The record in that storage class, its blobs as they are. Raises ClassNotMapped."""
-        kept = kept_as(storage_class, bucket_scheme, self._objects.schemes)
-        return msgspec.structs.replace(record, storage_class=kept.storage_class, scheme=kept.named)
+        kept = choose_storage(storage_class, bucket_scheme, self._objects.schemes)
+        return msgspec.structs.replace(
+            record, storage_class=kept.storage_class, scheme=kept.recorded_scheme
+        )
 
     async def swap(
         self,
@@ -128,7 +130,7 @@ class SchemeChange:
         except BaseException:
             await self._give_up(copy)
             raise
-        if any(one.narrow for one in copy.stored):
+        if any(one.reduced_width for one in copy.stored):
             await self._give_up(copy)
             return False  # drives went meanwhile
         now_ms = self._clock.now_ms()
@@ -137,13 +139,13 @@ class SchemeChange:
             compares=(
                 *compares,
                 unchanged(found.record_key, found.mod_revision),
-                first_commit_of(copy.group),
+                first_commit_compare(copy.group),
                 *self._relied(copy, found),
             ),
             success=(
                 Put(found.record_key, encode(renewed)),
-                *end_of(found.record_key, found.record, now_ms),
-                DeleteRange(keys.narrow(found.record_key)),
+                *release_writes(found.record_key, found.record, now_ms),
+                DeleteRange(keys.reduced_width(found.record_key)),
                 *((DeleteRange(reference),) if copy.lease else ()),
                 *dict.fromkeys(put for one in copy.stored for put in one.puts),
                 *others,
@@ -185,9 +187,9 @@ class SchemeChange:
     async def _stays_put(self, record: ObjectRecord, wanted: ObjectRecord) -> bool:
         if not record.size_bytes:
             return True
-        kept = Kept(wanted.storage_class, scheme_named(wanted.scheme))
-        blobs = await ways_stored(record, self._objects)
-        return stays_put(kept, record.scheme, blobs, self._objects.schemes)
+        kept = StorageChoice(wanted.storage_class, scheme_from_record(wanted.scheme))
+        blobs = await blob_layouts(record, self._objects)
+        return already_has_scheme(kept, record.scheme, blobs, self._objects.schemes)
 
     async def _copied(self, copy: _Copy, found: ObjectEntry, wanted: ObjectRecord) -> ObjectRecord:
         """The same object under the new group. Beside each shard lies the record with the blob that
@@ -217,7 +219,7 @@ class SchemeChange:
             copy, staged, record_key, lambda ref: replace(renewed, manifest=ref)
         )
 
-    async def _again(self, copy: _Copy, ref: BlobRef) -> Staged:
+    async def _again(self, copy: _Copy, ref: BlobRef) -> StagedWrite:
         """The bytes of a blob, on their way to its new place."""
         group, scheme = copy.group, copy.scheme
         if not ref.size_bytes:
@@ -230,7 +232,7 @@ class SchemeChange:
     async def _commit(
         self,
         copy: _Copy,
-        staged: Staged,
+        staged: StagedWrite,
         record_key: bytes,
         build: Callable[[BlobRef], ObjectRecord],
     ) -> ObjectRecord:

@@ -45,7 +45,7 @@ class _Walk:
     writes when it began: what is found of some must not be believed of others."""
 
     live: int
-    after: bytes = keys.NARROW
+    after: bytes = keys.REDUCED_WIDTH
     fitting: int = 0
     waiting: int = 0
 
@@ -66,7 +66,7 @@ class WidthRestoration:
         """One page of the queue. True if there may be more to do at once. What cannot be done now
         stays queued, and is met again when the queue is gone through anew."""
         walk = self._walk or _Walk(self._recoding.live_drives())
-        end = prefix_end(keys.NARROW)
+        end = prefix_end(keys.REDUCED_WIDTH)
         page = await self._metastore.range(Range(walk.after, end, limit=PAGE_ENTRIES))
         if self._walk is None:
             self.progress.pending = page.count
@@ -96,7 +96,7 @@ class WidthRestoration:
         return self._futile_with == live and age < FUTILE_SECONDS
 
     async def _reencode(self, entry: KeyValue, walk: _Walk) -> None:
-        record_key = entry.key[len(keys.NARROW) :]
+        record_key = entry.key[len(keys.REDUCED_WIDTH) :]
         (current,) = await self._metastore.get_many([record_key])
         settle = (unchanged(entry.key, entry.mod_revision),)
         record = None if current is None else decode(ObjectRecord, current.value)

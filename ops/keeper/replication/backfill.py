@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import ExistingRecord, queued_late
+from gateway.metadata.buckets.replication import BackfillRecord, queue_existing_version
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.records import ObjectRecord, RecordError, decode, encode
 from placement.metastore.interface import (
@@ -36,19 +36,19 @@ async def queue_existing(
 ) -> None:
     """The next page of what `begun` tells of; after the last one that is deleted. `keeps_ids`: the other
     store does."""
-    destination = keys.destination_of_queue(keys.queue_of_existing(begun.key))
+    destination = keys.destination_of_queue(keys.queue_of_backfill(begun.key))
     objects = keys.objects_of(entry.bucket_id)
     families = [objects]
     if keeps_ids:
         families += [keys.marker(objects), keys.versions_of(objects), objects]
-    told = decode(ExistingRecord, begun.value)
+    told = decode(BackfillRecord, begun.value)
     for number in range(told.family, len(families)):
         family = families[number]
         is_begun = number == told.family and told.after
         start = told.after + b"\x00" if is_begun else family
         page = await metastore.range(Range(start, prefix_end(family), limit=PAGE_RECORDS))
         if page.kvs:
-            now = ExistingRecord(bucket=told.bucket, family=number, after=page.kvs[-1].key)
+            now = BackfillRecord(bucket=told.bucket, family=number, after=page.kvs[-1].key)
             behind = await _behind(metastore, page.kvs) if family.startswith(keys.MARKERS) else ()
             tasks = _queued(entry, destination, (*behind, *page.kvs))
             await _go_on(metastore, begun, (*tasks, Put(begun.key, encode(now))))
@@ -79,4 +79,4 @@ def _queued(entry: BucketEntry, destination: bytes, kvs: tuple[KeyValue, ...]) -
         except RecordError as error:
             log.warning("%r is not replicated: %s", kv.key, error)
             continue
-        yield from queued_late(entry, destination, kv.key, record)
+        yield from queue_existing_version(entry, destination, kv.key, record)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from gateway.domain.replication import destination_id
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import ExistingRecord, ReplicationTask
+from gateway.metadata.buckets.replication import BackfillRecord, ReplicationTask
 from gateway.metadata.records import BucketRecord, RecordError, decode, encode
 from placement.ids import BucketId
 from placement.metastore.interface import (
@@ -49,8 +49,8 @@ def tasks_in(kvs: Iterable[KeyValue]) -> list[Waiting]:
 async def queues_waited_for(metastore: Metastore) -> list[bytes]:
     """All that hold something, or are to be filled with what was there before; of a bucket whose tasks
     are still to be moved only the prefix of these."""
-    begun = all_under(metastore, keys.EXISTING, page_keys=_PAGE_TASKS, keys_only=True)
-    found = {keys.queue_of_existing(kv.key): None async for kv in begun}
+    begun = all_under(metastore, keys.BACKFILLS, page_keys=_PAGE_TASKS, keys_only=True)
+    found = {keys.queue_of_backfill(kv.key): None async for kv in begun}
     found |= dict.fromkeys(
         await groups_under(metastore, keys.REPLICATIONS, keys.queue_of, page_keys=_PAGE_TASKS)
     )
@@ -66,19 +66,19 @@ async def begun_and_bucket(metastore: Metastore, queue: bytes) -> tuple[KeyValue
     """How far the queue is filled with what was there before, if it is to be; and the name that its
     bucket had, "" when nothing waits. Raises RecordError."""
     begun, first = await metastore.read(
-        (Range(keys.existing(queue)), Range(queue, prefix_end(queue), limit=_FEW_TASKS))
+        (Range(keys.backfill(queue)), Range(queue, prefix_end(queue), limit=_FEW_TASKS))
     )
     if begun.kvs:
-        return begun.kvs[0], decode(ExistingRecord, begun.kvs[0].value).bucket
+        return begun.kvs[0], decode(BackfillRecord, begun.kvs[0].value).bucket
     return None, decode(ReplicationTask, first.kvs[0].value).bucket if first.kvs else ""
 
 
 async def look_anew(metastore: Metastore, queue: bytes) -> None:
     """Where something of a queue cannot be read: that goes, and whatever is not replicated yet is looked for
     in the bucket, if it still is."""
-    existing = keys.existing(queue)
+    existing = keys.backfill(queue)
     bucket = await _name_of(metastore, keys.bucket_of_queue(queue))
-    anew = Put(existing, encode(ExistingRecord(bucket=bucket))) if bucket else DeleteRange(existing)
+    anew = Put(existing, encode(BackfillRecord(bucket=bucket))) if bucket else DeleteRange(existing)
     await metastore.txn(Txn((), (anew,)))
     async for page in pages_under(metastore, queue, page_keys=OPERATIONS_MAX):
         ends = tuple(DeleteRange(kv.key) for kv in page.kvs if not _is_readable(kv))
@@ -109,14 +109,14 @@ async def move_tasks(metastore: Metastore, bucket: bytes, destinations: Collecti
     limit = OPERATIONS_MAX // (1 + len(destinations))
     begun, waiting, refused = await metastore.read(
         (
-            Range(keys.existing(bucket)),
+            Range(keys.backfill(bucket)),
             Range(bucket, keys.queues_of(bucket), limit=limit),
-            Range(keys.refused_replications(bucket), prefix_end(bucket), limit=limit),
+            Range(keys.failed_replications(bucket), prefix_end(bucket), limit=limit),
         )
     )
     writes: list[Operation] = []
     for kv in (*waiting.kvs, *refused.kvs, *begun.kvs)[:limit]:
-        writes += [Put(keys.queued_for(kv.key, each), kv.value) for each in destinations]
+        writes += [Put(keys.with_destination(kv.key, each), kv.value) for each in destinations]
         writes.append(DeleteRange(kv.key))
     if writes:
         await metastore.txn(Txn((), tuple(writes)))

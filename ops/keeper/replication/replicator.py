@@ -21,8 +21,8 @@ from typing import Any, Final
 import msgspec
 
 from gateway.context import Context
-from gateway.domain.encryption import EncryptionRefused
-from gateway.domain.notifications import SERVICE, Cause
+from gateway.domain.encryption import EncryptionError
+from gateway.domain.notifications import SERVICE, EventCause
 from gateway.domain.replication import (
     DESTINATIONS_MAX,
     ReplicationRule,
@@ -32,19 +32,19 @@ from gateway.http_client.s3_client import RemoteRequestError, S3Client
 from gateway.kms.interface import KeyServiceError
 from gateway.metadata import keys
 from gateway.metadata.buckets.replication import (
-    ExistingRecord,
+    BackfillRecord,
     ReplicationTask,
-    noted,
     rules_of_version,
-    statuses_of,
+    statuses_by_destination,
+    with_replication_status,
 )
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import MetadataError, NoSuchBucket
-from gateway.metadata.objects.event_queue import FailedReplication, announced
+from gateway.metadata.objects.event_queue import FailedReplication, queue_event
 from gateway.metadata.records import RecordError, encode
 from gateway.metadata.settings.remotes import RemoteRecord
-from gateway.metadata.unreadable import demand_readable
-from gateway.objects.errors import BlobDamaged, BlobOutOfReach, ObjectsError
+from gateway.metadata.unreadable import require_readable
+from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.s3.errors import S3Error
 from gateway.s3.signing import SigningCredentials
 from ops.keeper.replication.backfill import queue_existing
@@ -95,7 +95,7 @@ _COUNT_SECONDS: Final = 10.0
 """To count a large queue costs more than to send some of it: it is done so often."""
 _RACES_MAX: Final = 8 + DESTINATIONS_MAX
 """Each of the other destinations may note at the same time that it has the version."""
-_FAILED: Final = Cause("Replication:OperationFailedReplication", SERVICE, SERVICE)
+_FAILED: Final = EventCause("Replication:OperationFailedReplication", SERVICE, SERVICE)
 _REASONS: Final = {
     "AccessDenied": "DstPutObjectNotPermitted",
     "KMS.NotFoundException": "DstKmsKeyNotFound",
@@ -103,7 +103,7 @@ _REASONS: Final = {
 }
 """By the code of the other store's answer. Source: S3 User Guide, "Amazon S3 replication failure reasons"."""
 _UNREADABLE: Final = (
-    *(S3Error, ObjectsError, EncryptionRefused, KeyServiceError, RecordError, MetadataError),
+    *(S3Error, ObjectsError, EncryptionError, KeyServiceError, RecordError, MetadataError),
 )
 
 log = logging.getLogger("ostraka.keeper.replication")
@@ -280,7 +280,7 @@ class Replications:
         """The oldest that wait, and more of them where all those have failed before, or are being sent; and
         behind them those that were refused, when their time has come."""
         sent_now = frozenset(self._under_way.get(queue, ()))  # before what waits is read
-        refused = keys.refused_replications(queue)
+        refused = keys.failed_replications(queue)
         now_ms, pause_ms = self._context.clock.now_ms(), int(REFUSED_SECONDS * 1000)
         due = refused + max(now_ms - pause_ms, 0).to_bytes(8, "big")
         ahead = refused + (now_ms + pause_ms).to_bytes(8, "big")  # by a clock that was
@@ -312,7 +312,7 @@ class Replications:
         now = self._context.clock.monotonic()
         if is_more and now - self._counted_at.get(queue, -math.inf) < _COUNT_SECONDS:
             return
-        refused = keys.refused_replications(queue)
+        refused = keys.failed_replications(queue)
         waiting, failed = await self._metastore.read(
             (
                 Range(queue, refused, count_only=True),
@@ -335,17 +335,17 @@ class Replications:
         )
         if not first.kvs:
             return
-        anew = ExistingRecord(bucket=entry.name)
+        anew = BackfillRecord(bucket=entry.name)
         writes = (
             DeleteRange(queue, first.kvs[-1].key + b"\x00"),
-            Put(keys.existing(queue), encode(anew)),
+            Put(keys.backfill(queue), encode(anew)),
         )
         await self._metastore.txn(Txn((), writes))
 
     async def _bucket(self, name: str, queue: bytes) -> BucketEntry | None:
         """The bucket whose versions wait there, if it still is."""
         try:
-            entry = await self._metadata.buckets.read_unasked(name)
+            entry = await self._metadata.buckets.read_unchecked(name)
         except NoSuchBucket:
             return None
         return entry if entry.bucket_id == keys.bucket_of_queue(queue) else None
@@ -353,7 +353,7 @@ class Replications:
     async def _sender(self, entry: BucketEntry, destination: str) -> ReplicaSender:
         """Raises RemoteFailed when the destination is in no store that the operator knows."""
         remote = await self._metadata.remotes.read(_store_in(destination))
-        if remote is None or not remote.is_for(entry.record.owner):
+        if remote is None or not remote.allows_account(entry.record.owner):
             raise RemoteRequestError("the operator has named no such store")
         known = self._stores.get(remote.name)
         if known is None or known[0] != remote:
@@ -443,7 +443,11 @@ class Replications:
             await self._settle(entry, waiting, None, "")
             return
         is_current = not version.record_key.startswith(keys.VERSIONS)
-        if keys.was_refused(waiting.kv.key) and not is_current and not await sender.keeps_ids():
+        if (
+            keys.is_failed_replication(waiting.kv.key)
+            and not is_current
+            and not await sender.keeps_ids()
+        ):
             # Newer ones were sent meanwhile: it would come in front of them.
             await self._settle(entry, waiting, None, "")
             return
@@ -479,7 +483,7 @@ class Replications:
             return
         is_stored_anew = now.mod_revision != version.mod_revision
         if isinstance(reason, BlobDamaged) and (
-            is_stored_anew or isinstance(reason, BlobOutOfReach)
+            is_stored_anew or isinstance(reason, BlobUnavailable)
         ):
             raise reason
         log.warning(
@@ -503,7 +507,7 @@ class Replications:
         key = keys.key_of_object(task.object_key).decode()
         version = await self._metadata.versions.find(entry, key, task.version_id)
         if version is not None:
-            demand_readable(version)
+            require_readable(version)
         return version
 
     async def _settle(
@@ -521,10 +525,10 @@ class Replications:
         done: tuple[Operation, ...] = (DeleteRange(waiting.kv.key),)
         if sent is not None and status == ReplicationStatus.FAILED:
             now_ms = self._context.clock.now_ms()
-            key = keys.refused_replication(waiting.kv.key, now_ms)
+            key = keys.failed_replication(waiting.kv.key, now_ms)
             done = (*done, Put(key, waiting.kv.value))
-            if not keys.was_refused(waiting.kv.key):
-                told = announced(
+            if not keys.is_failed_replication(waiting.kv.key):
+                told = queue_event(
                     entry, _FAILED, sent.record_key, sent.record, now_ms, replication=failure
                 )
                 done = (*done, *told)
@@ -542,7 +546,7 @@ class Replications:
                 await self._metastore.txn(Txn((), done))
                 return
             destination = keys.destination_of_queue(waiting.kv.key)
-            record = noted(entry, now.record, destination, status)
+            record = with_replication_status(entry, now.record, destination, status)
             txn = Txn(
                 (unchanged(now.record_key, now.mod_revision),),
                 (*done, Put(now.record_key, encode(record))),
@@ -565,7 +569,7 @@ def _reason_told(reason: Exception) -> str:
 def _is_told_by_another(waiting: Waiting, status: str) -> bool:
     """Whether a version that was refused has been sent since, all that was amended included; or will be,
     with what waits here. `status` is how it stands there."""
-    if keys.was_refused(waiting.kv.key):
+    if keys.is_failed_replication(waiting.kv.key):
         return status == ReplicationStatus.COMPLETED
     return not waiting.task.is_new and status == ReplicationStatus.FAILED
 
@@ -573,7 +577,7 @@ def _is_told_by_another(waiting: Waiting, status: str) -> bool:
 def _status_of(entry: BucketEntry, waiting: Waiting, version: ObjectEntry) -> str:
     """How it stands at the destination that the version waits for."""
     assert entry.replication is not None
-    statuses = statuses_of(entry.replication, version.record)
+    statuses = statuses_by_destination(entry.replication, version.record)
     return statuses.get(keys.destination_of_queue(waiting.kv.key), "")
 
 

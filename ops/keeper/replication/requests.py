@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from gateway.domain.encryption import Kind
+from gateway.domain.encryption import EncryptionKind
 from gateway.domain.multipart import etag_of_parts
 from gateway.domain.object_lock import GOVERNANCE, Retention, may_change_retention
 from gateway.domain.replication import REPLICA_HEADER, Replica, ReplicationRule, replica_text
@@ -79,8 +79,8 @@ def headers_of_object(record: ObjectRecord, rule: ReplicationRule) -> dict[str, 
     if record.legal_hold:
         headers[HOLD] = format_legal_hold(hold=True)
     envelope = decode_envelope(record.encryption)
-    if envelope is not None and envelope.kind == Kind.SSE_S3.value:
-        headers["x-amz-server-side-encryption"] = Kind.SSE_S3.value
+    if envelope is not None and envelope.kind == EncryptionKind.SSE_S3.value:
+        headers["x-amz-server-side-encryption"] = EncryptionKind.SSE_S3.value
     return headers
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from gateway.metadata import keys
 from gateway.metadata.records import RecordError, encode
-from gateway.metadata.snapshots import RebuiltRecord, is_copied
+from gateway.metadata.snapshots import RebuiltRecord, is_included
 from ops.config.process_settings import NODE, DriveEntry, ProcessSettings
 from ops.errors import Refused
 from ops.processes.storage.metadata_recovery import (
@@ -328,7 +328,7 @@ async def _write_from_log(
 
 def _is_wanted(kv: KeyValue) -> bool:
     """How far the copy was, too: by that a keeper that goes on sees that this metadata is not older."""
-    return is_copied(kv.key) or kv.key == keys.SNAPSHOT
+    return is_included(kv.key) or kv.key == keys.SNAPSHOT
 
 
 async def _continue(

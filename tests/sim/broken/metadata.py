@@ -27,7 +27,7 @@ from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.version_commits import VersionCommits
 from gateway.metadata.records import GarbageRecord, ObjectRecord, decode, encode
 from gateway.metadata.store import Metadata
-from gateway.metadata.transactions.retry import Applied, Transactions
+from gateway.metadata.transactions.retry import Transactions, TxnOutcome
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
 from ops.keeper.gc.orphan_search import OrphanSearch
@@ -49,10 +49,10 @@ def stale_buckets_are_read(world: World) -> None:
     """Readers trust the bucket that they remember."""
 
     async def lookup(self: Any, bucket: str, key: str, principal: Any) -> Any:
-        entry = await self.buckets.guess(bucket)
+        entry = await self.buckets.get_cached_or_read(bucket)
         record_key = keys.object_(entry.bucket_id, key.encode())
         (found,) = await self.metastore.get_many((record_key,))
-        return entry, gateway.metadata.store.entry_in_place(record_key, found)
+        return entry, gateway.metadata.store.entry_or_placeholder(record_key, found)
 
     Metadata.lookup = lookup
 
@@ -62,7 +62,7 @@ def stale_buckets_are_listed(world: World) -> None:
     """A listing trusts the bucket that is remembered."""
 
     async def bucket(self: Any, name: str, principal: Any) -> BucketEntry:
-        entry: BucketEntry = await self.buckets.guess(name)
+        entry: BucketEntry = await self.buckets.get_cached_or_read(name)
         return entry
 
     async def snapshot(self: Any, entry: BucketEntry, requests: Sequence[Range]) -> Any:
@@ -74,7 +74,7 @@ def stale_buckets_are_listed(world: World) -> None:
 @rule("nothing absent is cached", "buckets")
 def absent_buckets_are_remembered(world: World) -> None:
     """That there is no such bucket is believed until the watch tells otherwise."""
-    remember, changed, read = Buckets.remember, Buckets.changed, Buckets.read_unasked
+    remember, changed, read = Buckets.cache_entry, Buckets.invalidate, Buckets.read_unchecked
     absent: dict[int, set[str]] = {}
 
     def noting(self: Buckets, name: str, found: Any) -> BucketEntry:
@@ -97,8 +97,11 @@ def absent_buckets_are_remembered(world: World) -> None:
 
         return asked
 
-    Buckets.remember, Buckets.changed = noting, told
-    Buckets.guess, Buckets.read_unasked = unless_absent(Buckets.guess), unless_absent(read)
+    Buckets.cache_entry, Buckets.invalidate = noting, told
+    Buckets.get_cached_or_read, Buckets.read_unchecked = (
+        unless_absent(Buckets.get_cached_or_read),
+        unless_absent(read),
+    )
 
 
 @rule("a commit compares the bucket", "buckets")
@@ -122,7 +125,7 @@ def commits_ignore_what_they_replace(world: World) -> None:
 @rule("a copy puts its reference in its own transaction", "copies")
 def copies_leave_no_references(world: World) -> None:
     """Whoever reclaims does not see that a copy uses the group."""
-    replace = gateway.metadata.transactions.blob_groups.replace
+    replace = gateway.metadata.transactions.blob_groups.replace_writes
 
     def unreferenced(*arguments: Any) -> Any:
         return tuple(
@@ -131,7 +134,7 @@ def copies_leave_no_references(world: World) -> None:
             if not (isinstance(write, Put) and write.key.startswith(keys.REFERENCES))
         )
 
-    gateway.metadata.transactions.blob_groups.replace = unreferenced
+    gateway.metadata.transactions.blob_groups.replace_writes = unreferenced
 
 
 @rule("a copy compares its source's revision", "copies")
@@ -192,7 +195,7 @@ def the_sweep_does_not_claim(world: World) -> None:
 @rule("the transaction that ends a record queues its group", "power")
 def nothing_is_queued(world: World) -> None:
     """What was replaced or deleted is left to the sweep."""
-    gateway.metadata.transactions.blob_groups.end_of = lambda *ignored: ()
+    gateway.metadata.transactions.blob_groups.release_writes = lambda *ignored: ()
 
 
 @rule("a shard's header names its group and owner record", "fair")
@@ -271,7 +274,7 @@ def claims_compare_nothing(world: World) -> None:
 @rule("a group's first commit compares that nobody claimed it", "late commits")
 def first_commits_ignore_claims(world: World) -> None:
     """A slow upload commits though the sweep has claimed its group."""
-    gateway.metadata.transactions.blob_groups.first_commit_of = always
+    gateway.metadata.transactions.blob_groups.first_commit_compare = always
 
 
 # -- restored metadata ---------------------------------------------------------------------------
@@ -304,9 +307,9 @@ def refusals_after_lost_answers_are_believed(world: World) -> None:
     """A retry that is refused counts as a lost race, though the first try may have been applied."""
     run = Transactions.run
 
-    async def certain(self: Transactions, *arguments: Any) -> Applied:
+    async def certain(self: Transactions, *arguments: Any) -> TxnOutcome:
         applied = await run(self, *arguments)
-        return Applied(applied.succeeded, True, applied.revision)
+        return TxnOutcome(applied.succeeded, True, applied.revision)
 
     Transactions.run = certain
 
@@ -315,12 +318,12 @@ def refusals_after_lost_answers_are_believed(world: World) -> None:
 def lost_answers_count_as_refusals(world: World) -> None:
     """What was not answered is built anew from what is there then."""
 
-    async def once(self: Transactions, txn: Txn, carrier: Any = None) -> Applied:
+    async def once(self: Transactions, txn: Txn, carrier: Any = None) -> TxnOutcome:
         try:
             result = await self._metastore.txn(txn)
         except OutcomeUnknown:
-            return Applied(False, True, 0)
-        return Applied(result.succeeded, True, result.revision)
+            return TxnOutcome(False, True, 0)
+        return TxnOutcome(result.succeeded, True, result.revision)
 
     Transactions.run = once
 
@@ -341,7 +344,7 @@ def ended_commits_are_not_recognised(world: World) -> None:
 @rule("a group that is in use, or was ended by anybody, was committed", "lost answers")
 def groups_that_moved_on_are_not_recognised(world: World) -> None:
     """Only the record itself, and the entry that ended it, tell of a first try, it says."""
-    gateway.metadata.transactions.blob_groups.tells_of = lambda ended, record, is_new: (
+    gateway.metadata.transactions.blob_groups.proves_commit = lambda ended, record, is_new: (
         ended.commit_id == record.commit_id
     )
 
@@ -376,7 +379,7 @@ def copies_may_come_twice(world: World) -> None:
     async def nothing(*ignored: Any) -> tuple[()]:
         return ()
 
-    gateway.metadata.transactions.blob_groups.for_once = nothing
+    gateway.metadata.transactions.blob_groups.replay_guard = nothing
 
 
 @rule("what begins at a key where there is none compares that it has not ended", "buckets")
@@ -386,7 +389,7 @@ def what_ended_may_begin_again(world: World) -> None:
     async def nothing(*ignored: Any) -> Any:
         return ALWAYS, ALWAYS
 
-    gateway.metadata.transactions.blob_groups.for_once = nothing
+    gateway.metadata.transactions.blob_groups.replay_guard = nothing
     absent = gateway.metadata.multipart.upload_commits.absent
     gateway.metadata.multipart.upload_commits.absent = lambda key: (
         ALWAYS if key.startswith(keys.GARBAGE) else absent(key)
@@ -396,18 +399,18 @@ def what_ended_may_begin_again(world: World) -> None:
 @rule("and the write window, as long as which that entry stays", "copies")
 def copies_ignore_the_window(world: World) -> None:
     """A copy that was ended, and its end forgotten, comes a second time."""
-    for_once = gateway.metadata.transactions.blob_groups.for_once
+    for_once = gateway.metadata.transactions.blob_groups.replay_guard
 
     async def whenever(*arguments: Any) -> Any:
         return (await for_once(*arguments))[:1]
 
-    gateway.metadata.transactions.blob_groups.for_once = whenever
+    gateway.metadata.transactions.blob_groups.replay_guard = whenever
 
 
 @rule("after a closed write window nobody knows that a commit did not come", "lost answers")
 def closed_windows_tell_all(world: World) -> None:
     """What is not to be found was never applied, it says, and applies it once more."""
-    gateway.metadata.transactions.blob_groups.stays_told = lambda window, found: True
+    gateway.metadata.transactions.blob_groups.is_window_open = lambda window, found: True
 
 
 @rule("a delete took effect when there was nothing", "lost answers")
@@ -418,13 +421,13 @@ def deletes_are_settled_by_their_successors(world: World) -> None:
         (found,) = await self._metastore.get_many([ending.record_key])
         return found is None or found.mod_revision != ending.mod_revision
 
-    Commits._settle_delete = settle
+    Commits._was_deleted = settle
 
 
 @rule("after a lost answer a refusal is not told: that sending may come yet", "lost answers")
 def refusals_are_told_though_a_sending_is_on_its_way(world: World) -> None:
     """What was not carried out is refused, though it may be carried out later."""
-    gateway.metadata.transactions.retry._is_for_good = always
+    gateway.metadata.transactions.retry._is_permanent = always
 
 
 # -- identities ----------------------------------------------------------------------------------
@@ -448,7 +451,7 @@ def versions_are_ordered_by_the_clock(world: World) -> None:
         return stamp(versioning, above=-1, now_ns=now_ns, random=random)
 
     gateway.metadata.objects.version_commits.new_stamp = by_clock
-    gateway.metadata.objects.version_commits.fits = lambda *ignored, **named: True
+    gateway.metadata.objects.version_commits.is_valid_stamp = lambda *ignored, **named: True
 
 
 @rule("the backlog of garbage is bounded", "copies")

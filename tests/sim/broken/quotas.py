@@ -15,7 +15,7 @@ from tests.sim.world import World
 @rule("a write that does not fit into a quota is refused", "fair")
 def quotas_are_not_checked(world: World) -> None:
     """Whatever is held, there is room."""
-    Quotas.demand = lambda self, entry, growth: None
+    Quotas.require_room = lambda self, entry, growth: None
 
 
 @rule("a process never exceeds a quota by its own writes", "fair")
@@ -25,9 +25,9 @@ def own_writes_do_not_count(world: World) -> None:
     def settle(
         self: Any, bucket_id: bytes, owner: str, under_way: Amount, done: Any, revision: int
     ) -> None:
-        self._shift(bucket_id, owner, NOTHING.minus(under_way))
+        self._add_usage(bucket_id, owner, NOTHING.minus(under_way))
 
-    Quotas._settle = settle
+    Quotas._finish_write = settle
 
 
 @rule("what buckets hold is published to all who write", "fair")

@@ -55,7 +55,7 @@ def commit_before_the_quorum(world: World) -> None:
 
     async def hurried(staged: Any, *rest: Any) -> set[int]:
         under_way.append(asyncio.ensure_future(put_small(staged, *rest)))
-        staged.stored = dict(enumerate(staged.plan.seats))
+        staged.stored = dict(enumerate(staged.plan.targets))
         return set(staged.stored)
 
     gateway.objects.store.put_small = hurried
@@ -88,7 +88,7 @@ def delete_before_a_move_is_verified(world: World) -> None:
 @rule("bytes are checked end to end", "power")
 def answers_unchecked(world: World) -> None:
     """Readers trust the bytes that come."""
-    gateway.objects.reader.verified = lambda geometry, step, run, place: True
+    gateway.objects.reader.has_valid_checksums = lambda geometry, step, run, place: True
     gateway.objects.local_small_reads.verify_fragment = lambda stored: memoryview(stored)[
         CHECKSUM_SIZE_BYTES:
     ]
@@ -137,13 +137,13 @@ def commits_ignore_the_epoch(world: World) -> None:
 @rule("a commit compares the map that its shards were placed by, not the present one", "moves")
 def plans_outlive_their_map(world: World) -> None:
     """What was placed under an older map is committed under the present one."""
-    judged = ObjectStore._judged
+    judged = ObjectStore._require_quorum
 
     async def misplaced(self: ObjectStore, blob: Any, *rest: Any, **named: Any) -> Any:
-        blob.placed = self._topology.map_compare
+        blob.map_compare = self._topology.map_compare
         return await judged(self, blob, *rest, **named)
 
-    ObjectStore._judged = misplaced
+    ObjectStore._require_quorum = misplaced
 
 
 @rule("marks are removed before an inventory", "absent drives")
@@ -217,7 +217,7 @@ def late_deletes_count(world: World) -> None:
 def too_few_shards_suffice(world: World) -> None:
     """A write is acknowledged with one shard fewer than can be read."""
     plan_type = gateway.objects.store.WritePlan
-    plan_type.least = property(lambda self: max(self.scheme.k - 1, 1))
+    plan_type.min_shards = property(lambda self: max(self.scheme.k - 1, 1))
 
 
 @rule("a commit that left a drive out compares its mark", "absent drives")
@@ -247,7 +247,7 @@ def copies_stay_narrow(world: World) -> None:
     async def never(self: Commits, source_key: bytes) -> bool:
         return False
 
-    Commits._is_narrow = never
+    Commits._has_reduced_width = never
 
 
 @rule("what was placed by another map is placed anew", "moves")
@@ -260,8 +260,8 @@ def renewed_wherever_they_lie(world: World) -> None:
             [keys.damage(partition, drive.slot) for drive in self._topology.map.drives]
         )
         await self._topology.refresh()
-        staged.placed = self._topology.map_compare
-        return await self._judged(staged, staged.stored, marks_in_commit=True)
+        staged.map_compare = self._topology.map_compare
+        return await self._require_quorum(staged, staged.stored, marks_in_commit=True)
 
     ObjectStore.renew = renew
 
@@ -316,7 +316,7 @@ def long_reads_are_silent(world: World) -> None:
     async def announce(self: LongReads, sizes: dict[bytes, int]) -> None:
         return
 
-    LongReads._announce = announce
+    LongReads._register = announce
 
 
 @rule("ages come from a monotonic clock", "late commits")

@@ -60,7 +60,7 @@ def copies_keep_whole_uploads(world: World) -> None:
     async def named(*ignored: Any) -> bool:
         return True
 
-    gateway.metadata.multipart.uploads._some_copy_names = named
+    gateway.metadata.multipart.uploads._any_copy_uses = named
 
 
 @rule("a completion compares that the parts are as it read them", "uploads")
@@ -72,12 +72,12 @@ def completions_ignore_the_parts(world: World) -> None:
 @rule("a completion is kept: the same token gets the same answer", "uploads")
 def completions_are_not_kept(world: World) -> None:
     """Nothing tells afterwards what an upload became."""
-    done = gateway.metadata.multipart.upload_commits._done
+    done = gateway.metadata.multipart.upload_commits._completed_record
 
     def forgotten(*arguments: Any) -> UploadRecord:
         return msgspec.structs.replace(done(*arguments), token=b"", result=None)
 
-    gateway.metadata.multipart.upload_commits._done = forgotten
+    gateway.metadata.multipart.upload_commits._completed_record = forgotten
 
 
 @rule("a refused completion opens the upload again", "uploads")

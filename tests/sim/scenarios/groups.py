@@ -170,7 +170,7 @@ SLOWED, MOST, OVERWRITES = 16, 24, 60
 @scenario("garbage_grows_without_bound", sweeps=False, garbage_seconds=15.0)
 async def overwrites_come_faster_than_garbage_goes(scene: Scene) -> None:
     """They are slowed down, then refused, until there is less of it; new objects are not."""
-    garbage_backlog.ENTRIES_SLOWED, garbage_backlog.ENTRIES_MAX = SLOWED, MOST
+    garbage_backlog.ENTRIES_BEFORE_SLOWDOWN, garbage_backlog.ENTRIES_MAX = SLOWED, MOST
     worst = 0
 
     async def overwrite(number: int) -> None:

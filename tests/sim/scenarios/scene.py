@@ -376,7 +376,7 @@ class Scene:
     async def nothing_waits(self) -> None:
         """The keeper has gone through what was stored on too few drives, and left nothing."""
         space = self.world.etcd.store._space
-        queue = keys.NARROW, prefix_end(keys.NARROW)
+        queue = keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH)
         await self.until("nothing is queued for re-encoding", lambda: not space.count(*queue))
 
     async def pause(self, seconds: float) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from gateway.domain.identity.iam import IamRefused
+from gateway.domain.identity.iam import IamError
 from gateway.iam.operator_actions import act
 from ops.console.store import Refused
 from tests.support.doubles.metadata_doubles import Rig
@@ -22,8 +22,8 @@ class Iam:
             raise Refused(403, "AccessDenied", "")
         try:
             return as_texts(await act(self.rig.metadata, "root", action, parameters))
-        except IamRefused as refused:
-            code, status = refused.refusal.value
+        except IamError as refused:
+            code, status = refused.code.value
             raise Refused(status, code, refused.message, refused.message) from refused
 
 

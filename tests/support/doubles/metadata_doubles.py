@@ -10,7 +10,7 @@ from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.message import Principal
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import (
@@ -198,6 +198,6 @@ class Rig:
         )
 
 
-def stored(record: ObjectRecord, *, narrow: bool = False) -> Stored:
+def stored(record: ObjectRecord, *, narrow: bool = False) -> StoredBlob:
     assert record.data is not None
-    return Stored(record.data, (), (), narrow)
+    return StoredBlob(record.data, (), (), narrow)

@@ -136,7 +136,7 @@ class Service:
 
     async def upload(self, upload_id: str) -> UploadRecord | None:
         key = await self.upload_key(upload_id)
-        unfinished, finished = await self.rig.memory.get_many([key, keys.finished(key)])
+        unfinished, finished = await self.rig.memory.get_many([key, keys.finished_upload(key)])
         found = unfinished or finished
         return None if found is None else decode(UploadRecord, found.value)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.errors import (
     WriteFellShort,
 )
@@ -128,7 +128,7 @@ class Fixture:
                 if drive in node.drives:
                     node.drives[drive].fails = outcome
 
-    async def write(self, data: bytes) -> Stored:
+    async def write(self, data: bytes) -> StoredBlob:
         digests = Digests(ChecksumAlgorithm.CRC64NVME)
         staged = await self.store.stage(BytesBody(data), len(data), digests)
         expected = Digests(ChecksumAlgorithm.CRC64NVME)
@@ -141,7 +141,7 @@ class Fixture:
                 staged = await self.store.restage(staged)
         raise AssertionError("restaged too often")
 
-    async def read(self, stored: Stored, offset: int = 0, length: int | None = None) -> bytes:
+    async def read(self, stored: StoredBlob, offset: int = 0, length: int | None = None) -> bytes:
         ref = stored.ref
         length = ref.size_bytes - offset if length is None else length
         stream = await self.store.read([(ref, offset, length)])

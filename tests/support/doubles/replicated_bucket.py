@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.domain.replication import (
     Replication,
     ReplicationRule,
@@ -17,7 +17,7 @@ from gateway.domain.replication import (
 from gateway.domain.versions import version_text
 from gateway.http_client.s3_client import RemoteRequestError, RemoteResponse
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import ExistingRecord, pack_replication
+from gateway.metadata.buckets.replication import BackfillRecord, pack_replication
 from gateway.metadata.records import BucketRecord, ObjectRecord, encode
 from gateway.s3.message import Buffer
 from ops.keeper.replication.replicator import Headway, Replications
@@ -133,12 +133,12 @@ class ReplicatedBucket:
             record,
             stored=stored(record),
             previous=previous,
-            cause=Cause("ObjectCreated:Put"),
+            cause=EventCause("ObjectCreated:Put"),
         )
 
     async def delete(self, key: str, event: str = "ObjectRemoved") -> None:
         entry = await self.rig.metadata.bucket("bucket", OWNER)
-        await self.rig.metadata.versions.delete(entry, key, cause=Cause(event))
+        await self.rig.metadata.versions.delete(entry, key, cause=EventCause(event))
 
     async def tag(self, key: str) -> None:
         entry, current = await self.rig.metadata.lookup("bucket", key, OWNER)
@@ -146,7 +146,7 @@ class ReplicatedBucket:
         changed = msgspec.structs.replace(
             current.record, tags=(("a", "b"),), commit_id=self.rig.randomness.token(8)
         )
-        assert await self.rig.metadata.versions.amend(entry, current, changed)
+        assert await self.rig.metadata.versions.update(entry, current, changed)
 
     async def status(self, key: str) -> str:
         _, current = await self.rig.metadata.lookup("bucket", key, OWNER)
@@ -163,7 +163,7 @@ class ReplicatedBucket:
         """Start a backfill, as a rule that replicates existing objects does."""
         entry = await self.rig.metadata.bucket("bucket", OWNER)
         queue = keys.replication_queue(entry.bucket_id, destination_id(rule.destination))
-        begun = Put(keys.existing(queue), encode(ExistingRecord(bucket="bucket")))
+        begun = Put(keys.backfill(queue), encode(BackfillRecord(bucket="bucket")))
         await self.rig.memory.txn(Txn((), (begun,)))
 
     def progress(self, rule: ReplicationRule = RULE) -> Headway:

@@ -11,7 +11,7 @@ from gateway.metadata.records import MapCurrent, decode, encode
 from gateway.metadata.snapshots import (
     SnapshotPart,
     SnapshotState,
-    is_copied,
+    is_included,
 )
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
@@ -119,7 +119,7 @@ async def content(metastore: MemoryMetastore) -> dict[bytes, bytes]:
     """Return all keys and values except those that a rebuild creates itself."""
     found = await metastore.range(Range(b"\x00", EVERYTHING_AFTER))
     own = (CLUSTER, keys.REBUILT)
-    return {kv.key: kv.value for kv in found.kvs if is_copied(kv.key) and kv.key not in own}
+    return {kv.key: kv.value for kv in found.kvs if is_included(kv.key) and kv.key not in own}
 
 
 def run(story: Callable[[Store], Awaitable[None]], monkeypatch: pytest.MonkeyPatch) -> None:

@@ -329,7 +329,7 @@ def test_a_copy_and_each_key_are_asked_apart() -> None:
         deleting = admission.for_key("pub/k", "s3:DeleteObject")
         with pytest.raises(S3Error):
             await rig.metadata.lookup("bucket", "pub/k", deleting)
-        entry = await rig.metadata.buckets.guess("bucket")
+        entry = await rig.metadata.buckets.get_cached_or_read("bucket")
         assert is_action_allowed(OWNER, entry, "s3:BypassGovernanceRetention", "k")
         assert not is_action_allowed(principal, entry, "s3:BypassGovernanceRetention", "pub/k")
 
@@ -437,9 +437,9 @@ def test_what_was_read_before_policies_had_to_be_asked_is_stored_all_the_same(
         await put(rig, "theirs", owner=OTHER.account_id)
         gateway = Gateway(service.context, OPERATIONS, domains=(), counts=RequestCounts())
         await answer_of(gateway, signed(rig, "PUT", "/bucket/new", b"new"))
-        entry = await metadata.buckets.guess("bucket")
-        while not metadata.newness.expects(entry.bucket_id):
-            metadata.newness.saw(entry.bucket_id, new=True)
+        entry = await metadata.buckets.get_cached_or_read("bucket")
+        while not metadata.new_key_prediction.expects_new_key(entry.bucket_id):
+            metadata.new_key_prediction.record_write(entry.bucket_id, new=True)
         http = signed(rig, "PUT", "/bucket/theirs", b"mine")
         assert ((await answer_of(gateway, http)).status, http.error_code) == (200, "")
         assert await service.body("theirs") == b"mine"

@@ -11,7 +11,7 @@ from gateway.http.message import HttpRequest
 from gateway.iam.service import QueryService
 from gateway.metadata.errors import MetadataError, NoSuchBucket, NoSuchKey
 from gateway.metadata.records import ObjectRecordDamaged
-from gateway.objects.errors import BlobDamaged, BlobOutOfReach, ObjectsError
+from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
 from gateway.operations.error_map import ERROR_MAP, to_s3_error
 from gateway.s3.errors import ErrorCode, S3Error
 from placement.errors import OutcomeUnknown, PlacementError
@@ -49,7 +49,7 @@ def test_rows_answer_and_everything_else_is_our_bug() -> None:
     ("error", "code"),
     [
         (BlobDamaged("1 of 2"), ErrorCode.SERVICE_UNAVAILABLE),
-        (BlobOutOfReach("1 of 2"), ErrorCode.SERVICE_UNAVAILABLE),
+        (BlobUnavailable("1 of 2"), ErrorCode.SERVICE_UNAVAILABLE),
         (ObjectRecordDamaged("no record"), ErrorCode.INTERNAL_ERROR),
     ],
 )

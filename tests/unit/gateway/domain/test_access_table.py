@@ -8,7 +8,7 @@ import pytest
 
 from gateway.domain import acl
 from gateway.domain.access import BucketRules, ObjectRules, PublicAccessBlock, is_permitted
-from gateway.domain.policy.access_request import ANYBODY, AccessRequest, Caller
+from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, Caller
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 
 OWNER, OTHER = "111111111111", "222222222222"
@@ -38,7 +38,7 @@ CALLERS: dict[str, tuple[Caller, tuple[Policy, ...]]] = {
     "another root": (Caller(OTHER, f"arn:aws:iam::{OTHER}:root", OTHER_CANONICAL), ()),
     "another's user whom IAM lets": (user(OTHER, "may"), (ALL,)),
     "another's user without policies": (user(OTHER, "none"), ()),
-    "nobody": (ANYBODY, ()),
+    "nobody": (ANONYMOUS_CALLER, ()),
 }
 """In this order the table's letters follow: A allow, D deny."""
 

@@ -6,16 +6,16 @@ import pytest
 
 from gateway.domain.conditions import (
     PROCEED,
+    ConditionOutcome,
+    ConditionResult,
     DeleteConditions,
-    Judgement,
     ReadConditions,
-    Verdict,
     WriteConditions,
-    judge_copy_source,
-    judge_delete,
-    judge_delete_of_none,
-    judge_read,
-    judge_write,
+    evaluate_copy_source,
+    evaluate_delete,
+    evaluate_delete_of_missing,
+    evaluate_read,
+    evaluate_write,
 )
 from gateway.s3.headers import parse_etags
 
@@ -24,74 +24,76 @@ MODIFIED_MS = 1_700_000_000_900
 BEFORE, AT, AFTER = 1_699_999_999, 1_700_000_000, 1_700_000_001
 
 
-def read(**conditions: object) -> Judgement:
-    return judge_read(ReadConditions(**conditions), etag="aa", modified_ms=MODIFIED_MS)  # type: ignore[arg-type]
+def read(**conditions: object) -> ConditionResult:
+    return evaluate_read(ReadConditions(**conditions), etag="aa", modified_ms=MODIFIED_MS)  # type: ignore[arg-type]
 
 
 def test_without_conditions_everything_proceeds() -> None:
     assert read() is PROCEED
-    assert judge_write(WriteConditions(), None) is PROCEED
+    assert evaluate_write(WriteConditions(), None) is PROCEED
     assert not ReadConditions().any
 
 
 @pytest.mark.parametrize(
     ("conditions", "verdict"),
     [
-        ({"if_match": SAME}, Verdict.PROCEED),
-        ({"if_match": ANY}, Verdict.PROCEED),
-        ({"if_match": OTHER}, Verdict.FAILED),
-        ({"if_none_match": SAME}, Verdict.NOT_MODIFIED),
-        ({"if_none_match": ANY}, Verdict.NOT_MODIFIED),
-        ({"if_none_match": OTHER}, Verdict.PROCEED),
-        ({"if_modified_since": BEFORE}, Verdict.PROCEED),
-        ({"if_modified_since": AT}, Verdict.NOT_MODIFIED),
-        ({"if_modified_since": AFTER}, Verdict.NOT_MODIFIED),
-        ({"if_unmodified_since": BEFORE}, Verdict.FAILED),
-        ({"if_unmodified_since": AT}, Verdict.PROCEED),
-        ({"if_match": SAME, "if_unmodified_since": BEFORE}, Verdict.PROCEED),
-        ({"if_none_match": OTHER, "if_modified_since": AFTER}, Verdict.PROCEED),
-        ({"if_none_match": SAME, "if_modified_since": BEFORE}, Verdict.NOT_MODIFIED),
-        ({"if_match": OTHER, "if_none_match": SAME}, Verdict.FAILED),
+        ({"if_match": SAME}, ConditionOutcome.PROCEED),
+        ({"if_match": ANY}, ConditionOutcome.PROCEED),
+        ({"if_match": OTHER}, ConditionOutcome.FAILED),
+        ({"if_none_match": SAME}, ConditionOutcome.NOT_MODIFIED),
+        ({"if_none_match": ANY}, ConditionOutcome.NOT_MODIFIED),
+        ({"if_none_match": OTHER}, ConditionOutcome.PROCEED),
+        ({"if_modified_since": BEFORE}, ConditionOutcome.PROCEED),
+        ({"if_modified_since": AT}, ConditionOutcome.NOT_MODIFIED),
+        ({"if_modified_since": AFTER}, ConditionOutcome.NOT_MODIFIED),
+        ({"if_unmodified_since": BEFORE}, ConditionOutcome.FAILED),
+        ({"if_unmodified_since": AT}, ConditionOutcome.PROCEED),
+        ({"if_match": SAME, "if_unmodified_since": BEFORE}, ConditionOutcome.PROCEED),
+        ({"if_none_match": OTHER, "if_modified_since": AFTER}, ConditionOutcome.PROCEED),
+        ({"if_none_match": SAME, "if_modified_since": BEFORE}, ConditionOutcome.NOT_MODIFIED),
+        ({"if_match": OTHER, "if_none_match": SAME}, ConditionOutcome.FAILED),
     ],
 )
 def test_reads_follow_the_precedence_of_http(
-    conditions: dict[str, object], verdict: Verdict
+    conditions: dict[str, object], verdict: ConditionOutcome
 ) -> None:
-    assert read(**conditions).verdict is verdict
+    assert read(**conditions).outcome is verdict
 
 
 def test_a_date_in_the_future_is_no_if_modified_since() -> None:
     conditions = ReadConditions(if_modified_since=AFTER, if_unmodified_since=AFTER)
-    assert conditions.at(AFTER * 1000) is conditions
-    assert conditions.at(AT * 1000) == ReadConditions(if_unmodified_since=AFTER)
+    assert conditions.without_future_date(AFTER * 1000) is conditions
+    assert conditions.without_future_date(AT * 1000) == ReadConditions(if_unmodified_since=AFTER)
 
 
 def test_a_copy_fails_exactly_where_a_read_would_not_proceed() -> None:
     etags, times = (None, SAME, OTHER), (None, BEFORE, AT, AFTER)
     for match, none, since, unmodified in itertools.product(etags, etags, times, times):
         conditions = ReadConditions(match, none, since, unmodified)
-        as_read = judge_read(conditions, etag="aa", modified_ms=MODIFIED_MS).verdict
-        as_copy = judge_copy_source(conditions, etag="aa", modified_ms=MODIFIED_MS)
-        assert as_copy.verdict in (Verdict.PROCEED, Verdict.FAILED)
-        assert (as_copy.verdict is Verdict.PROCEED) == (as_read is Verdict.PROCEED)
+        as_read = evaluate_read(conditions, etag="aa", modified_ms=MODIFIED_MS).outcome
+        as_copy = evaluate_copy_source(conditions, etag="aa", modified_ms=MODIFIED_MS)
+        assert as_copy.outcome in (ConditionOutcome.PROCEED, ConditionOutcome.FAILED)
+        assert (as_copy.outcome is ConditionOutcome.PROCEED) == (
+            as_read is ConditionOutcome.PROCEED
+        )
         assert as_copy.header == "" or as_copy.header.startswith("x-amz-copy-source-If-")
 
 
 @pytest.mark.parametrize(
     ("conditions", "etag", "verdict"),
     [
-        (WriteConditions(if_none_match=ANY), None, Verdict.PROCEED),
-        (WriteConditions(if_none_match=ANY), "aa", Verdict.FAILED),
-        (WriteConditions(if_none_match=SAME), "aa", Verdict.FAILED),
-        (WriteConditions(if_none_match=OTHER), "aa", Verdict.PROCEED),
-        (WriteConditions(if_match=SAME), "aa", Verdict.PROCEED),
-        (WriteConditions(if_match=OTHER), "aa", Verdict.FAILED),
-        (WriteConditions(if_match=SAME), None, Verdict.NO_SUCH_KEY),
-        (WriteConditions(if_match=ANY), None, Verdict.NO_SUCH_KEY),
+        (WriteConditions(if_none_match=ANY), None, ConditionOutcome.PROCEED),
+        (WriteConditions(if_none_match=ANY), "aa", ConditionOutcome.FAILED),
+        (WriteConditions(if_none_match=SAME), "aa", ConditionOutcome.FAILED),
+        (WriteConditions(if_none_match=OTHER), "aa", ConditionOutcome.PROCEED),
+        (WriteConditions(if_match=SAME), "aa", ConditionOutcome.PROCEED),
+        (WriteConditions(if_match=OTHER), "aa", ConditionOutcome.FAILED),
+        (WriteConditions(if_match=SAME), None, ConditionOutcome.NO_SUCH_KEY),
+        (WriteConditions(if_match=ANY), None, ConditionOutcome.NO_SUCH_KEY),
     ],
 )
-def test_writes(conditions: WriteConditions, etag: str | None, verdict: Verdict) -> None:
-    assert judge_write(conditions, etag).verdict is verdict
+def test_writes(conditions: WriteConditions, etag: str | None, verdict: ConditionOutcome) -> None:
+    assert evaluate_write(conditions, etag).outcome is verdict
 
 
 @pytest.mark.parametrize(
@@ -107,12 +109,12 @@ def test_writes(conditions: WriteConditions, etag: str | None, verdict: Verdict)
     ],
 )
 def test_deletes_name_the_condition_that_failed(conditions: DeleteConditions, header: str) -> None:
-    judgement = judge_delete(conditions, etag="aa", size_bytes=7, modified_ms=MODIFIED_MS)
+    judgement = evaluate_delete(conditions, etag="aa", size_bytes=7, modified_ms=MODIFIED_MS)
     assert judgement.header == header
-    assert (judgement.verdict is Verdict.PROCEED) == (header == "")
+    assert (judgement.outcome is ConditionOutcome.PROCEED) == (header == "")
 
 
 def test_a_delete_with_if_match_asks_for_an_object() -> None:
-    asked = judge_delete_of_none(DeleteConditions(if_match=ANY))
-    assert asked == Judgement(Verdict.NO_SUCH_KEY, "If-Match")
-    assert judge_delete_of_none(DeleteConditions(None, 7, AT)) is PROCEED
+    asked = evaluate_delete_of_missing(DeleteConditions(if_match=ANY))
+    assert asked == ConditionResult(ConditionOutcome.NO_SUCH_KEY, "If-Match")
+    assert evaluate_delete_of_missing(DeleteConditions(None, 7, AT)) is PROCEED

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.cors import CorsRule, answer_headers, answering_rule, requested_headers
-from gateway.metadata.buckets.cors import pack_cors, stored_cors
+from gateway.domain.cors import CorsRule, find_cors_rule, headers_for_rule, requested_headers
+from gateway.metadata.buckets.cors import pack_cors, unpack_cors
 from gateway.s3.documents.cors import ID_LENGTH_MAX, RULES_MAX, parse_cors, rule_element
 from gateway.s3.errors import S3Error
 
@@ -42,7 +42,7 @@ def _rule(origin: str = "http://a", more: str = "") -> str:
 )
 def test_an_origin_fits_a_pattern(pattern: str, origin: str, allowed: bool) -> None:
     rules = (CorsRule(origins=(pattern,), methods=("GET",)),)
-    assert (answering_rule(rules, origin, "GET") is not None) is allowed
+    assert (find_cors_rule(rules, origin, "GET") is not None) is allowed
 
 
 def test_the_first_rule_that_allows_everything_answers() -> None:
@@ -54,18 +54,18 @@ def test_the_first_rule_that_allows_everything_answers() -> None:
     )
     asked = requested_headers(" X-Amz-Date, x-amz-acl,")
     assert asked == ("x-amz-date", "x-amz-acl")
-    found = answering_rule(rules, "http://a", "GET", asked)
+    found = find_cors_rule(rules, "http://a", "GET", asked)
     assert found is not None
     assert found.id == "this"
-    assert answering_rule(rules[:2], "http://a", "GET", asked) is None
+    assert find_cors_rule(rules[:2], "http://a", "GET", asked) is None
 
 
 def test_a_rule_for_anybody_gives_no_credentials() -> None:
-    anybody = dict(answer_headers(CorsRule(origins=("*",), methods=("GET", "PUT")), "http://a"))
+    anybody = dict(headers_for_rule(CorsRule(origins=("*",), methods=("GET", "PUT")), "http://a"))
     assert anybody["Access-Control-Allow-Origin"] == "*"
     assert anybody["Access-Control-Allow-Methods"] == "GET, PUT"
     assert "Access-Control-Allow-Credentials" not in anybody
-    named = dict(answer_headers(CorsRule(origins=("http://*",), methods=("GET",)), "http://a"))
+    named = dict(headers_for_rule(CorsRule(origins=("http://*",), methods=("GET",)), "http://a"))
     assert named["Access-Control-Allow-Origin"] == "http://a"
     assert named["Access-Control-Allow-Credentials"] == "true"
     assert named["Vary"].startswith("Origin")
@@ -117,11 +117,11 @@ def test_rules_come_back_as_they_were_read_and_stored() -> None:
     read = parse_cors(_document(_rule(more=more), _rule("http://&lt;")))
     assert parse_cors(_document(*map(rule_element, read))) == read
     rules = tuple(CorsRule(**rule._asdict()) for rule in read)
-    assert stored_cors(pack_cors(rules), "b") == rules
+    assert unpack_cors(pack_cors(rules), "b") == rules
 
 
 def test_stored_rules_that_are_damaged_allow_nothing() -> None:
-    assert stored_cors(b"damaged", "b") == ()
+    assert unpack_cors(b"damaged", "b") == ()
 
 
 @given(st.text(max_size=300), st.text(max_size=40))

@@ -15,21 +15,21 @@ from gateway.domain.encryption import (
     KEY_ID,
     SOURCE,
     CustomerKey,
-    Default,
-    EncryptionRefused,
-    Kind,
-    Refusal,
-    Wanted,
+    DefaultEncryption,
+    EncryptionError,
+    EncryptionErrorCode,
+    EncryptionKind,
+    EncryptionSpec,
     customer_key,
-    default_rule,
-    demand_confidential,
-    demand_fitting_key,
-    demand_part_key,
-    demand_updatable,
-    key_named,
-    refuse_on_read,
-    updated_encryption,
-    wanted_encryption,
+    parse_default_encryption,
+    parse_key_id,
+    reject_write_only_headers,
+    requested_encryption,
+    require_matching_key,
+    require_part_key,
+    require_secure_transport,
+    require_updatable,
+    validate_encryption_update,
 )
 
 KEY = b"k" * 32
@@ -41,35 +41,43 @@ CUSTOMER = {
 }
 BROUGHT = CustomerKey(KEY, MD5)
 MAP = base64.b64encode(b'{"b": "2", "a": "1"}').decode()
-KMS_RULE = Default("aws:kms", "ruled", bucket_key=True)
+KMS_RULE = DefaultEncryption("aws:kms", "ruled", bucket_key=True)
 
 
 @pytest.mark.parametrize(
     ("headers", "default", "wanted"),
     [
         ({}, None, None),
-        ({}, Default(""), None),
-        ({}, Default("AES256"), Wanted(Kind.SSE_S3)),
-        ({}, KMS_RULE, Wanted(Kind.SSE_KMS, "ruled", bucket_key=True)),
-        ({BUCKET_KEY: "false"}, KMS_RULE, Wanted(Kind.SSE_KMS, "ruled")),
-        ({}, Default("aws:kms"), Wanted(Kind.SSE_KMS, "aws/s3")),
-        ({ENCRYPTION: "AES256"}, None, Wanted(Kind.SSE_S3)),
-        ({ENCRYPTION: "AES256"}, KMS_RULE, Wanted(Kind.SSE_S3)),
-        ({ENCRYPTION: "aws:kms"}, None, Wanted(Kind.SSE_KMS, "aws/s3")),
-        ({ENCRYPTION: "aws:kms"}, KMS_RULE, Wanted(Kind.SSE_KMS, "ruled", bucket_key=True)),
-        ({ENCRYPTION: "aws:kms", KEY_ID: "own"}, None, Wanted(Kind.SSE_KMS, "own")),
+        ({}, DefaultEncryption(""), None),
+        ({}, DefaultEncryption("AES256"), EncryptionSpec(EncryptionKind.SSE_S3)),
+        ({}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_KMS, "ruled", bucket_key=True)),
+        ({BUCKET_KEY: "false"}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_KMS, "ruled")),
+        ({}, DefaultEncryption("aws:kms"), EncryptionSpec(EncryptionKind.SSE_KMS, "aws/s3")),
+        ({ENCRYPTION: "AES256"}, None, EncryptionSpec(EncryptionKind.SSE_S3)),
+        ({ENCRYPTION: "AES256"}, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_S3)),
+        ({ENCRYPTION: "aws:kms"}, None, EncryptionSpec(EncryptionKind.SSE_KMS, "aws/s3")),
+        (
+            {ENCRYPTION: "aws:kms"},
+            KMS_RULE,
+            EncryptionSpec(EncryptionKind.SSE_KMS, "ruled", bucket_key=True),
+        ),
+        (
+            {ENCRYPTION: "aws:kms", KEY_ID: "own"},
+            None,
+            EncryptionSpec(EncryptionKind.SSE_KMS, "own"),
+        ),
         (
             {ENCRYPTION: "aws:kms", KEY_ID: "own", CONTEXT: MAP, BUCKET_KEY: "True"},
             None,
-            Wanted(Kind.SSE_KMS, "own", '{"a":"1","b":"2"}', bucket_key=True),
+            EncryptionSpec(EncryptionKind.SSE_KMS, "own", '{"a":"1","b":"2"}', bucket_key=True),
         ),
-        (CUSTOMER, KMS_RULE, Wanted(Kind.SSE_C, customer=BROUGHT)),
+        (CUSTOMER, KMS_RULE, EncryptionSpec(EncryptionKind.SSE_C, customer=BROUGHT)),
     ],
 )
 def test_what_a_write_asks_for(
-    headers: dict[str, str], default: Default | None, wanted: Wanted | None
+    headers: dict[str, str], default: DefaultEncryption | None, wanted: EncryptionSpec | None
 ) -> None:
-    assert wanted_encryption(headers, default) == wanted
+    assert requested_encryption(headers, default) == wanted
 
 
 def but(**changes: str | None) -> dict[str, str]:
@@ -86,59 +94,77 @@ def in_base64(data: bytes) -> str:
 @pytest.mark.parametrize(
     ("headers", "refusal", "argument"),
     [
-        ({ENCRYPTION: "aes256"}, Refusal.INVALID_ARGUMENT, ENCRYPTION),
-        ({ENCRYPTION: ""}, Refusal.INVALID_ARGUMENT, ENCRYPTION),
-        ({ENCRYPTION: "aws:kms:dsse"}, Refusal.NOT_OFFERED, ENCRYPTION),
-        ({ENCRYPTION: "AES256", **CUSTOMER}, Refusal.INVALID_ARGUMENT, ENCRYPTION),
-        ({ENCRYPTION: "AES256", KEY_ID: "k"}, Refusal.INVALID_ARGUMENT, KEY_ID),
-        ({ENCRYPTION: "AES256", CONTEXT: MAP}, Refusal.INVALID_ARGUMENT, CONTEXT),
-        ({KEY_ID: "k"}, Refusal.INVALID_ARGUMENT, KEY_ID),
-        ({KEY_ID: "k", **CUSTOMER}, Refusal.INVALID_ARGUMENT, KEY_ID),
-        ({ENCRYPTION: "aws:kms", KEY_ID: "no spaces"}, Refusal.INVALID_ARGUMENT, KEY_ID),
-        ({ENCRYPTION: "aws:kms", BUCKET_KEY: "yes"}, Refusal.INVALID_ARGUMENT, BUCKET_KEY),
-        ({ENCRYPTION: "aws:kms", CONTEXT: "{}"}, Refusal.INVALID_ARGUMENT, CONTEXT),
-        ({ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"[1]")}, Refusal.INVALID_ARGUMENT, CONTEXT),
+        ({ENCRYPTION: "aes256"}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
+        ({ENCRYPTION: ""}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
+        ({ENCRYPTION: "aws:kms:dsse"}, EncryptionErrorCode.NOT_IMPLEMENTED, ENCRYPTION),
+        ({ENCRYPTION: "AES256", **CUSTOMER}, EncryptionErrorCode.INVALID_ARGUMENT, ENCRYPTION),
+        ({ENCRYPTION: "AES256", KEY_ID: "k"}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID),
+        ({ENCRYPTION: "AES256", CONTEXT: MAP}, EncryptionErrorCode.INVALID_ARGUMENT, CONTEXT),
+        ({KEY_ID: "k"}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID),
+        ({KEY_ID: "k", **CUSTOMER}, EncryptionErrorCode.INVALID_ARGUMENT, KEY_ID),
+        (
+            {ENCRYPTION: "aws:kms", KEY_ID: "no spaces"},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            KEY_ID,
+        ),
+        (
+            {ENCRYPTION: "aws:kms", BUCKET_KEY: "yes"},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            BUCKET_KEY,
+        ),
+        ({ENCRYPTION: "aws:kms", CONTEXT: "{}"}, EncryptionErrorCode.INVALID_ARGUMENT, CONTEXT),
+        (
+            {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"[1]")},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT,
+        ),
         (
             {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b'{"a": 1}')},
-            Refusal.INVALID_ARGUMENT,
+            EncryptionErrorCode.INVALID_ARGUMENT,
             CONTEXT,
         ),
-        ({ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"\xff")}, Refusal.INVALID_ARGUMENT, CONTEXT),
+        (
+            {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"\xff")},
+            EncryptionErrorCode.INVALID_ARGUMENT,
+            CONTEXT,
+        ),
         (
             {ENCRYPTION: "aws:kms", CONTEXT: in_base64(b"[" * 6000)},
-            Refusal.INVALID_ARGUMENT,
+            EncryptionErrorCode.INVALID_ARGUMENT,
             CONTEXT,
         ),
-        (but(algorithm=None), Refusal.INVALID_ARGUMENT, CUSTOMER_ALGORITHM),
-        (but(algorithm="AES192"), Refusal.INVALID_ALGORITHM, CUSTOMER_ALGORITHM),
-        (but(key=None), Refusal.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (but(key="not base64!"), Refusal.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (but(key=in_base64(b"short")), Refusal.INVALID_ARGUMENT, CUSTOMER_KEY),
-        (but(md5=None), Refusal.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
-        (but(md5=in_base64(bytes(16))), Refusal.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
-        (but(md5="é"), Refusal.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (but(algorithm=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_ALGORITHM),
+        (but(algorithm="AES192"), EncryptionErrorCode.INVALID_ALGORITHM, CUSTOMER_ALGORITHM),
+        (but(key=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
+        (but(key="not base64!"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
+        (but(key=in_base64(b"short")), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY),
+        (but(md5=None), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (but(md5=in_base64(bytes(16))), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
+        (but(md5="é"), EncryptionErrorCode.INVALID_ARGUMENT, CUSTOMER_KEY_MD5),
     ],
 )
-def test_what_a_write_may_not_ask(headers: dict[str, str], refusal: Refusal, argument: str) -> None:
-    with pytest.raises(EncryptionRefused) as raised:
-        wanted_encryption(headers, None)
-    assert (raised.value.refusal, raised.value.argument) == (refusal, argument)
+def test_what_a_write_may_not_ask(
+    headers: dict[str, str], refusal: EncryptionErrorCode, argument: str
+) -> None:
+    with pytest.raises(EncryptionError) as raised:
+        requested_encryption(headers, None)
+    assert (raised.value.code, raised.value.argument) == (refusal, argument)
 
 
 def test_a_refusal_never_repeats_a_key() -> None:
     for headers in (but(key=in_base64(b"short")), but(md5=in_base64(bytes(16)))):
-        with pytest.raises(EncryptionRefused) as raised:
-            wanted_encryption(headers, None)
+        with pytest.raises(EncryptionError) as raised:
+            requested_encryption(headers, None)
         assert headers[CUSTOMER_KEY] not in (raised.value.value, raised.value.message)
     assert "kkkk" not in repr(BROUGHT)
 
 
 def test_a_blocked_form_is_refused_and_others_are_not() -> None:
-    blocking = Default("AES256", blocked=("SSE-C",))
-    with pytest.raises(EncryptionRefused) as raised:
-        wanted_encryption(CUSTOMER, blocking)
-    assert raised.value.refusal is Refusal.ACCESS_DENIED
-    assert wanted_encryption({}, blocking) == Wanted(Kind.SSE_S3)
+    blocking = DefaultEncryption("AES256", blocked=("SSE-C",))
+    with pytest.raises(EncryptionError) as raised:
+        requested_encryption(CUSTOMER, blocking)
+    assert raised.value.code is EncryptionErrorCode.ACCESS_DENIED
+    assert requested_encryption({}, blocking) == EncryptionSpec(EncryptionKind.SSE_S3)
 
 
 def test_a_copys_source_has_headers_of_its_own() -> None:
@@ -158,7 +184,7 @@ def test_a_copys_source_has_headers_of_its_own() -> None:
     ],
 )
 def test_a_master_key_may_be_named_by_id_or_arn(text: str, key_id: str) -> None:
-    assert key_named(text) == key_id
+    assert parse_key_id(text) == key_id
 
 
 @pytest.mark.parametrize(
@@ -180,12 +206,14 @@ def test_a_key_is_taken_only_where_nobody_can_listen(
 ) -> None:
     for headers in (CUSTOMER, {f"{SOURCE}server-side-encryption-customer-key": "x"}):
         if allowed:
-            demand_confidential(headers, secure=secure, remote=remote, over_http=over_http)
+            require_secure_transport(headers, secure=secure, remote=remote, over_http=over_http)
             continue
-        with pytest.raises(EncryptionRefused) as raised:
-            demand_confidential(headers, secure=secure, remote=remote, over_http=over_http)
-        assert raised.value.refusal is Refusal.INVALID_REQUEST
-    demand_confidential({ENCRYPTION: "AES256"}, secure=False, remote="192.0.2.1", over_http=False)
+        with pytest.raises(EncryptionError) as raised:
+            require_secure_transport(headers, secure=secure, remote=remote, over_http=over_http)
+        assert raised.value.code is EncryptionErrorCode.INVALID_REQUEST
+    require_secure_transport(
+        {ENCRYPTION: "AES256"}, secure=False, remote="192.0.2.1", over_http=False
+    )
 
 
 OTHER = CustomerKey(b"o" * 32, "b3RoZXI=")
@@ -195,31 +223,39 @@ OTHER = CustomerKey(b"o" * 32, "b3RoZXI=")
     ("kind", "customer", "of_read", "of_part"),
     [
         ("", None, None, None),
-        ("", BROUGHT, Refusal.INVALID_REQUEST, Refusal.INVALID_REQUEST),
+        ("", BROUGHT, EncryptionErrorCode.INVALID_REQUEST, EncryptionErrorCode.INVALID_REQUEST),
         ("AES256", None, None, None),
-        ("aws:kms", BROUGHT, Refusal.INVALID_REQUEST, Refusal.INVALID_REQUEST),
-        ("SSE-C", None, Refusal.INVALID_REQUEST, Refusal.INVALID_REQUEST),
-        ("SSE-C", OTHER, Refusal.ACCESS_DENIED, Refusal.INVALID_REQUEST),
+        (
+            "aws:kms",
+            BROUGHT,
+            EncryptionErrorCode.INVALID_REQUEST,
+            EncryptionErrorCode.INVALID_REQUEST,
+        ),
+        ("SSE-C", None, EncryptionErrorCode.INVALID_REQUEST, EncryptionErrorCode.INVALID_REQUEST),
+        ("SSE-C", OTHER, EncryptionErrorCode.ACCESS_DENIED, EncryptionErrorCode.INVALID_REQUEST),
         ("SSE-C", BROUGHT, None, None),
     ],
 )
 def test_whose_key_fits(
-    kind: str, customer: CustomerKey | None, of_read: Refusal | None, of_part: Refusal | None
+    kind: str,
+    customer: CustomerKey | None,
+    of_read: EncryptionErrorCode | None,
+    of_part: EncryptionErrorCode | None,
 ) -> None:
-    for demand, refusal in ((demand_fitting_key, of_read), (demand_part_key, of_part)):
+    for demand, refusal in ((require_matching_key, of_read), (require_part_key, of_part)):
         if refusal is None:
             demand(kind, MD5, customer)
             continue
-        with pytest.raises(EncryptionRefused) as raised:
+        with pytest.raises(EncryptionError) as raised:
             demand(kind, MD5, customer)
-        assert raised.value.refusal is refusal
+        assert raised.value.code is refusal
 
 
 @pytest.mark.parametrize("name", [ENCRYPTION, KEY_ID, CONTEXT, BUCKET_KEY])
 def test_a_read_names_no_method(name: str) -> None:
-    refuse_on_read(CUSTOMER)
-    with pytest.raises(EncryptionRefused):
-        refuse_on_read({name: "x"})
+    reject_write_only_headers(CUSTOMER)
+    with pytest.raises(EncryptionError):
+        reject_write_only_headers({name: "x"})
 
 
 @pytest.mark.parametrize(
@@ -229,32 +265,34 @@ def test_a_read_names_no_method(name: str) -> None:
         ("aws:kms", "", None),
         ("aws:kms", "k", None),
         ("", "", None),
-        ("AES512", "", Refusal.MALFORMED_XML),
-        ("aws:kms:dsse", "", Refusal.NOT_OFFERED),
-        ("AES256", "k", Refusal.INVALID_ARGUMENT),
-        ("aws:kms", "no spaces", Refusal.INVALID_ARGUMENT),
+        ("AES512", "", EncryptionErrorCode.MALFORMED_XML),
+        ("aws:kms:dsse", "", EncryptionErrorCode.NOT_IMPLEMENTED),
+        ("AES256", "k", EncryptionErrorCode.INVALID_ARGUMENT),
+        ("aws:kms", "no spaces", EncryptionErrorCode.INVALID_ARGUMENT),
     ],
 )
 def test_which_rules_a_bucket_may_have(
-    algorithm: str, key_id: str, refusal: Refusal | None
+    algorithm: str, key_id: str, refusal: EncryptionErrorCode | None
 ) -> None:
     if refusal is None:
-        assert default_rule(algorithm, key_id, False, ()) == Default(algorithm, key_id)
+        assert parse_default_encryption(algorithm, key_id, False, ()) == DefaultEncryption(
+            algorithm, key_id
+        )
         return
-    with pytest.raises(EncryptionRefused) as raised:
-        default_rule(algorithm, key_id, False, ())
-    assert raised.value.refusal is refusal
+    with pytest.raises(EncryptionError) as raised:
+        parse_default_encryption(algorithm, key_id, False, ())
+    assert raised.value.code is refusal
 
 
 ARN = "arn:aws:kms:us-east-1:111122223333:key/team/a"
 
 
 def test_an_update_names_a_master_key_by_its_whole_arn() -> None:
-    wanted = Wanted(Kind.SSE_KMS, "team/a")
-    assert updated_encryption("SSE-KMS", ARN, "") == wanted
-    assert updated_encryption("SSE-KMS", ARN, "false") == wanted
-    assert updated_encryption("SSE-KMS", ARN, "true") == Wanted(
-        Kind.SSE_KMS, "team/a", bucket_key=True
+    wanted = EncryptionSpec(EncryptionKind.SSE_KMS, "team/a")
+    assert validate_encryption_update("SSE-KMS", ARN, "") == wanted
+    assert validate_encryption_update("SSE-KMS", ARN, "false") == wanted
+    assert validate_encryption_update("SSE-KMS", ARN, "true") == EncryptionSpec(
+        EncryptionKind.SSE_KMS, "team/a", bucket_key=True
     )
     for asked in (
         ("SSE-S3", "", ""),
@@ -264,17 +302,17 @@ def test_an_update_names_a_master_key_by_its_whole_arn() -> None:
         ("SSE-KMS", ARN.replace("key/", "alias/"), ""),
         ("SSE-KMS", ARN, "yes"),
     ):
-        with pytest.raises(EncryptionRefused) as raised:
-            updated_encryption(*asked)
-        assert raised.value.refusal is Refusal.INVALID_REQUEST
+        with pytest.raises(EncryptionError) as raised:
+            validate_encryption_update(*asked)
+        assert raised.value.code is EncryptionErrorCode.INVALID_REQUEST
 
 
-@pytest.mark.parametrize("kind", [None, *Kind])
-def test_only_what_master_keys_protect_can_be_updated(kind: Kind | None) -> None:
+@pytest.mark.parametrize("kind", [None, *EncryptionKind])
+def test_only_what_master_keys_protect_can_be_updated(kind: EncryptionKind | None) -> None:
     value = None if kind is None else kind.value
-    if kind in (Kind.SSE_S3, Kind.SSE_KMS):
-        demand_updatable(value)
+    if kind in (EncryptionKind.SSE_S3, EncryptionKind.SSE_KMS):
+        require_updatable(value)
         return
-    with pytest.raises(EncryptionRefused) as raised:
-        demand_updatable(value)
+    with pytest.raises(EncryptionError) as raised:
+        require_updatable(value)
     assert "at-rest" not in raised.value.message

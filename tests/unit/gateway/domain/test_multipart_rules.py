@@ -10,29 +10,29 @@ from hypothesis import strategies as st
 
 from gateway.domain.multipart import (
     PART_SIZE_BYTES_MIN,
-    KnownPart,
     ListedPart,
-    NotAscending,
     PartNotFound,
+    PartsNotAscending,
     PartTooSmall,
+    UploadedPart,
+    check_part_list,
     completion_token,
     etag_of_parts,
-    judge_parts,
 )
 from gateway.domain.multipart_listing import (
     AfterKey,
     AfterUpload,
-    Item,
-    Page,
     PastPrefix,
-    Position,
-    Question,
+    UploadItem,
+    UploadPage,
+    UploadPosition,
+    UploadQuery,
     after_markers,
     list_uploads,
 )
 
 KNOWN = {
-    number: KnownPart(bytes([number]) * 16, PART_SIZE_BYTES_MIN if number < 9 else 1)
+    number: UploadedPart(bytes([number]) * 16, PART_SIZE_BYTES_MIN if number < 9 else 1)
     for number in (1, 2, 5, 9)
 }
 
@@ -43,30 +43,30 @@ def listed(*numbers: int) -> list[ListedPart]:
 
 @pytest.mark.parametrize("numbers", [(1,), (9,), (1, 2), (2, 9), (1, 2, 5, 9)])
 def test_ascending_lists_of_known_parts_complete_an_upload(numbers: tuple[int, ...]) -> None:
-    assert judge_parts(listed(*numbers), KNOWN) is None
+    assert check_part_list(listed(*numbers), KNOWN) is None
 
 
 @pytest.mark.parametrize("numbers", [(2, 1), (1, 1), (1, 5, 2, 9), (7, 6)])
 def test_order_is_judged_before_presence(numbers: tuple[int, ...]) -> None:
-    assert judge_parts(listed(*numbers), KNOWN) == NotAscending()
+    assert check_part_list(listed(*numbers), KNOWN) == PartsNotAscending()
 
 
 def test_a_part_that_was_not_uploaded_or_has_another_etag_is_not_found() -> None:
-    assert judge_parts(listed(1, 3), KNOWN) == PartNotFound(listed(3)[0])
+    assert check_part_list(listed(1, 3), KNOWN) == PartNotFound(listed(3)[0])
     wrong = ListedPart(2, "00" * 16)
-    assert judge_parts([*listed(1), wrong], KNOWN) == PartNotFound(wrong)
+    assert check_part_list([*listed(1), wrong], KNOWN) == PartNotFound(wrong)
 
 
 def test_etags_are_compared_without_regard_to_case() -> None:
-    known = {1: KnownPart(b"\xab" * 16, 1)}
-    assert judge_parts([ListedPart(1, "AB" * 16)], known) is None
+    known = {1: UploadedPart(b"\xab" * 16, 1)}
+    assert check_part_list([ListedPart(1, "AB" * 16)], known) is None
 
 
 def test_only_the_last_part_may_be_small() -> None:
-    known = {1: KnownPart(b"a" * 16, PART_SIZE_BYTES_MIN - 1), 2: KnownPart(b"b" * 16, 0)}
+    known = {1: UploadedPart(b"a" * 16, PART_SIZE_BYTES_MIN - 1), 2: UploadedPart(b"b" * 16, 0)}
     first, second = ListedPart(1, (b"a" * 16).hex()), ListedPart(2, (b"b" * 16).hex())
-    assert judge_parts([first], known) is None
-    assert judge_parts([first, second], known) == PartTooSmall(first, PART_SIZE_BYTES_MIN - 1)
+    assert check_part_list([first], known) is None
+    assert check_part_list([first, second], known) == PartTooSmall(first, PART_SIZE_BYTES_MIN - 1)
 
 
 def test_the_etag_is_the_md5_of_md5s() -> None:
@@ -89,7 +89,9 @@ class Stored:
     uploads: list[tuple[bytes, bytes, bool]]
     pages: int = 0
 
-    async def page(self, prefix: bytes, after: Position | None, limit: int) -> Page[str]:
+    async def page(
+        self, prefix: bytes, after: UploadPosition | None, limit: int
+    ) -> UploadPage[str]:
         self.pages += 1
         found = []
         for key, upload_id, is_open in sorted(self.uploads):
@@ -103,8 +105,8 @@ class Stored:
                 case None:
                     behind = True
             if behind and key.startswith(prefix):
-                found.append(Item(key, upload_id, "open" if is_open else None))
-        return Page(found[:limit], len(found) > limit)
+                found.append(UploadItem(key, upload_id, "open" if is_open else None))
+        return UploadPage(found[:limit], len(found) > limit)
 
 
 def expected(
@@ -141,9 +143,9 @@ def test_pages_of_any_size_add_up_to_the_whole(
 ) -> None:
     source = Stored(uploads)
     seen: list[tuple[bytes, bytes]] = []
-    after: Position | None = None
+    after: UploadPosition | None = None
     for _ in range(len(uploads) + 1):
-        listing = asyncio.run(list_uploads(source, Question(prefix, delimiter, after, step)))
+        listing = asyncio.run(list_uploads(source, UploadQuery(prefix, delimiter, after, step)))
         lines = [(item.key, item.upload_id) for item in listing.items]
         lines += [(rolled, b"") for rolled in listing.prefixes]
         seen += sorted(lines)
@@ -161,10 +163,10 @@ def test_pages_of_any_size_add_up_to_the_whole(
 
 def test_a_key_marker_alone_skips_all_uploads_of_the_key() -> None:
     source = Stored([(b"a", b"1", True), (b"a", b"2", True), (b"b", b"1", True)])
-    question = Question(after=after_markers(b"a", b"", b"", b""))
+    question = UploadQuery(after=after_markers(b"a", b"", b"", b""))
     listing = asyncio.run(list_uploads(source, question))
     assert [item.key for item in listing.items] == [b"b"]
-    question = Question(after=after_markers(b"a", b"1", b"", b""))
+    question = UploadQuery(after=after_markers(b"a", b"1", b"", b""))
     listing = asyncio.run(list_uploads(source, question))
     assert [(item.key, item.upload_id) for item in listing.items] == [(b"a", b"2"), (b"b", b"1")]
 
@@ -172,7 +174,7 @@ def test_a_key_marker_alone_skips_all_uploads_of_the_key() -> None:
 def test_a_key_marker_in_a_common_prefix_stands_behind_all_of_it() -> None:
     source = Stored([(b"a/1", b"1", True), (b"a/2", b"1", True), (b"b", b"1", True)])
     for key, upload_id in ((b"a/", b""), (b"a/1", b""), (b"a/1", b"1")):
-        question = Question(b"", b"/", after_markers(key, upload_id, b"", b"/"))
+        question = UploadQuery(b"", b"/", after_markers(key, upload_id, b"", b"/"))
         listing = asyncio.run(list_uploads(source, question))
         assert ([item.key for item in listing.items], listing.prefixes) == ([b"b"], [])
 
@@ -183,6 +185,6 @@ def test_an_upload_id_marker_without_a_key_marker_means_nothing() -> None:
 
 def test_no_uploads_asked_for_is_not_a_truncated_answer() -> None:
     source = Stored([(b"a", b"1", True)])
-    listing = asyncio.run(list_uploads(source, Question(uploads_max=0)))
+    listing = asyncio.run(list_uploads(source, UploadQuery(uploads_max=0)))
     assert (listing.items, listing.prefixes, listing.next) == ([], [], None)
     assert source.pages == 0

@@ -7,7 +7,7 @@ from gateway.domain.notifications import (
     NotificationRule,
     destination_arn,
     destination_of,
-    overlapping,
+    has_overlapping_rules,
     rule_for,
 )
 
@@ -76,11 +76,11 @@ def test_the_rule_of_an_event(event: str, key: str, told_by: str | None) -> None
 def test_no_event_may_be_told_by_two_rules(
     one: NotificationRule, other: NotificationRule, expected: bool
 ) -> None:
-    assert overlapping((one, other)) is expected
-    assert overlapping((other, one)) is expected
+    assert has_overlapping_rules((one, other)) is expected
+    assert has_overlapping_rules((other, one)) is expected
 
 
 def test_every_event_is_told_apart() -> None:
     """What overlaps with everything would be a mistake in the table."""
     for event in EVENTS:
-        assert overlapping((rule(event[3:]), rule(event[3:])))
+        assert has_overlapping_rules((rule(event[3:]), rule(event[3:])))

@@ -8,17 +8,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.quotas import Amount, Quota, exceeded
+from gateway.domain.quotas import Amount, Quota, exceeded_limit
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchAccount, NoSuchBucket, QuotaExceeded, QuotaInvalid
 from gateway.metadata.limit_changes import (
     change_settings,
-    quota_at,
+    read_quota,
     set_account_quota,
     set_bucket_quota,
     store_settings,
 )
-from gateway.metadata.objects.renames import Rename
+from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import BucketRecord, ObjectRecord
 from gateway.metadata.store import Metadata
 from ops.keeper.buckets.accounting import BucketAccounting
@@ -32,7 +32,7 @@ amounts = st.builds(Amount, st.integers(-100, 100), st.integers(-3, 3))
 def test_what_shrinks_fits_always_and_what_fits_keeps_the_quota(
     held: Amount, growth: Amount, size_bytes_max: int, objects_max: int
 ) -> None:
-    refused = exceeded(Quota(size_bytes_max, objects_max), held, growth)
+    refused = exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
     if growth.size_bytes <= 0 and growth.objects <= 0:
         assert refused is None
     after = held.plus(growth)
@@ -41,7 +41,7 @@ def test_what_shrinks_fits_always_and_what_fits_keeps_the_quota(
         assert growth.objects <= 0 or after.objects <= objects_max
     else:
         assert after.size_bytes > size_bytes_max or after.objects > objects_max
-    assert exceeded(Quota(), held, growth) is None
+    assert exceeded_limit(Quota(), held, growth) is None
 
 
 def run(scenario: Callable[[Rig], Awaitable[None]]) -> None:
@@ -172,7 +172,7 @@ def test_what_is_published_replaces_what_a_process_added_by_itself() -> None:
             entry = await rig.metadata.bucket("bucket", OWNER)
             quotas = rig.metadata.quotas
             assert quotas.usage[entry.bucket_id].amount == Amount(size_bytes, 1)
-            assert quotas.held_by_account(OWNER.account_id) == Amount(size_bytes, 1)
+            assert quotas.used_by_account(OWNER.account_id) == Amount(size_bytes, 1)
         await rig.metadata.commits.delete(
             entry,
             entry.object_key("k"),
@@ -198,7 +198,7 @@ def test_an_accounts_quota_is_for_all_its_buckets_together() -> None:
         await counted(rig, duty)
         other = rig.gateway()
         await load(other)
-        assert other.quotas.held_by_account(OWNER.account_id) == Amount(100, 2)
+        assert other.quotas.used_by_account(OWNER.account_id) == Amount(100, 2)
         await set_account_quota(rig.metadata, "root", None)
         await counted(rig, duty)
         assert not rig.metadata.quotas.usage, "nothing is counted any more"
@@ -226,7 +226,7 @@ def test_buckets_that_are_gone_before_they_are_counted_take_no_room() -> None:
             await load(rig.metadata, other)
             await counted(rig, duty)
             await load(other)
-        assert other.quotas.held_by_account(OWNER.account_id) == Amount()
+        assert other.quotas.used_by_account(OWNER.account_id) == Amount()
         await put(rig, other, "k", 10)
         await duty.close()
 
@@ -253,7 +253,7 @@ def test_versions_count(state: str) -> None:
         def nothing(*_: object) -> None:
             return
 
-        rename = Rename(
+        rename = RenameRequest(
             entry.object_key("other"), entry.object_key("new"), b"commitid", nothing, nothing
         )
         if state == "Enabled":
@@ -267,9 +267,9 @@ def test_a_new_bucket_of_the_same_name_has_no_quota() -> None:
     async def scenario(rig: Rig) -> None:
         await set_bucket_quota(rig.metadata, "bucket", Quota(objects_max=0))
         key = keys.bucket_quota((await rig.metadata.bucket("bucket", OWNER)).bucket_id)
-        assert await quota_at(rig.metadata, key) == Quota(None, 0)
+        assert await read_quota(rig.metadata, key) == Quota(None, 0)
         await rig.metadata.delete_bucket("bucket", OWNER)
-        assert await quota_at(rig.metadata, key) is None
+        assert await read_quota(rig.metadata, key) is None
         await rig.metadata.create_bucket("bucket", OWNER, "us-east-1")
         await load(rig.metadata)
         await put(rig, rig.metadata, "k", 1)
@@ -295,7 +295,7 @@ def test_a_running_process_hears_of_quotas_and_settings() -> None:
     async def scenario(rig: Rig) -> None:
         other = rig.gateway()
         other.start()
-        assert await other.quotas.mirror.loaded(5)
+        assert await other.quotas.mirror.wait_loaded(5)
         assert not other.quotas.active
         await set_bucket_quota(rig.metadata, "bucket", Quota(1))
         await eventually_async(lambda: other.quotas.active)

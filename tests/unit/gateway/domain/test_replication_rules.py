@@ -6,8 +6,8 @@ from gateway.domain.replication import (
     Replication,
     ReplicationRule,
     destination_id,
+    overall_status,
     rules_for,
-    status_of_all,
 )
 
 
@@ -68,11 +68,11 @@ def test_markers_go_where_the_rule_that_counts_says_so() -> None:
 def test_a_version_is_completed_when_all_destinations_have_it(
     statuses: tuple[str, ...], told: str
 ) -> None:
-    assert status_of_all(statuses) == told
+    assert overall_status(statuses) == told
 
 
 def test_what_names_no_destination_went_to_the_only_one_there_was() -> None:
     one, two = rule("one", "x", 1), rule("two", "y", 2)
-    assert Replication(role="r", rules=(one,)).unnamed == "x/copies"
-    assert Replication(role="r", rules=(one, two)).unnamed == ""
-    assert Replication(role="r", rules=(two,), earlier="x/copies").unnamed == "x/copies"
+    assert Replication(role="r", rules=(one,)).legacy_destination == "x/copies"
+    assert Replication(role="r", rules=(one, two)).legacy_destination == ""
+    assert Replication(role="r", rules=(two,), earlier="x/copies").legacy_destination == "x/copies"

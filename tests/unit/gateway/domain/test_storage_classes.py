@@ -3,12 +3,12 @@
 import pytest
 
 from gateway.domain.storage_classes import (
+    BlobLayout,
     ClassNotMapped,
-    Kept,
-    StoredAs,
-    kept_as,
-    stays_put,
-    why_not_mapped,
+    StorageChoice,
+    already_has_scheme,
+    choose_storage,
+    unmappable_reason,
 )
 from placement.cluster_map import CLASSES_MAX, ClusterMap, DriveState, MapDrive
 from placement.ids import DriveId, Epoch, Slot
@@ -21,50 +21,50 @@ LARGE = 1 << 20
 
 def test_names_of_classes() -> None:
     for name in ("STANDARD_IA", "ONEZONE_IA", "GLACIER_IR", "REDUCED_REDUNDANCY", "LUKEWARM", "X1"):
-        assert why_not_mapped(name) is None
+        assert unmappable_reason(name) is None
     for name in ("STANDARD", "GLACIER", "DEEP_ARCHIVE", "OUTPOSTS", "", "cold", "1A", "A" * 33):
-        assert why_not_mapped(name) is not None
+        assert unmappable_reason(name) is not None
 
 
 def test_an_object_is_kept_by_its_class_else_by_its_bucket() -> None:
-    assert kept_as("", None, SCHEMES) == Kept()
-    assert kept_as("", (2, 1), SCHEMES) == Kept("", Scheme(2, 1))
-    assert kept_as("COLD", (2, 1), SCHEMES) == Kept("COLD", Scheme(8, 2))
+    assert choose_storage("", None, SCHEMES) == StorageChoice()
+    assert choose_storage("", (2, 1), SCHEMES) == StorageChoice("", Scheme(2, 1))
+    assert choose_storage("COLD", (2, 1), SCHEMES) == StorageChoice("COLD", Scheme(8, 2))
     with pytest.raises(ClassNotMapped):
-        kept_as("OTHER", None, SCHEMES)
+        choose_storage("OTHER", None, SCHEMES)
 
 
 def test_a_class_of_s3_is_stored_as_standard_until_it_has_a_scheme() -> None:
-    assert kept_as("STANDARD_IA", None, SCHEMES) == Kept("STANDARD_IA")
-    assert kept_as("REDUCED_REDUNDANCY", (2, 1), SCHEMES) == Kept(
+    assert choose_storage("STANDARD_IA", None, SCHEMES) == StorageChoice("STANDARD_IA")
+    assert choose_storage("REDUCED_REDUNDANCY", (2, 1), SCHEMES) == StorageChoice(
         "REDUCED_REDUNDANCY", Scheme(2, 1)
     )
     mapped = Schemes(Scheme(4, 2), (("STANDARD_IA", Scheme(8, 2)),))
-    assert kept_as("STANDARD_IA", None, mapped) == Kept("STANDARD_IA", Scheme(8, 2))
+    assert choose_storage("STANDARD_IA", None, mapped) == StorageChoice("STANDARD_IA", Scheme(8, 2))
     with pytest.raises(ClassNotMapped):
-        kept_as("GLACIER", None, SCHEMES)  # it is not read at once
+        choose_storage("GLACIER", None, SCHEMES)  # it is not read at once
 
 
 @pytest.mark.parametrize(
     ("kept", "named", "blob", "stays"),
     [
-        pytest.param(Kept(), None, StoredAs(Scheme(2, 1), LARGE), False, id="a weaker default"),
-        pytest.param(Kept(), None, StoredAs(Scheme(3, 2), LARGE), True, id="as safe a default"),
-        pytest.param(Kept(), None, StoredAs(Scheme(1, 1), 9), False, id="fewer copies"),
-        pytest.param(Kept(), (4, 2), StoredAs(Scheme(3, 2), LARGE), True, id="to be re-encoded"),
-        pytest.param(Kept("X", Scheme(4, 2)), None, StoredAs(Scheme(4, 2), LARGE), True, id="4+2"),
-        pytest.param(Kept("X", Scheme(4, 2)), None, StoredAs(Scheme(2, 1), LARGE), False, id="2+1"),
-        pytest.param(Kept("COLD", Scheme(8, 2)), None, StoredAs(Scheme(4, 2), LARGE), False, id="8+2"),
-        pytest.param(Kept("COLD", Scheme(8, 2)), None, StoredAs(Scheme(1, 2), 9), True, id="copies"),
-        pytest.param(Kept("SAFE", Scheme(4, 4)), None, StoredAs(Scheme(1, 2), 9), False, id="more"),
+        pytest.param(StorageChoice(), None, BlobLayout(Scheme(2, 1), LARGE), False, id="a weaker default"),
+        pytest.param(StorageChoice(), None, BlobLayout(Scheme(3, 2), LARGE), True, id="as safe a default"),
+        pytest.param(StorageChoice(), None, BlobLayout(Scheme(1, 1), 9), False, id="fewer copies"),
+        pytest.param(StorageChoice(), (4, 2), BlobLayout(Scheme(3, 2), LARGE), True, id="to be re-encoded"),
+        pytest.param(StorageChoice("X", Scheme(4, 2)), None, BlobLayout(Scheme(4, 2), LARGE), True, id="4+2"),
+        pytest.param(StorageChoice("X", Scheme(4, 2)), None, BlobLayout(Scheme(2, 1), LARGE), False, id="2+1"),
+        pytest.param(StorageChoice("COLD", Scheme(8, 2)), None, BlobLayout(Scheme(4, 2), LARGE), False, id="8+2"),
+        pytest.param(StorageChoice("COLD", Scheme(8, 2)), None, BlobLayout(Scheme(1, 2), 9), True, id="copies"),
+        pytest.param(StorageChoice("SAFE", Scheme(4, 4)), None, BlobLayout(Scheme(1, 2), 9), False, id="more"),
     ],
 )  # fmt: skip
 def test_bytes_stay_where_they_lie_as_wanted(
-    kept: Kept, named: tuple[int, int] | None, blob: StoredAs, stays: bool
+    kept: StorageChoice, named: tuple[int, int] | None, blob: BlobLayout, stays: bool
 ) -> None:
-    assert stays_put(kept, named, [blob], SCHEMES) is stays
-    good = StoredAs(kept.scheme or SCHEMES.default, LARGE)
-    assert stays_put(kept, named, [good, blob], SCHEMES) is stays
+    assert already_has_scheme(kept, named, [blob], SCHEMES) is stays
+    good = BlobLayout(kept.scheme or SCHEMES.default, LARGE)
+    assert already_has_scheme(kept, named, [good, blob], SCHEMES) is stays
 
 
 def _map(drives: int) -> ClusterMap:

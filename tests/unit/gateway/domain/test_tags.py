@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, TagRefused, Tags, check_tags
+from gateway.domain.tags import BUCKET_TAGS_MAX, OBJECT_TAGS_MAX, TagError, Tags, check_tags
 from gateway.operations.objects.tag_headers import copy_tags, request_tags
 from gateway.s3.documents.requests import parse_tagging
 from gateway.s3.errors import ErrorCode, S3Error
@@ -30,7 +30,7 @@ def test_a_set_may_be_full_but_not_fuller(count_max: int) -> None:
     assert check_tags(numbered(count_max), count_max=count_max) == tuple(
         sorted(numbered(count_max))
     )
-    with pytest.raises(TagRefused, match=f"greater than {count_max}"):
+    with pytest.raises(TagError, match=f"greater than {count_max}"):
         check_tags(numbered(count_max + 1), count_max=count_max)
 
 
@@ -65,7 +65,7 @@ def test_longest_and_widest_tags_are_taken(tag: tuple[str, str]) -> None:
     ],
 )
 def test_tags_that_break_a_rule_are_refused(tags: list[tuple[str, str]], reason: str) -> None:
-    with pytest.raises(TagRefused, match=reason):
+    with pytest.raises(TagError, match=reason):
         check_tags(tags, count_max=10)
 
 
@@ -128,7 +128,7 @@ def test_a_misspelt_header_is_an_invalid_argument(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["a=1&=", "=v", "aws:k=v"])
 def test_the_rules_hold_for_the_header_too(text: str) -> None:
-    with pytest.raises(TagRefused):
+    with pytest.raises(TagError):
         request_tags(made(tagging=text))
 
 

@@ -9,11 +9,11 @@ from gateway.domain.lifecycle import DAY_MS, LifecycleRule, Transition
 from gateway.domain.transitions import (
     ALL_CLASSES,
     BY_CLASS,
-    current_class,
-    noncurrent_class,
-    why_refused,
+    current_transition_target,
+    find_transition_error,
+    noncurrent_transition_target,
 )
-from gateway.metadata.buckets.lifecycle import pack_lifecycle, stored_lifecycle
+from gateway.metadata.buckets.lifecycle import pack_lifecycle, unpack_lifecycle
 from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
 from gateway.s3.documents.lifecycle import parse_lifecycle, rule_element
 from gateway.s3.errors import ErrorCode, S3Error
@@ -30,7 +30,7 @@ def _after(days: int, storage_class: str, **fields: Any) -> Transition:
 
 
 def _at(day: int, *rules: LifecycleRule, present: str = "", size_bytes: int = LARGE) -> str | None:
-    return current_class(
+    return current_transition_target(
         rules,
         "logs/1",
         tags=(),
@@ -95,7 +95,7 @@ def test_versions_move_by_the_age_of_their_successor_and_the_newest_may_stay() -
     rule = _rule(noncurrent_transitions=(_after(2, "COLD", kept=1),), transitions=())
 
     def at(day: int, newer: int, present: str = "") -> str | None:
-        return noncurrent_class(
+        return noncurrent_transition_target(
             (rule,),
             "k",
             tags=(),
@@ -131,7 +131,7 @@ def test_versions_move_by_the_age_of_their_successor_and_the_newest_may_stay() -
 def test_rules_that_contradict_themselves_are_refused(
     rule: LifecycleRule, word: str | None
 ) -> None:
-    reason = why_refused(rule)
+    reason = find_transition_error(rule)
     assert (reason is None) if word is None else (reason is not None and word in reason)
 
 
@@ -161,7 +161,7 @@ def test_a_document_is_read_and_shown_as_it_was() -> None:
     )
     assert fields["noncurrent_transitions"] == ({"storage_class": "COLD", "days": 1, "kept": 2},)
     rule = lifecycle_rule(fields)
-    (kept,) = stored_lifecycle(pack_lifecycle((rule,)), "bucket")
+    (kept,) = unpack_lifecycle(pack_lifecycle((rule,)), "bucket")
     assert kept == rule
     shown = rule_element(lifecycle_fields(kept))
     for part in (

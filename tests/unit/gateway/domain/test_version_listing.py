@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gateway.domain.listing import From
+from gateway.domain.listing import StartMode
 from gateway.domain.version_listing import (
-    Item,
+    VersionItem,
     VersionPage,
     VersionPosition,
-    VersionQuestion,
+    VersionQuery,
     after_key_marker,
     list_versions,
 )
@@ -36,19 +36,19 @@ class Source:
             each for each in self._stored if each[0].startswith(prefix) and follows(each, start)
         ]
         count = max(1, limit // 2) if self._stingy else limit
-        items = [Item(key, order, "", latest=False) for key, order in rest[:count]]
+        items = [VersionItem(key, order, "", latest=False) for key, order in rest[:count]]
         self.versions_read += len(items)
         after = None
         if len(rest) > count:
-            after = VersionPosition(From.AT, items[-1].key, items[-1].order)
+            after = VersionPosition(StartMode.AT, items[-1].key, items[-1].order)
         return VersionPage(items, after)
 
 
 def follows(version: tuple[bytes, int], start: VersionPosition) -> bool:
     key, order = version
-    if start.origin is From.PAST:
+    if start.origin is StartMode.PAST:
         return key > start.key and not key.startswith(start.key)
-    if start.origin is From.AFTER:
+    if start.origin is StartMode.AFTER:
         return key > start.key
     if key == start.key and start.below is not None:
         return order < start.below
@@ -95,7 +95,7 @@ async def joined_pages(
     joined: list[bytes | tuple[bytes, int]] = []
     after: VersionPosition | None = None
     while True:
-        listing = await list_versions(source, VersionQuestion(prefix, delimiter, after, size))
+        listing = await list_versions(source, VersionQuery(prefix, delimiter, after, size))
         found = in_order(listing.items, listing.prefixes)
         joined += found
         if listing.last is None:
@@ -105,11 +105,11 @@ async def joined_pages(
         if isinstance(listing.last, bytes):
             after = after_key_marker(listing.last, prefix, delimiter)
         else:
-            after = VersionPosition(From.AT, listing.last.key, listing.last.order)
+            after = VersionPosition(StartMode.AT, listing.last.key, listing.last.order)
 
 
 def in_order(
-    items: Sequence[Item[str]], prefixes: Sequence[bytes]
+    items: Sequence[VersionItem[str]], prefixes: Sequence[bytes]
 ) -> list[bytes | tuple[bytes, int]]:
     found: list[tuple[bytes, int, bytes | tuple[bytes, int]]] = [
         (item.key, -item.order, (item.key, item.order)) for item in items
@@ -120,14 +120,14 @@ def in_order(
 
 def test_nothing_is_read_when_nothing_may_be_listed() -> None:
     source = Source([(b"a", 1)], stingy=False)
-    listing = asyncio.run(list_versions(source, VersionQuestion(keys_max=0)))
+    listing = asyncio.run(list_versions(source, VersionQuery(keys_max=0)))
     assert (listing.items, listing.last, source.reads) == ([], None, 0)
 
 
 def test_a_common_prefix_is_sought_past_however_much_it_covers() -> None:
     stored = [(b"a/%05d" % number, 1) for number in range(10_000)] + [(b"b", 1)]
     source = Source(stored, stingy=False)
-    listing = asyncio.run(list_versions(source, VersionQuestion(b"", b"/", None, 5)))
+    listing = asyncio.run(list_versions(source, VersionQuery(b"", b"/", None, 5)))
     assert (listing.prefixes, [item.key for item in listing.items]) == ([b"a/"], [b"b"])
     assert source.reads <= 3
 
@@ -135,6 +135,6 @@ def test_a_common_prefix_is_sought_past_however_much_it_covers() -> None:
 def test_many_common_prefixes_cost_little_each() -> None:
     stored = [(b"%04d/%d" % (number // 100, number % 100), 1) for number in range(11_000)]
     source = Source(stored, stingy=False)
-    listing = asyncio.run(list_versions(source, VersionQuestion(b"", b"/", None, 100)))
+    listing = asyncio.run(list_versions(source, VersionQuery(b"", b"/", None, 100)))
     assert len(listing.prefixes) == 100
     assert source.versions_read < 100 * 20

@@ -11,7 +11,7 @@ from gateway.domain.object_lock import (
     DAYS,
     GOVERNANCE,
     YEARS,
-    Lock,
+    ObjectLock,
     Retention,
     default_retention,
     is_locked,
@@ -20,12 +20,12 @@ from gateway.domain.object_lock import (
 from gateway.domain.versions import (
     ENABLED,
     SUSPENDED,
-    Stamp,
-    VersionAsked,
-    fits,
+    VersionIdKind,
+    VersionStamp,
+    classify_version_id,
+    is_valid_stamp,
     new_stamp,
     order_of,
-    version_asked,
     version_bytes,
     version_text,
 )
@@ -41,7 +41,7 @@ def test_an_id_tells_the_order_and_goes_through_text(now_ns: int, random: bytes)
     assert order_of(stamp.version_id) == stamp.order == now_ns
     text = version_text(stamp.version_id)
     assert re.fullmatch(r"[A-Za-z0-9._]{32}", text)
-    assert version_asked(text) is VersionAsked.NAMED
+    assert classify_version_id(text) is VersionIdKind.NAMED
     assert version_bytes(text) == stamp.version_id
 
 
@@ -54,17 +54,17 @@ def test_an_id_of_somebody_else_is_read_without_complaint(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "meaning"),
     [
-        (None, VersionAsked.CURRENT),
-        ("null", VersionAsked.NAMED),
-        ("", VersionAsked.MALFORMED),
-        ("x" * 31, VersionAsked.MALFORMED),
-        ("x" * 33, VersionAsked.MALFORMED),
-        ("x" * 31 + "+", VersionAsked.MALFORMED),
-        ("x" * 31 + "\n", VersionAsked.MALFORMED),
+        (None, VersionIdKind.CURRENT),
+        ("null", VersionIdKind.NAMED),
+        ("", VersionIdKind.MALFORMED),
+        ("x" * 31, VersionIdKind.MALFORMED),
+        ("x" * 33, VersionIdKind.MALFORMED),
+        ("x" * 31 + "+", VersionIdKind.MALFORMED),
+        ("x" * 31 + "\n", VersionIdKind.MALFORMED),
     ],
 )
-def test_arguments_are_told_apart(text: str | None, meaning: VersionAsked) -> None:
-    assert version_asked(text) is meaning
+def test_arguments_are_told_apart(text: str | None, meaning: VersionIdKind) -> None:
+    assert classify_version_id(text) is meaning
 
 
 @given(orders, orders, st.sampled_from([ENABLED, SUSPENDED]))
@@ -74,15 +74,15 @@ def test_a_new_version_is_above_the_last_whatever_the_clock_says(
     stamp = new_stamp(state, above=above, now_ns=now_ns, random=RANDOM)
     assert stamp.order > above
     assert bool(stamp.version_id) == (state == ENABLED)
-    assert fits(stamp, state, above=above)
-    assert not fits(stamp, state, above=stamp.order)
+    assert is_valid_stamp(stamp, state, above=above)
+    assert not is_valid_stamp(stamp, state, above=stamp.order)
 
 
 def test_a_stamp_of_another_state_does_not_fit() -> None:
     named = new_stamp(ENABLED, above=0, now_ns=5, random=RANDOM)
-    assert not fits(named, SUSPENDED, above=0)
-    assert not fits(Stamp(b"", 5), ENABLED, above=0)
-    assert new_stamp("", above=3, now_ns=5, random=RANDOM) == Stamp(b"", 0)
+    assert not is_valid_stamp(named, SUSPENDED, above=0)
+    assert not is_valid_stamp(VersionStamp(b"", 5), ENABLED, above=0)
+    assert new_stamp("", above=3, now_ns=5, random=RANDOM) == VersionStamp(b"", 0)
 
 
 NOW = 1_000_000
@@ -92,20 +92,20 @@ LATER, LATEST, PAST = NOW + 1, NOW + 2, NOW
 @pytest.mark.parametrize(
     ("lock", "bypass", "locked"),
     [
-        (Lock(), False, False),
-        (Lock(legal_hold=True), False, True),
-        (Lock(legal_hold=True), True, True),
-        (Lock((GOVERNANCE, LATER)), False, True),
-        (Lock((GOVERNANCE, LATER)), True, False),
-        (Lock((GOVERNANCE, PAST)), False, False),
-        (Lock((COMPLIANCE, LATER)), False, True),
-        (Lock((COMPLIANCE, LATER)), True, True),
-        (Lock((COMPLIANCE, PAST)), False, False),
-        (Lock((GOVERNANCE, PAST), legal_hold=True), True, True),
-        (Lock((GOVERNANCE, LATER), legal_hold=True), True, True),
+        (ObjectLock(), False, False),
+        (ObjectLock(legal_hold=True), False, True),
+        (ObjectLock(legal_hold=True), True, True),
+        (ObjectLock((GOVERNANCE, LATER)), False, True),
+        (ObjectLock((GOVERNANCE, LATER)), True, False),
+        (ObjectLock((GOVERNANCE, PAST)), False, False),
+        (ObjectLock((COMPLIANCE, LATER)), False, True),
+        (ObjectLock((COMPLIANCE, LATER)), True, True),
+        (ObjectLock((COMPLIANCE, PAST)), False, False),
+        (ObjectLock((GOVERNANCE, PAST), legal_hold=True), True, True),
+        (ObjectLock((GOVERNANCE, LATER), legal_hold=True), True, True),
     ],
 )
-def test_what_is_locked_stays(lock: Lock, bypass: bool, locked: bool) -> None:
+def test_what_is_locked_stays(lock: ObjectLock, bypass: bool, locked: bool) -> None:
     assert is_locked(lock, now_ms=NOW, bypass=bypass) is locked
 
 

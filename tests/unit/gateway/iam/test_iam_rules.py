@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 
 from gateway.domain.access import (
     BucketRules,
+    is_allowed_by_identity,
     is_denied,
     is_permitted,
     may_assume,
-    may_by_identity,
-    trusts_in_person,
+    trusts_directly,
 )
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import USER, IamRefused, Refusal
+from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import ALL, managed_policy
 from gateway.domain.policy.access_request import AccessRequest, Caller
 from gateway.domain.policy.document import Policy
@@ -93,8 +93,8 @@ def test_a_session_is_bounded_by_its_policy_whoever_grants() -> None:
     assert not is_permitted(asked, rules, None, (), identity("Allow"))
     assert is_denied(asked, rules, all_of_it, identity("Allow", "s3:Put*"))
     assert not is_denied(asked, rules, all_of_it, identity("Allow"))
-    assert not may_by_identity(asked, all_of_it, identity("Deny"))
-    assert may_by_identity(asked, all_of_it)
+    assert not is_allowed_by_identity(asked, all_of_it, identity("Deny"))
+    assert is_allowed_by_identity(asked, all_of_it)
 
 
 def test_a_policy_means_a_role_or_one_session_of_it() -> None:
@@ -107,7 +107,7 @@ def test_a_policy_means_a_role_or_one_session_of_it() -> None:
 def test_an_identity_provider_is_let_in_by_its_arn_only_and_kept_out_with_everybody() -> None:
     provider = f"arn:aws:iam::{HOME}:oidc-provider/idp"
     caller = Caller(HOME, provider, federated=provider)
-    assert not trusts_in_person(trust("Allow", "*"), question(caller))
+    assert not trusts_directly(trust("Allow", "*"), question(caller))
     allowed, denied = (
         {"Effect": effect, "Principal": principal, "Action": "sts:*"}
         for effect, principal in (("Allow", {"Federated": provider}), ("Deny", "*"))
@@ -115,7 +115,7 @@ def test_an_identity_provider_is_let_in_by_its_arn_only_and_kept_out_with_everyb
     for statements, expected in (([allowed], True), ([allowed, denied], False)):
         document = json.dumps({"Version": "2012-10-17", "Statement": statements})
         trusted = iam.read_trust_policy(document)
-        assert trusts_in_person(trusted, question(caller)) is expected
+        assert trusts_directly(trusted, question(caller)) is expected
 
 
 @pytest.mark.parametrize(
@@ -129,9 +129,9 @@ def test_an_identity_provider_is_let_in_by_its_arn_only_and_kept_out_with_everyb
 )
 def test_trust_policies_that_are_refused(change: dict[str, Any]) -> None:
     statement = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "sts:AssumeRole"} | change
-    with pytest.raises(IamRefused) as refused:
+    with pytest.raises(IamError) as refused:
         iam.read_trust_policy(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
-    assert refused.value.refusal is Refusal.MALFORMED_POLICY
+    assert refused.value.code is IamErrorCode.MALFORMED_POLICY
 
 
 @pytest.mark.parametrize(
@@ -170,9 +170,9 @@ def test_what_comes_with_the_store_is_found_by_its_arn() -> None:
     ],
 )
 def test_parameters_that_are_refused(fields: dict[str, str], read: Any) -> None:
-    with pytest.raises(IamRefused) as refused:
+    with pytest.raises(IamError) as refused:
         read(Form(fields))
-    assert refused.value.refusal is Refusal.VALIDATION
+    assert refused.value.code is IamErrorCode.VALIDATION
 
 
 @given(st.text(min_size=1, max_size=64))
@@ -182,7 +182,7 @@ def test_markers_come_back_as_they_were(name: str) -> None:
 
 @given(st.binary(max_size=200))
 def test_random_bodies_are_forms_or_refused(body: bytes) -> None:
-    with contextlib.suppress(IamRefused):
+    with contextlib.suppress(IamError):
         assert read_form(body).get("a") is None or b"a" in body or b"%61" in body
 
 
@@ -200,7 +200,7 @@ def test_lists_and_tags_are_read_in_order() -> None:
     form = read_form(body)
     assert form.tags(USER) == (("a b", "ü"), ("c", ""))
     assert form.members("L", count_max=5, length_max=9) == ("x", "y")
-    with pytest.raises(IamRefused):
+    with pytest.raises(IamError):
         form.members("L", count_max=1, length_max=9)
 
 

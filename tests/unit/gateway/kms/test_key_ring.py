@@ -5,11 +5,11 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import pytest
 
-from gateway.domain.encryption import CustomerKey, Kind, Wanted
+from gateway.domain.encryption import CustomerKey, EncryptionKind, EncryptionSpec
 from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
 from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyUnusable
 from gateway.kms.ring import STORE_KEY, KeyRing
-from gateway.metadata.errors import SealBroken
+from gateway.metadata.errors import UnsealFailed
 from gateway.metadata.records import EncryptionEnvelope, KmsKeyRecord, decode
 from gateway.metadata.sealing import SealingKey
 from gateway.operations.objects.copy_encryption import has_same_encryption
@@ -127,7 +127,7 @@ def test_master_keys_are_sealed_with_the_cluster_key() -> None:
     async def scenario(rings: Rings) -> None:
         await rings.ring().create("a")
         made = await rings.ring().new_data_key("a", b"")
-        with pytest.raises(SealBroken):
+        with pytest.raises(UnsealFailed):
             await rings.ring(b"d" * 32).unwrap_data_key("a", made.wrapped, b"")
         (stored,) = (await rings.metastore.range(Range(b"e/a"))).kvs
         record = decode(KmsKeyRecord, stored.value)
@@ -210,27 +210,31 @@ CUSTOMER = CustomerKey(b"k" * 32, "md5")
     ("source", "wanted", "shares"),
     [
         (None, None, True),
-        (None, Wanted(Kind.SSE_S3), False),
-        (Kind.SSE_S3, None, False),
-        (Kind.AT_REST, None, True),
-        (Kind.AT_REST, Wanted(Kind.AT_REST), True),
-        (Kind.AT_REST, Wanted(Kind.SSE_S3), False),
-        (Kind.SSE_S3, Wanted(Kind.SSE_S3), True),
-        (Kind.SSE_KMS, Wanted(Kind.SSE_KMS, "a"), True),
-        (Kind.SSE_KMS, Wanted(Kind.SSE_KMS, "b"), False),
-        (Kind.SSE_KMS, Wanted(Kind.SSE_KMS, "a", "{}"), False),
-        (Kind.SSE_KMS, Wanted(Kind.SSE_S3), False),
-        (Kind.SSE_C, Wanted(Kind.SSE_C, customer=CUSTOMER), True),
-        (Kind.SSE_C, Wanted(Kind.SSE_C, customer=CustomerKey(b"l" * 32, "md5")), False),
-        (Kind.SSE_C, None, False),
+        (None, EncryptionSpec(EncryptionKind.SSE_S3), False),
+        (EncryptionKind.SSE_S3, None, False),
+        (EncryptionKind.AT_REST, None, True),
+        (EncryptionKind.AT_REST, EncryptionSpec(EncryptionKind.AT_REST), True),
+        (EncryptionKind.AT_REST, EncryptionSpec(EncryptionKind.SSE_S3), False),
+        (EncryptionKind.SSE_S3, EncryptionSpec(EncryptionKind.SSE_S3), True),
+        (EncryptionKind.SSE_KMS, EncryptionSpec(EncryptionKind.SSE_KMS, "a"), True),
+        (EncryptionKind.SSE_KMS, EncryptionSpec(EncryptionKind.SSE_KMS, "b"), False),
+        (EncryptionKind.SSE_KMS, EncryptionSpec(EncryptionKind.SSE_KMS, "a", "{}"), False),
+        (EncryptionKind.SSE_KMS, EncryptionSpec(EncryptionKind.SSE_S3), False),
+        (EncryptionKind.SSE_C, EncryptionSpec(EncryptionKind.SSE_C, customer=CUSTOMER), True),
+        (
+            EncryptionKind.SSE_C,
+            EncryptionSpec(EncryptionKind.SSE_C, customer=CustomerKey(b"l" * 32, "md5")),
+            False,
+        ),
+        (EncryptionKind.SSE_C, None, False),
     ],
 )
 def test_which_copies_share_their_sources_bytes(
-    source: Kind | None, wanted: Wanted | None, shares: bool
+    source: EncryptionKind | None, wanted: EncryptionSpec | None, shares: bool
 ) -> None:
     envelope = None
     if source is not None:
         wrapped = new_customer_data_key(CUSTOMER.key, SystemRandomness()).wrapped
-        key_id = "a" if source is Kind.SSE_KMS else ""
+        key_id = "a" if source is EncryptionKind.SSE_KMS else ""
         envelope = EncryptionEnvelope(kind=source.value, wrapped_key=wrapped, key_id=key_id)
     assert has_same_encryption(envelope, wanted) is shares

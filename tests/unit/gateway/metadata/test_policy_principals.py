@@ -12,15 +12,15 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.domain.policy.principals import Match
+from gateway.domain.policy.principals import PrincipalMatch
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.identities import Entity
-from gateway.metadata.identities.policies import pack_policy, stored_policy, unpack_policy
+from gateway.metadata.identities.identities import IamEntity
+from gateway.metadata.identities.policies import load_bucket_policy, pack_policy, unpack_policy
 from gateway.metadata.identities.records import IamRecord
 from gateway.metadata.policy_principals import (
     bind_principals,
-    policy_today,
-    roles_today,
+    policy_with_current_arns,
+    roles_with_current_arns,
 )
 from gateway.metadata.records import PolicyPrincipal, encode
 from placement.metastore.interface import Put, Txn
@@ -44,7 +44,7 @@ class World(Rig):
         self.identities = self.metadata.identities
         return self
 
-    async def user(self, name: str, *, is_old: bool = False) -> Entity:
+    async def user(self, name: str, *, is_old: bool = False) -> IamEntity:
         """A new user; `is_old`: made before policies kept ids."""
         made = await self.identities.create(self.account, USER, name, BLANK)
         if is_old:
@@ -56,7 +56,7 @@ class World(Rig):
         policy = read_policy(text, with_principals=True)
         return await bind_principals(self.identities, self.metadata.accounts, policy)
 
-    async def match(self, policy: Policy, user: str) -> Match:
+    async def match(self, policy: Policy, user: str) -> PrincipalMatch:
         """How the policy means whoever signs with a new key of that user."""
         key = await grants.create_access_key(self.identities, self.account, user, None)
         identity = await self.metadata.identity(key.record.access_key)
@@ -79,19 +79,19 @@ def test_a_policy_means_the_user_that_there_was() -> None:
         bob = await world.user("bob")
         text = document(bob.arn)
         bound = await world.bind(text)
-        policy = stored_policy(pack_policy(text), "b", bound)
-        assert await world.match(policy, "bob") is Match.DIRECT
-        assert await policy_today(world.identities, text, bound) == text
+        policy = load_bucket_policy(pack_policy(text), "b", bound)
+        assert await world.match(policy, "bob") is PrincipalMatch.DIRECT
+        assert await policy_with_current_arns(world.identities, text, bound) == text
         await world.identities.rename(world.account, USER, "bob", new_name="rob", new_path="/team/")
         renamed = f"arn:aws:iam::{world.account}:user/team/rob"
-        assert await world.match(policy, "rob") is Match.DIRECT
-        assert json.loads(await policy_today(world.identities, text, bound)) == json.loads(
-            document(renamed)
-        )
+        assert await world.match(policy, "rob") is PrincipalMatch.DIRECT
+        assert json.loads(
+            await policy_with_current_arns(world.identities, text, bound)
+        ) == json.loads(document(renamed))
         await world.user("bob")
-        assert await world.match(policy, "bob") is Match.NONE
+        assert await world.match(policy, "bob") is PrincipalMatch.NONE
         await world.identities.delete(world.account, USER, "rob")
-        shown = await policy_today(world.identities, text, bound)
+        shown = await policy_with_current_arns(world.identities, text, bound)
         assert json.loads(shown) == json.loads(document(bob.record.unique_id))
         with pytest.raises(MalformedPolicy):  # as AWS has it of what nobody has any more
             await world.bind(shown)
@@ -104,11 +104,11 @@ def test_a_policy_may_name_an_id_and_is_told_the_name() -> None:
         bob = await world.user("bob")
         text = document(bob.record.unique_id)
         bound = await world.bind(text)
-        policy = stored_policy(pack_policy(text), "b", bound)
-        assert await world.match(policy, "bob") is Match.DIRECT
-        assert json.loads(await policy_today(world.identities, text, bound)) == json.loads(
-            document(bob.arn)
-        )
+        policy = load_bucket_policy(pack_policy(text), "b", bound)
+        assert await world.match(policy, "bob") is PrincipalMatch.DIRECT
+        assert json.loads(
+            await policy_with_current_arns(world.identities, text, bound)
+        ) == json.loads(document(bob.arn))
 
     run(scenario)
 
@@ -140,18 +140,18 @@ def test_policies_of_older_versions_mean_older_users_only() -> None:
         for name in ("ann", "bob", "eve"):
             await world.user(name, is_old=True)
         arns = [iam.arn(world.account, USER, "/", name) for name in ("ann", "bob")]
-        policy = stored_policy(pack_policy(document(*arns)), "b")
-        assert await world.match(policy, "ann") is Match.DIRECT
-        assert await world.match(policy, "eve") is Match.NONE
+        policy = load_bucket_policy(pack_policy(document(*arns)), "b")
+        assert await world.match(policy, "ann") is PrincipalMatch.DIRECT
+        assert await world.match(policy, "eve") is PrincipalMatch.NONE
         await world.identities.delete(world.account, USER, "ann")
         await world.user("ann")
-        assert await world.match(policy, "ann") is Match.NONE
+        assert await world.match(policy, "ann") is PrincipalMatch.NONE
         for name, new_name in (("bob", "rob"), ("eve", "bob")):
             await world.identities.rename(
                 world.account, USER, name, new_name=new_name, new_path=None
             )
-        assert await world.match(policy, "rob") is Match.DIRECT
-        assert await world.match(policy, "bob") is Match.NONE
+        assert await world.match(policy, "rob") is PrincipalMatch.DIRECT
+        assert await world.match(policy, "bob") is PrincipalMatch.NONE
 
     run(scenario)
 
@@ -168,9 +168,9 @@ def test_trust_policies_name_sessions_and_show_who_is_there() -> None:
         }  # fmt: skip
         record = msgspec.structs.replace(BLANK, document=pack_policy(text), principals=bound)
         role = await world.identities.create(world.account, ROLE, "trusting", record)
-        assert await roles_today(world.identities, [role, bob]) == [role, bob]
+        assert await roles_with_current_arns(world.identities, [role, bob]) == [role, bob]
         await world.identities.delete(world.account, ROLE, "player")
-        told, _ = await roles_today(world.identities, [role, bob])
+        told, _ = await roles_with_current_arns(world.identities, [role, bob])
         gone = document(bob.arn, f"{player.record.unique_id}:today")
         assert json.loads(unpack_policy(told.record.document)) == json.loads(gone)
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from gateway.domain.storage.read_plan import Ask
+from gateway.domain.storage.read_plan import ShardSource
 from gateway.objects import damage_reports
 from gateway.objects.damage_reports import DamageReports
 from placement.ids import BlobId, DriveId
@@ -21,11 +21,11 @@ def test_a_shard_is_reported_again_when_it_is_still_damaged_after_a_while(
         node = MemoryNode([DRIVE])
         reports = DamageReports({"n": node})
         for _ in range(3):
-            reports.report(Ask(0, DRIVE, "n"), BLOB)
+            reports.report(ShardSource(0, DRIVE, "n"), BLOB)
             await reports.close()
         assert node.reported == [(DRIVE, ShardId(BLOB, 0))]
-        monkeypatch.setattr(damage_reports, "AGAIN_SECONDS", 0.0)
-        reports.report(Ask(0, DRIVE, "n"), BLOB)
+        monkeypatch.setattr(damage_reports, "REPEAT_AFTER_SECONDS", 0.0)
+        reports.report(ShardSource(0, DRIVE, "n"), BLOB)
         await reports.close()
         assert len(node.reported) == 2
 

@@ -18,9 +18,9 @@ import pytest
 from gateway.domain.storage.write_plan import WritePlan
 from gateway.metadata.records import BlobRef
 from gateway.objects import buffers, large_blobs
-from gateway.objects.buffers import BufferPool, WritingMemory
+from gateway.objects.buffers import BufferPool, WriteBuffers
 from gateway.objects.errors import NotEnoughDrives
-from gateway.objects.large_blobs import LargeWriter, Threads
+from gateway.objects.large_blobs import LargeWriter, WriterThreads
 from gateway.objects.staging import StagedFiles
 from gateway.s3.checksums import Digests
 from gateway.s3.errors import ErrorCode, S3Error
@@ -73,7 +73,7 @@ def staged_in(folder: Path, size_bytes: int, scheme: Scheme = SCHEME) -> StagedF
         path.touch()
         drive = DriveId(bytes([index]) * 16)
         shards.append(StagedShard(drive, ShardId(BLOB, index), index, str(path)))
-    plan = WritePlan(scheme, (), (), narrow=False)
+    plan = WritePlan(scheme, (), (), reduced_width=False)
     return StagedFiles(ref, GroupId(BLOB), plan, cast("Compare", None), tuple(shards))
 
 
@@ -91,9 +91,9 @@ def expected_shards(data: bytes, scheme: Scheme) -> list[bytes]:
 
 
 @contextmanager
-def threads() -> Iterator[Threads]:
+def threads() -> Iterator[WriterThreads]:
     with ThreadPoolExecutor(4) as coding, ThreadPoolExecutor(16) as disks:
-        yield Threads(coding, disks)
+        yield WriterThreads(coding, disks)
 
 
 async def never(_: int, __: object) -> bool:
@@ -103,13 +103,13 @@ async def never(_: int, __: object) -> bool:
 def write(
     staged: StagedFiles,
     data: bytes,
-    memory: WritingMemory | None = None,
+    memory: WriteBuffers | None = None,
     *,
     body: Body | None = None,
     early: bool = False,
 ) -> LargeWriter:
     digests = Digests(None)
-    memory = memory or WritingMemory(Scheme(staged.ref.k, staged.ref.m, STRIPE), 4)
+    memory = memory or WriteBuffers(Scheme(staged.ref.k, staged.ref.m, STRIPE), 4)
 
     async def receive(writer: LargeWriter) -> None:
         try:
@@ -127,12 +127,12 @@ def contents(folder: Path, width: int) -> list[bytes]:
     return [(folder / f"{index}").read_bytes() for index in range(width)]
 
 
-def free_memory(memory: WritingMemory) -> tuple[int, int]:
+def free_memory(memory: WriteBuffers) -> tuple[int, int]:
     """Buffers and regions that are to be had."""
     found = []
     for pool in (memory.buffers, memory.regions):
         taken = []
-        while (one := pool.acquire_now()) is not None:
+        while (one := pool.try_acquire()) is not None:
             taken.append(one)
         for one in taken:
             pool.release(one)
@@ -244,14 +244,14 @@ def test_too_many_failures_end_the_write_and_free_its_memory(
         raise OSError(errno.EIO, "as told")
 
     monkeypatch.setattr(ShardFile, "write", fail)
-    memory = WritingMemory(SCHEME, 4)
+    memory = WriteBuffers(SCHEME, 4)
     with pytest.raises(NotEnoughDrives):
         write(staged_in(tmp_path, 10 * STRIPE), bytes(10 * STRIPE), memory)
     assert free_memory(memory) == (4, 3)
 
 
 def test_a_client_that_leaves_frees_memory_and_files(tmp_path: Path) -> None:
-    memory = WritingMemory(SCHEME, 4)
+    memory = WriteBuffers(SCHEME, 4)
     data = bytes(10 * STRIPE)
     with pytest.raises(ConnectionError):
         write(
@@ -279,7 +279,7 @@ def test_buffers_that_nobody_needs_go(monkeypatch: pytest.MonkeyPatch) -> None:
         del kept
         await asyncio.sleep(0.1)
         assert not any(ref() for ref in there)
-        again = [pool.acquire_now() for _ in range(4)]
+        again = [pool.try_acquire() for _ in range(4)]
         assert [buffer is not None for buffer in again] == [True, True, True, False]
 
     asyncio.run(scenario())
@@ -293,7 +293,7 @@ def test_nobody_waits_behind_one_that_has_left() -> None:
         await asyncio.sleep(0)
         leaving.cancel()
         await asyncio.wait([leaving])
-        assert pool.excuse()
+        assert pool.mark_late()
         async with asyncio.timeout(1):
             other = await pool.acquire()
         leaving = asyncio.create_task(pool.acquire())
@@ -308,13 +308,13 @@ def test_nobody_waits_behind_one_that_has_left() -> None:
 
 
 def test_many_bodies_share_few_buffers(tmp_path: Path) -> None:
-    memory = WritingMemory(SCHEME, 3)
+    memory = WriteBuffers(SCHEME, 3)
     data = [random.Random(i).randbytes(5 * STRIPE + i) for i in range(12)]
     folders = [tmp_path / f"f{i}" for i in range(12)]
     for folder in folders:
         folder.mkdir()
 
-    async def all_at_once(pools: Threads) -> None:
+    async def all_at_once(pools: WriterThreads) -> None:
         async with asyncio.TaskGroup() as group:
             for folder, one in zip(folders, data, strict=True):
                 staged = staged_in(folder, len(one))
@@ -350,9 +350,9 @@ def test_a_stuck_disk_is_given_up_and_its_descriptor_kept_until_it_answers(
     monkeypatch.setattr(ShardFile, "write", stick)
     data = random.Random(5).randbytes(10 * STRIPE)
     staged = staged_in(tmp_path, len(data))
-    memory = WritingMemory(SCHEME, 4)
+    memory = WriteBuffers(SCHEME, 4)
 
-    async def receive_and_wait(pools: Threads) -> tuple[int, int]:
+    async def receive_and_wait(pools: WriterThreads) -> tuple[int, int]:
         writer = LargeWriter(staged, Digests(None), memory, pools)
         await writer.receive(Body(data), never)
         stuck = len(open_files(tmp_path))
@@ -394,9 +394,9 @@ def test_disks_that_do_not_open_files_are_given_up_and_hold_up_no_coding(
     for number in range(6):
         (folder := tmp_path / f"f{number}").mkdir()
         staged.append(staged_in(folder, len(data)))
-    memory = WritingMemory(SCHEME, 6)
+    memory = WriteBuffers(SCHEME, 6)
 
-    async def receive_all(pools: Threads) -> None:
+    async def receive_all(pools: WriterThreads) -> None:
         async with asyncio.timeout(10), asyncio.TaskGroup() as group:
             for one in staged:
                 writer = LargeWriter(one, Digests(None), memory, pools)
@@ -438,9 +438,9 @@ def test_a_client_that_leaves_while_a_disk_is_stuck_frees_memory(
     monkeypatch.setattr(ShardFile, "write", stick)
     data = bytes(10 * STRIPE)
     staged = staged_in(tmp_path, len(data))
-    memory = WritingMemory(SCHEME, 4)
+    memory = WriteBuffers(SCHEME, 4)
 
-    async def leave_and_wait(pools: Threads) -> tuple[int, int]:
+    async def leave_and_wait(pools: WriterThreads) -> tuple[int, int]:
         writer = LargeWriter(staged, Digests(None), memory, pools)
         with pytest.raises(ConnectionError):
             await writer.receive(Body(data, breaks_after=7 * STRIPE), never)
@@ -471,7 +471,7 @@ class StallingBody(Body):
 
 
 def slow_among_others(
-    folder: Path, memory: WritingMemory, slow: int
+    folder: Path, memory: WriteBuffers, slow: int
 ) -> tuple[list[BaseException | None], list[StagedFiles]]:
     """So many bodies stall in their second batch; another comes, and is to be received whole while
     they stall. How they end once they go on, and what was staged for them all."""
@@ -481,7 +481,7 @@ def slow_among_others(
     data = random.Random(6).randbytes(7 * STRIPE + 1)
     staged = [staged_in(one, len(data)) for one in folders]
 
-    async def all_at_once(pools: Threads) -> list[BaseException | None]:
+    async def all_at_once(pools: WriterThreads) -> list[BaseException | None]:
         goes_on = asyncio.Event()
 
         async def receive(one: StagedFiles, body: Body) -> None:
@@ -508,7 +508,7 @@ def slow_among_others(
 def test_clients_that_stall_hold_up_nobody(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As many as there are buffers, and twice that: more are made in place of theirs."""
     monkeypatch.setattr(large_blobs, "SLOW_SECONDS", 0.05)
-    memory = WritingMemory(SCHEME, 2)
+    memory = WriteBuffers(SCHEME, 2)
     ends, _ = slow_among_others(tmp_path, memory, 4)
     assert ends == [None] * 4
     assert free_memory(memory) == (2, 1)
@@ -519,7 +519,7 @@ def test_a_client_that_stalls_too_long_is_turned_away_for_those_that_wait(
 ) -> None:
     monkeypatch.setattr(large_blobs, "SLOW_SECONDS", 0.05)
     monkeypatch.setattr(large_blobs, "FILL_SECONDS", 0.5)
-    memory = WritingMemory(SCHEME, 2)
+    memory = WriteBuffers(SCHEME, 2)
     ends, _ = slow_among_others(tmp_path, memory, 12)
     refused = [end for end in ends if end is not None]
     assert refused
@@ -540,10 +540,10 @@ def test_parts_for_other_nodes_are_sent_whole_while_the_client_stalls(tmp_path: 
         sent[index] += [bytes(part) for part in parts]
         return True
 
-    async def receive(pools: Threads) -> None:
+    async def receive(pools: WriterThreads) -> None:
         goes_on = asyncio.Event()
         body = StallingBody(data, 3 * STRIPE, goes_on)
-        memory = WritingMemory(SCHEME, 2)
+        memory = WriteBuffers(SCHEME, 2)
         writer = LargeWriter(staged, Digests(None), memory, pools)
         async with asyncio.timeout(20), asyncio.TaskGroup() as group:
             group.create_task(writer.receive(body, append))

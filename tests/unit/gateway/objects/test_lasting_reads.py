@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from gateway.objects import reader
-from gateway.objects.errors import BlobOutOfReach
+from gateway.objects.errors import BlobUnavailable
 from gateway.objects.reader import STEP_SIZE_BYTES
 from placement.rpc.frames import ResponseTimeout
 from tests.support.doubles.object_store import Fixture, run, three_nodes
@@ -42,7 +42,7 @@ def test_calls_that_are_late_keep_no_drive_from_writes(monkeypatch: pytest.Monke
         stored = await f.write(bytes(50_000))
         for node in f.nodes.values():
             monkeypatch.setattr(node, "get", late)
-        with pytest.raises(BlobOutOfReach):
+        with pytest.raises(BlobUnavailable):
             await f.read(stored)
         assert len(f.topology.writable) == 6
 
@@ -59,7 +59,7 @@ def test_a_read_ends_though_calls_that_it_gave_up_do_not(monkeypatch: pytest.Mon
                 if drive in node.drives:
                     node.drives[drive].slow_seconds = 20
         async with asyncio.timeout(5):
-            with pytest.raises(BlobOutOfReach):
+            with pytest.raises(BlobUnavailable):
                 await f.read(stored)
         assert len(f.topology.writable) == 6, "drives that are busy with reads take writes"
 

@@ -12,7 +12,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
 from gateway.objects.errors import (
     BlobDamaged,
-    BlobOutOfReach,
+    BlobUnavailable,
     NotEnoughDrives,
     PlacementChanged,
     StoreFull,
@@ -49,7 +49,7 @@ def test_what_is_written_is_read_back(size: int, shape: str, tmp_path: Path) -> 
         stored = await f.write(data)
         assert await f.read(stored) == data
         assert await f.store.read_bytes(stored.ref) == data
-        assert not stored.narrow
+        assert not stored.reduced_width
         assert [c.key for c in stored.compares] == [keys.MAP_CURRENT, keys.WINDOWED]
         held = sum(len(d.shards) for n in f.nodes.values() for d in n.drives.values())
         assert held == stored.ref.k + stored.ref.m
@@ -132,7 +132,7 @@ def test_more_lost_drives_than_tolerated_put_a_blob_out_of_reach(
         ]
         f.fail(*holders[:3])
         for _ in range(2):  # before and after the drives' reports say so
-            with pytest.raises(BlobOutOfReach):
+            with pytest.raises(BlobUnavailable):
                 await f.read(stored)
             await f.topology.poll()
 
@@ -144,7 +144,7 @@ def test_nodes_that_cannot_be_reached_put_a_blob_out_of_reach() -> None:
         stored = await f.write(bytes(50_000))
         for name in ("n0", "n1"):
             f.nodes[name].down = True
-        with pytest.raises(BlobOutOfReach):
+        with pytest.raises(BlobUnavailable):
             await f.read(stored)
 
     run(three_nodes(), scenario)
@@ -152,7 +152,7 @@ def test_nodes_that_cannot_be_reached_put_a_blob_out_of_reach() -> None:
 
 @pytest.mark.parametrize(
     ("flipped", "away", "expected"),
-    [(3, 0, BlobDamaged), (2, 1, BlobOutOfReach), (1, 2, BlobOutOfReach), (3, 1, BlobDamaged)],
+    [(3, 0, BlobDamaged), (2, 1, BlobUnavailable), (1, 2, BlobUnavailable), (3, 1, BlobDamaged)],
 )
 def test_a_blob_counts_as_damaged_only_when_absent_drives_could_not_save_it(
     flipped: int, away: int, expected: type[BlobDamaged], tmp_path: Path
@@ -265,7 +265,7 @@ def test_a_loaded_drive_is_read_last_until_it_is_calm_again(size: int) -> None:
         assert slow.gets == before
         slow.slow_seconds = 0.0
         for _ in range(60):  # a minute without a word of it
-            loads.settle(f.all_drives())
+            loads.decay(f.all_drives())
         assert not loads.loaded
         for stored in blobs:
             assert await f.read(stored) == data
@@ -300,12 +300,12 @@ def test_a_drive_that_fails_during_the_write_is_marked_first_and_compared(
 def test_a_drive_whose_shard_another_took_is_marked(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         blob, plan, _ = f.store._plan(1000)
-        assert plan.seats == f.topology.write_order(blob)[:3]
+        assert plan.targets == f.topology.write_order(blob)[:3]
         f.store._ids = blob + f.store._ids  # it is to be the next one
-        f.fail(plan.seats[0].drive_id)
+        f.fail(plan.targets[0].drive_id)
         stored = await f.write(b"x" * 1000)
         assert stored.ref.blob == blob
-        mark = keys.damage(f.topology.partition(blob), plan.seats[0].slot)
+        mark = keys.damage(f.topology.partition(blob), plan.targets[0].slot)
         assert mark in f.metastore.kvs
         assert mark in [compare.key for compare in stored.compares]
 
@@ -324,7 +324,7 @@ def test_two_drives_failing_at_the_commit_make_a_narrower_blob(size: int, tmp_pa
             await f.store.commit(staged, b"o/owner", b"record")
         again = await f.store.restage(staged)
         stored = await f.store.commit(again, b"o/owner", b"record")
-        assert stored.narrow
+        assert stored.reduced_width
         assert (stored.ref.k, stored.ref.m) == (2, 2)
         assert await f.read(stored) == data
 
@@ -338,7 +338,7 @@ def test_writes_go_on_with_m_plus_one_drives_and_stop_below(tmp_path: Path) -> N
         await f.topology.poll()
         stored = await f.write(bytes(LARGE))
         assert stored.ref.k == 1
-        assert stored.narrow
+        assert stored.reduced_width
         assert await f.read(stored) == bytes(LARGE)
         f.fail(everyone[3])
         await f.topology.poll()
@@ -351,7 +351,7 @@ def test_writes_go_on_with_m_plus_one_drives_and_stop_below(tmp_path: Path) -> N
 def test_who_writes_to_a_full_store_is_told_so(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         for drive in f.all_drives():
-            f.topology.note(drive, Outcome.DRIVE_FULL)
+            f.topology.record_outcome(drive, Outcome.DRIVE_FULL)
         for size in (1000, LARGE):
             with pytest.raises(StoreFull) as refused:
                 await f.write(bytes(size))
@@ -367,9 +367,9 @@ def test_a_full_drive_takes_no_writes_and_is_still_read(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         full = f.all_drives()[0]
         stored = await f.write(bytes(50_000))
-        f.topology.note(full, Outcome.DRIVE_FULL)
+        f.topology.record_outcome(full, Outcome.DRIVE_FULL)
         assert len(f.topology.writable) == 5
-        assert not f.topology.unwell
+        assert not f.topology.unhealthy
         assert await f.read(stored) == bytes(50_000)
         await f.topology.poll()
         assert len(f.topology.writable) == 6
@@ -379,7 +379,7 @@ def test_a_full_drive_takes_no_writes_and_is_still_read(tmp_path: Path) -> None:
 
 def test_a_failed_drive_is_used_again_once_it_reports_up(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
-        f.topology.note(f.all_drives()[0], Outcome.DRIVE_FAILED)
+        f.topology.record_outcome(f.all_drives()[0], Outcome.DRIVE_FAILED)
         assert len(f.topology.writable) == 5
         await f.topology.poll()
         assert len(f.topology.writable) == 6

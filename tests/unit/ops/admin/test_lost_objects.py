@@ -10,7 +10,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, BucketRecord, ObjectRecord, PartRef, decode, encode
-from gateway.objects.errors import BlobOutOfReach
+from gateway.objects.errors import BlobUnavailable
 from gateway.objects.manifest import encode_parts
 from ops.admin import lost_objects
 from ops.admin.errors import AdminError
@@ -46,7 +46,7 @@ class Store:
     async def read_bytes(self, ref: BlobRef) -> bytes:
         """Of manifests."""
         if ref.blob not in self.blobs:
-            raise BlobOutOfReach("away")
+            raise BlobUnavailable("away")
         return self.blobs[ref.blob]
 
     async def reports(self) -> list[DriveReport]:

@@ -9,7 +9,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, ObjectRecord, PartRef, encode
-from gateway.objects.errors import BlobOutOfReach
+from gateway.objects.errors import BlobUnavailable
 from gateway.objects.manifest import encode_parts
 from ops.admin import object_locate
 from ops.admin.errors import AdminError
@@ -49,7 +49,7 @@ class Store:
     async def read_bytes(self, ref: BlobRef) -> bytes:
         """Of the manifest."""
         if not self.is_readable:
-            raise BlobOutOfReach("away")
+            raise BlobUnavailable("away")
         assert ref == self.manifest
         return encode_parts([PartRef(number=n, data=part) for n, part in enumerate(self.parts, 1)])
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from gateway.domain.replication import Target, target_of
+from gateway.domain.replication import ReplicationTarget, target_of
 from gateway.metadata.settings.remotes import (
     REMOTES_MAX,
     NoSuchRemote,
@@ -94,7 +94,7 @@ def test_there_is_a_bound() -> None:
         remotes = Rig().metadata.remotes
         for number in range(REMOTES_MAX):
             await remotes.create(str(number), URL, "AKIA", "secret")
-        with pytest.raises(RemoteInvalid, match="already"):
+        with pytest.raises(RemoteInvalid, match="limit of"):
             await remotes.create("more", URL, "AKIA", "secret")
         await remotes.create("7", URL, "AKIA", "another", replace=True)
 
@@ -105,6 +105,6 @@ def test_the_arn_that_operators_are_told_names_a_bucket_of_the_remote() -> None:
     async def run() -> None:
         remotes = RemotesOfStore(Rig().metadata)
         view = await remotes.create("other", URL, "AKIA", "secret", "us-east-1", replace=False)
-        assert target_of(view.arn) == Target("other", "BUCKET")
+        assert target_of(view.arn) == ReplicationTarget("other", "BUCKET")
 
     asyncio.run(run())

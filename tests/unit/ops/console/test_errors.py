@@ -2,7 +2,7 @@
 
 import pytest
 
-from gateway.domain.identity.iam import Refusal
+from gateway.domain.identity.iam import IamErrorCode
 from gateway.s3.errors import ErrorCode
 from ops.console.errors import explained
 from ops.text.language import FIRST, has_text, languages, speak
@@ -25,7 +25,7 @@ NOT_MET = {
 
 
 def test_every_error_that_people_meet_has_a_text() -> None:
-    codes = {str(error.value[0]) for error in (*ErrorCode, *Refusal)}
+    codes = {str(error.value[0]) for error in (*ErrorCode, *IamErrorCode)}
     missing = {code for code in codes if not has_text(f"errors.{code}")}
     is_absence = {code for code in missing if code.startswith("NoSuch") or "NotFound" in code}
     assert missing - is_absence == NOT_MET

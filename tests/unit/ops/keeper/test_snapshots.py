@@ -98,7 +98,7 @@ def test_versions_that_are_still_to_be_queued_for_replication_are_not_forgotten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Nothing else tells of them: the queue holds only what was found already."""
-    begun = keys.existing(keys.replication_queue(BucketId(b"bucket--"), b"far away"))
+    begun = keys.backfill(keys.replication_queue(BucketId(b"bucket--"), b"far away"))
 
     async def story(store: Store) -> None:
         await store.put({begun: b"after the first"})

@@ -52,7 +52,7 @@ def clients_of(service: Service) -> Clients:
 
 async def lose(service: Service, key: bytes) -> None:
     """From the metadata, with the request for re-encoding."""
-    gone = (DeleteRange(key), DeleteRange(keys.narrow(key)))
+    gone = (DeleteRange(key), DeleteRange(keys.reduced_width(key)))
     await service.rig.memory.txn(Txn((), gone))
 
 
@@ -64,11 +64,11 @@ def test_an_object_that_is_put_back_narrow_is_queued_for_reencoding(
         await set_away(service, away)
         await service.call("PutObject", "PUT", "key", BODY)
         await set_away(service, 0)
-        entry = await service.context.metadata.buckets.read_unasked("bucket")
+        entry = await service.context.metadata.buckets.read_unchecked("bucket")
         await lose(service, entry.object_key("key"))
         assert await recover_write(clients_of(service), told_of(service, "object")) == ""
         assert await service.body() == BODY
-        assert len(await service.under(keys.NARROW)) == queued
+        assert len(await service.under(keys.REDUCED_WIDTH)) == queued
 
     run(scenario)
 
@@ -87,7 +87,7 @@ def test_so_is_what_a_part_that_is_put_back_becomes(run: Run, away: int, queued:
         assert decode(PartRecord, part).narrow == bool(queued)
         await service.complete(upload, [(1, etag)])
         assert await service.body() == BODY
-        assert len(await service.under(keys.NARROW)) == queued
+        assert len(await service.under(keys.REDUCED_WIDTH)) == queued
 
     run(scenario)
 

@@ -169,7 +169,7 @@ def test_a_node_that_hangs_does_not_hold_up_the_others(monkeypatch: pytest.Monke
             return ()
 
         rig.ports["n0"].reports = hangs  # type: ignore[method-assign]
-        rig.topology.note_node("n2")
+        rig.topology.record_unreachable("n2")
         assert rig.topology.writable == {0, 1}
         await rig.topology.poll()
         assert rig.topology.writable == {1, 2}

@@ -10,8 +10,8 @@ import pytest
 from gateway.metadata import keys
 from gateway.metadata.errors import PreconditionFailed
 from gateway.metadata.records import BlobRef, MapCurrent, ObjectRecord, encode
-from gateway.metadata.transactions.retry import Applied, Transactions
-from gateway.metadata.transactions.stored_blob import ShardsLeftBehind, Stored
+from gateway.metadata.transactions.retry import Transactions, TxnOutcome
+from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
 from gateway.objects.commit import commit_blob
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
@@ -148,10 +148,10 @@ class Answers:
 DONE = TxnResult(True, 7, ())
 REFUSED = TxnResult(False, 7, ())
 LOST = OutcomeUnknown("no answer")
-LEFT = ShardsLeftBehind("a drive failed")
+LEFT = ShardsNotStored("a drive failed")
 
 
-def attempt(carrier: Answers, store: Answers) -> Applied:
+def attempt(carrier: Answers, store: Answers) -> TxnOutcome:
     class Soon(SystemClock):
         async def sleep(self, seconds: float) -> None:
             await asyncio.sleep(0)
@@ -162,19 +162,19 @@ def attempt(carrier: Answers, store: Answers) -> Applied:
 
 def test_until_they_have_arrived_the_shards_go_with_every_try() -> None:
     carrier, store = Answers(LOST, LOST, DONE), Answers()
-    assert attempt(carrier, store) == Applied(True, True, 7)
+    assert attempt(carrier, store) == TxnOutcome(True, True, 7)
     assert (carrier.asked, store.asked) == (3, 0)
 
 
 def test_once_they_have_arrived_transactions_go_alone() -> None:
     carrier, store = Answers(), Answers(DONE)
     carrier.arrived = True
-    assert attempt(carrier, store) == Applied(True, True, 7)
+    assert attempt(carrier, store) == TxnOutcome(True, True, 7)
     assert (carrier.asked, store.asked) == (0, 1)
 
 
 def test_shards_left_behind_at_the_first_try_are_told() -> None:
-    with pytest.raises(ShardsLeftBehind):
+    with pytest.raises(ShardsNotStored):
         attempt(Answers(LEFT), Answers())
 
 
@@ -185,7 +185,7 @@ def test_shards_left_behind_by_a_later_try_leave_the_first_one_unknown() -> None
 
 
 def test_a_refusal_after_a_lost_answer_is_not_certain() -> None:
-    assert attempt(Answers(LOST, REFUSED), Answers()) == Applied(False, False, 7)
+    assert attempt(Answers(LOST, REFUSED), Answers()) == TxnOutcome(False, False, 7)
 
 
 class Gateway:
@@ -226,7 +226,7 @@ class Gateway:
                 data=ref,
             )
 
-        async def publish(record: ObjectRecord, value: bytes, stored: Stored) -> BlobRef:
+        async def publish(record: ObjectRecord, value: bytes, stored: StoredBlob) -> BlobRef:
             self.carried.append(stored.carrier is not None)
             txn = Txn((unchanged(KEY, previous), *stored.compares), (Put(KEY, value), *stored.puts))
             if not (await self.transactions.run(txn, stored.carrier)).succeeded:
@@ -234,7 +234,7 @@ class Gateway:
             assert record.data is not None
             return record.data
 
-        return await commit_blob(self.store, staged, KEY, build, publish, along=True)
+        return await commit_blob(self.store, staged, KEY, build, publish, use_carrier=True)
 
     async def drives_of(self, ref: BlobRef) -> set[DriveId]:
         return {info.drive for info in await self.scene.shards(ref.blob)}

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from gateway.domain.policy.actions import S3_ACTIONS, refuse_unknown_actions
+from gateway.domain.policy.actions import S3_ACTIONS, reject_unknown_actions
 from gateway.domain.policy.document import Policy, read_bucket_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.operations.registry import OPERATIONS
@@ -27,7 +27,7 @@ def policy_of(*actions: str, element: str = "Action") -> Policy:
 )
 @pytest.mark.parametrize("element", ["Action", "NotAction"])
 def test_actions_and_patterns_of_actions_pass(action: str, element: str) -> None:
-    refuse_unknown_actions(policy_of("s3:PutObject", action, element=element))
+    reject_unknown_actions(policy_of("s3:PutObject", action, element=element))
 
 
 @pytest.mark.parametrize(
@@ -36,7 +36,7 @@ def test_actions_and_patterns_of_actions_pass(action: str, element: str) -> None
 @pytest.mark.parametrize("element", ["Action", "NotAction"])
 def test_an_action_that_is_none_of_s3_is_refused(action: str, element: str) -> None:
     with pytest.raises(MalformedPolicy, match="Policy has invalid action"):
-        refuse_unknown_actions(policy_of("s3:PutObject", action, element=element))
+        reject_unknown_actions(policy_of("s3:PutObject", action, element=element))
 
 
 def test_every_permission_that_an_operation_asks_for_can_be_named() -> None:

@@ -5,11 +5,11 @@ from typing import Any
 
 import pytest
 
-from gateway.domain.identity.iam import IamRefused, read_identity_policy, read_trust_policy
+from gateway.domain.identity.iam import IamError, read_identity_policy, read_trust_policy
 from gateway.domain.policy.applicability import (
     ACTION_WITHOUT_RESOURCE,
     CONDITION_WITHOUT_ACTION,
-    refuse_mismatches,
+    reject_inapplicable_statements,
 )
 from gateway.domain.policy.conditions import WITHOUT_VENDOR
 from gateway.domain.policy.document import Policy, read_bucket_policy
@@ -46,7 +46,7 @@ FITTING = [
 
 @pytest.mark.parametrize(("action", "resource"), FITTING)
 def test_actions_that_fit_a_resource_pass(action: Any, resource: Any) -> None:
-    refuse_mismatches(policy_of(Action=action, Resource=resource))
+    reject_inapplicable_statements(policy_of(Action=action, Resource=resource))
 
 
 @pytest.mark.parametrize(
@@ -65,13 +65,13 @@ def test_actions_that_fit_a_resource_pass(action: Any, resource: Any) -> None:
 )
 def test_an_action_without_a_resource_is_refused(action: Any, resource: Any) -> None:
     with pytest.raises(MalformedPolicy) as caught:
-        refuse_mismatches(policy_of(Action=action, Resource=resource))
+        reject_inapplicable_statements(policy_of(Action=action, Resource=resource))
     assert str(caught.value) == ACTION_WITHOUT_RESOURCE
 
 
 def test_what_names_all_but_some_is_not_judged() -> None:
-    refuse_mismatches(policy_of(NotAction="s3:GetObject", Resource=BUCKET))
-    refuse_mismatches(policy_of(Action="s3:GetObject", NotResource=BUCKET))
+    reject_inapplicable_statements(policy_of(NotAction="s3:GetObject", Resource=BUCKET))
+    reject_inapplicable_statements(policy_of(Action="s3:GetObject", NotResource=BUCKET))
 
 
 CONDITIONS = [
@@ -102,10 +102,10 @@ def test_conditions_fit_every_action(action: Any, key: str, fits: bool) -> None:
         Condition={"StringLike" if key != "aws:SourceIp" else "IpAddress": {key: "10.0.0.1"}},
     )
     if fits:
-        refuse_mismatches(policy)
+        reject_inapplicable_statements(policy)
         return
     with pytest.raises(MalformedPolicy) as caught:
-        refuse_mismatches(policy)
+        reject_inapplicable_statements(policy)
     assert str(caught.value) == CONDITION_WITHOUT_ACTION
 
 
@@ -125,10 +125,10 @@ def test_conditions_fit_every_action(action: Any, key: str, fits: bool) -> None:
 def test_services_and_providers_have_names_that_can_be(principal: Any, known: bool) -> None:
     policy = policy_of(Action="s3:GetObject", Resource=OBJECTS, Principal=principal)
     if known:
-        refuse_mismatches(policy)
+        reject_inapplicable_statements(policy)
         return
     with pytest.raises(MalformedPolicy, match="Invalid principal in policy"):
-        refuse_mismatches(policy)
+        reject_inapplicable_statements(policy)
 
 
 @pytest.mark.parametrize(
@@ -143,10 +143,10 @@ def test_services_and_providers_have_names_that_can_be(principal: Any, known: bo
 def test_buckets_have_no_region_in_their_arn(resource: str, valid: bool) -> None:
     policy = policy_of(Action="s3:GetObject", Resource=resource)
     if valid:
-        refuse_mismatches(policy)
+        reject_inapplicable_statements(policy)
         return
     with pytest.raises(MalformedPolicy, match="Policy has invalid resource"):
-        refuse_mismatches(policy)
+        reject_inapplicable_statements(policy)
 
 
 def identity(**changes: Any) -> str:
@@ -191,7 +191,7 @@ OF_IDENTITIES = [
 
 @pytest.mark.parametrize(("document", "message"), OF_IDENTITIES)
 def test_policies_of_identities_are_refused_in_iam_words(document: str, message: str) -> None:
-    with pytest.raises(IamRefused) as caught:
+    with pytest.raises(IamError) as caught:
         read_identity_policy(document)
     assert caught.value.message == message
 
@@ -217,6 +217,6 @@ def test_trust_policies_name_principals_and_actions_of_sts(
     if message is None:
         read_trust_policy(document)
         return
-    with pytest.raises(IamRefused) as caught:
+    with pytest.raises(IamError) as caught:
         read_trust_policy(document)
     assert caught.value.message == message

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.policy.access_request import ANYBODY, AccessRequest
+from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest
 from gateway.domain.policy.document import (
     BUCKET_POLICY_SIZE_BYTES_MAX,
     DENY_ALL,
@@ -20,7 +20,7 @@ from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
 from gateway.domain.policy.public_access import is_public
 from gateway.domain.policy.wildcards import Pattern
-from gateway.metadata.identities.policies import pack_policy, stored_policy, unpack_policy
+from gateway.metadata.identities.policies import load_bucket_policy, pack_policy, unpack_policy
 
 STATEMENT: dict[str, Any] = {
     "Effect": "Allow",
@@ -169,7 +169,7 @@ def test_operators_compare_as_documented(
         return
     policy = read_bucket_policy(text, "b")
     keys = Keys() if given_values is None else Keys({"aws:referer": given_values})
-    question = AccessRequest(ANYBODY, "s3:GetObject", "arn:aws:s3:::b/k", keys)
+    question = AccessRequest(ANONYMOUS_CALLER, "s3:GetObject", "arn:aws:s3:::b/k", keys)
     assert bool(evaluate((policy,), question).allowed) is holds
 
 
@@ -205,7 +205,7 @@ def test_a_variable_can_be_any_part_of_an_arn(account: str, matches: bool) -> No
     role = "arn:aws:iam::111111111111:role/admin"
     mine = "arn:aws:iam::${aws:PrincipalAccount}:role/admin"
     keys = Keys({"aws:principalarn": (role,), "aws:principalaccount": (account,)})
-    question = AccessRequest(ANYBODY, "s3:GetObject", "arn:aws:s3:::b/k", keys)
+    question = AccessRequest(ANONYMOUS_CALLER, "s3:GetObject", "arn:aws:s3:::b/k", keys)
     for operator, allowed in (("ArnLike", matches), ("ArnNotEquals", not matches)):
         policy = read_bucket_policy(document(Condition={operator: {"aws:PrincipalArn": mine}}), "b")
         assert bool(evaluate((policy,), question).allowed) is allowed
@@ -246,7 +246,7 @@ def test_a_stored_policy_comes_back_as_it_was_sent() -> None:
 
 @pytest.mark.parametrize("stored", [b"junk", pack_policy(b"{}"), pack_policy(document())[:-6]])
 def test_a_policy_that_cannot_be_read_lets_nobody_in(stored: bytes) -> None:
-    assert stored_policy(stored, "b") is DENY_ALL
+    assert load_bucket_policy(stored, "b") is DENY_ALL
 
 
 @given(st.binary(max_size=200))

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.storage.drive_load import DriveLoads
-from gateway.domain.storage.read_plan import copy_to_ask
+from gateway.domain.storage.read_plan import choose_copy
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
 
@@ -16,8 +16,8 @@ SIZE = 10_000
 
 
 def read(loads: DriveLoads, drive: DriveId, seconds: float, *, answered: bool = True) -> None:
-    loads.begun(drive, SIZE)
-    loads.ended(drive, SIZE, seconds, answered=answered)
+    loads.record_start(drive, SIZE)
+    loads.record_end(drive, SIZE, seconds, completed=answered)
 
 
 def busy_minute(loads: DriveLoads, seconds: float) -> None:
@@ -59,18 +59,18 @@ def test_a_drive_that_nobody_asks_is_tried_again_after_a_while() -> None:
     seconds = 0
     while loads.loaded:
         seconds += 1
-        loads.settle(DRIVES)
+        loads.decay(DRIVES)
     assert 5 <= seconds <= 30
 
 
 def test_what_a_node_reports_counts_as_what_this_process_has_under_way() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.005)
-    loads.told(DRIVES[1], 40.0)
-    loads.settle(DRIVES)
+    loads.record_busy(DRIVES[1], 40.0)
+    loads.decay(DRIVES)
     assert loads.loaded == {DRIVES[1]}
-    loads.told(DRIVES[1], 0.5)
-    loads.settle(DRIVES)
+    loads.record_busy(DRIVES[1], 0.5)
+    loads.decay(DRIVES)
     assert not loads.loaded
 
 
@@ -88,7 +88,7 @@ def test_a_drive_that_left_the_map_is_forgotten() -> None:
     loads = DriveLoads()
     for _ in range(100):
         read(loads, DRIVES[0], 1.0)
-    loads.settle(DRIVES[1:])
+    loads.decay(DRIVES[1:])
     assert not loads.loaded
     assert loads.wait_seconds(DRIVES[0]) == 0.0
 
@@ -96,15 +96,15 @@ def test_a_drive_that_left_the_map_is_forgotten() -> None:
 def test_the_first_copy_is_read_while_it_is_not_worse() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.004)
-    assert {copy_to_ask(ORDER[:3], (), loads) for _ in range(10)} == {0}
+    assert {choose_copy(ORDER[:3], (), loads) for _ in range(10)} == {0}
 
 
 def test_copies_are_spread_when_the_first_is_busy() -> None:
     loads = DriveLoads()
     busy_minute(loads, 0.004)
     for _ in range(6):
-        loads.begun(DRIVES[0], SIZE)
-    counts = Counter(copy_to_ask(ORDER[:3], (), loads) for _ in range(10))
+        loads.record_start(DRIVES[0], SIZE)
+    counts = Counter(choose_copy(ORDER[:3], (), loads) for _ in range(10))
     assert counts == {1: 5, 2: 5}
 
 
@@ -113,8 +113,8 @@ def test_no_copy_is_asked_at_once_when_all_are_unwell_or_loaded() -> None:
     busy_minute(loads, 0.002)
     for _ in range(40):
         read(loads, DRIVES[0], 0.5)
-    assert copy_to_ask(ORDER[:1], (), loads) is None
-    assert copy_to_ask(ORDER[:3], {Slot(1)}, loads) == 2
+    assert choose_copy(ORDER[:1], (), loads) is None
+    assert choose_copy(ORDER[:3], {Slot(1)}, loads) == 2
 
 
 @given(st.lists(st.tuples(st.sampled_from(DRIVES), st.floats(0, 5)), max_size=200))
@@ -123,10 +123,10 @@ def test_what_was_begun_and_ended_leaves_nothing_under_way(
 ) -> None:
     loads = DriveLoads()
     for drive, _ in reads:
-        loads.begun(drive, SIZE)
+        loads.record_start(drive, SIZE)
     for drive, seconds in reads:
-        loads.ended(drive, SIZE, seconds)
+        loads.record_end(drive, SIZE, seconds)
     for _ in range(200):
-        loads.settle(DRIVES)
+        loads.decay(DRIVES)
     assert not loads.loaded
     assert all(loads.wait_seconds(drive) < 1e-6 for drive in DRIVES)

@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from gateway.domain.storage.new_key_prediction import ENOUGH_IN_A_ROW, NewKeyPrediction
+from gateway.domain.storage.new_key_prediction import NEW_KEY_THRESHOLD, NewKeyPrediction
 from gateway.domain.versions import ENABLED
 from gateway.metadata.errors import NoSuchBucket
 from gateway.metadata.store import Metadata
@@ -23,15 +23,15 @@ BODY = b"presumed" * 100
 
 
 def test_a_key_is_presumed_new_after_enough_new_ones_in_a_row() -> None:
-    newness = NewKeyPrediction(enough=3)
+    newness = NewKeyPrediction(threshold=3)
     for _ in range(2):
-        newness.saw(b"a", new=True)
-    assert not newness.expects(b"a")
-    newness.saw(b"a", new=True)
-    assert newness.expects(b"a")
-    assert not newness.expects(b"b")
-    newness.saw(b"a", new=False)
-    assert not newness.expects(b"a")
+        newness.record_write(b"a", new=True)
+    assert not newness.expects_new_key(b"a")
+    newness.record_write(b"a", new=True)
+    assert newness.expects_new_key(b"a")
+    assert not newness.expects_new_key(b"b")
+    newness.record_write(b"a", new=False)
+    assert not newness.expects_new_key(b"a")
 
 
 class Rigged(Service):
@@ -42,7 +42,7 @@ class Rigged(Service):
 
     async def start(self) -> None:
         await super().start()
-        for number in range(ENOUGH_IN_A_ROW):
+        for number in range(NEW_KEY_THRESHOLD):
             await self.put(f"before-{number}", b"x")
         self.other = self.rig.gateway()
         faulty = self.rig.faulty
@@ -94,7 +94,7 @@ def test_an_overwrite_is_begun_anew_and_leaves_one_blob(tmp_path: Path) -> None:
 
 def test_a_deleted_bucket_is_none(tmp_path: Path) -> None:
     async def test(service: Rigged) -> None:
-        for number in range(ENOUGH_IN_A_ROW):
+        for number in range(NEW_KEY_THRESHOLD):
             await service.call("DeleteObject", "DELETE", f"before-{number}")
         stale = service.rig.metadata.buckets.cached["bucket"]
         await service.other.delete_bucket("bucket", OWNER)

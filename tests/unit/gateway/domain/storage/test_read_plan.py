@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.storage.ranges import Geometry, pieces_of, steps_of
-from gateway.domain.storage.read_plan import Ask, ReadPlan
+from gateway.domain.storage.read_plan import ReadPlan, ShardSource
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
 
@@ -19,60 +19,60 @@ def drives(count: int) -> tuple[MapDrive, ...]:
 def test_data_shards_are_asked_first() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin(range(4))
-    assert [ask.index for ask in plan.next_asks()] == [0, 1, 2, 3]
-    assert plan.next_asks() == ()
+    assert [ask.index for ask in plan.next_reads()] == [0, 1, 2, 3]
+    assert plan.next_reads() == ()
 
 
 def test_an_unwell_drive_is_replaced_by_a_spare_from_the_start() -> None:
     plan = ReadPlan(4, 2, [drives(6)], avoid={Slot(1)})
     plan.begin(range(4))
-    assert [ask.index for ask in plan.next_asks()] == [0, 2, 3, 4]
+    assert [ask.index for ask in plan.next_reads()] == [0, 2, 3, 4]
 
 
 def test_loaded_drives_are_asked_before_unwell_ones_and_after_all_others() -> None:
     loaded = [DriveId(bytes([i]) * 16) for i in (1, 2)]
     plan = ReadPlan(4, 2, [drives(6)], avoid={Slot(0)}, loaded=loaded)
     plan.begin(range(4))
-    asks = plan.next_asks()
+    asks = plan.next_reads()
     assert [ask.index for ask in asks] == [3, 4, 5, 1]
-    plan.failed(asks[0])
-    plan.failed(asks[1])
-    assert {ask.index for ask in plan.next_asks()} == {0, 2}
+    plan.record_failure(asks[0])
+    plan.record_failure(asks[1])
+    assert {ask.index for ask in plan.next_reads()} == {0, 2}
 
 
 def test_of_copies_the_one_to_begin_with_is_asked_first_and_the_others_after_it() -> None:
     plan = ReadPlan(1, 2, [drives(3)], first=1)
     plan.begin([0])
-    (ask,) = plan.next_asks()
+    (ask,) = plan.next_reads()
     assert ask.index == 1
-    plan.failed(ask)
-    (ask,) = plan.next_asks()
+    plan.record_failure(ask)
+    (ask,) = plan.next_reads()
     assert ask.index == 0
 
 
 def test_a_range_inside_one_fragment_asks_one_shard_and_all_it_takes_when_that_fails() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin([2])
-    (ask,) = plan.next_asks()
+    (ask,) = plan.next_reads()
     assert ask.index == 2
-    plan.failed(ask)
-    assert [ask.index for ask in plan.next_asks()] == [0, 1, 3, 4]
+    plan.record_failure(ask)
+    assert [ask.index for ask in plan.next_reads()] == [0, 1, 3, 4]
 
 
 def test_late_shards_bring_in_spares_and_the_first_k_win() -> None:
     plan = ReadPlan(4, 2, [drives(6)])
     plan.begin(range(4))
-    asks = plan.next_asks()
+    asks = plan.next_reads()
     for ask in asks[:3]:
-        plan.succeeded(ask)
-    plan.overdue(asks[3])
-    (spare,) = plan.next_asks()
+        plan.record_success(ask)
+    plan.record_late(asks[3])
+    (spare,) = plan.next_reads()
     assert spare.index == 4
-    plan.succeeded(spare)
+    plan.record_success(spare)
     assert plan.done
     plan.abandon()
     plan.begin(range(4))
-    assert 3 in [ask.index for ask in plan.next_asks()]
+    assert 3 in [ask.index for ask in plan.next_reads()]
 
 
 @given(
@@ -88,26 +88,26 @@ def test_whatever_fails_the_plan_ends_with_k_good_shards_or_after_a_search(
     dead = data.draw(st.sets(st.integers(0, k + m - 1)))
     elsewhere = data.draw(st.sets(st.sampled_from(sorted(dead)))) if dead else set()
     plan = ReadPlan(k, m, [order], avoid)
-    failed: set[Ask] = set()
+    failed: set[ShardSource] = set()
     for _ in range(2):  # two steps of one blob
         plan.begin(range(k))
         good: set[int] = set()
         for _ in range(100):
-            asks = plan.next_asks()
+            asks = plan.next_reads()
             if plan.done:
                 break
             for ask in asks:
                 if ask.index in dead and ask.drive[0] < 100:
                     failed.add(ask)
-                    plan.failed(ask)
+                    plan.record_failure(ask)
                 else:
                     good.add(ask.index)
-                    plan.succeeded(ask)
+                    plan.record_success(ask)
             if not asks:
-                if not plan.wants_search:
+                if not plan.needs_search:
                     break
-                found = [Ask(i, DriveId(bytes([100 + i]) * 16), "node") for i in elsewhere]
-                plan.found(found, failed)
+                found = [ShardSource(i, DriveId(bytes([100 + i]) * 16), "node") for i in elsewhere]
+                plan.add_search_results(found, failed)
         reachable = k + m - len(dead) + len(elsewhere)
         assert plan.done == (reachable >= k)
         if plan.done:

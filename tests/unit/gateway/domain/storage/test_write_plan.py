@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from gateway.domain.storage.write_plan import (
     COPIES_SIZE_BYTES_MAX,
     WritePlan,
-    judge,
+    check_quorum,
     plan_write,
-    replacements,
+    replacement_drives,
     scheme_for,
 )
 from placement.cluster_map import MapDrive
@@ -42,9 +42,9 @@ def test_with_all_drives_index_i_sits_on_rank_i() -> None:
     order = drives(8)
     plan = plan_of(Scheme(4, 2), LARGE, order, {d.slot for d in order})
     assert plan is not None
-    assert plan.seats == order[:6]
-    assert plan.left_out == ()
-    assert not plan.narrow
+    assert plan.targets == order[:6]
+    assert plan.skipped_slots == ()
+    assert not plan.reduced_width
 
 
 def test_small_blobs_are_m_plus_one_copies_and_not_narrow() -> None:
@@ -52,7 +52,7 @@ def test_small_blobs_are_m_plus_one_copies_and_not_narrow() -> None:
     plan = plan_of(Scheme(4, 2), COPIES_SIZE_BYTES_MAX, order, {d.slot for d in order})
     assert plan is not None
     assert (plan.scheme.k, plan.scheme.m) == (1, 2)
-    assert not plan.narrow
+    assert not plan.reduced_width
 
 
 @pytest.mark.parametrize("scheme", [Scheme(4, 2), Scheme(2, 1), Scheme(8, 3), Scheme(1, 0)])
@@ -69,15 +69,15 @@ def test_every_set_of_missing_drives_gives_distinct_live_seats_or_none(
                 assert plan is None
                 continue
             assert plan is not None
-            slots = [d.slot for d in plan.seats]
+            slots = [d.slot for d in plan.targets]
             assert len(set(slots)) == len(slots) == plan.scheme.width
             assert set(slots) <= live
             assert plan.scheme.m == scheme.m
             wanted = scheme.copies if size == 0 else scheme
             assert plan.scheme.width == min(wanted.width, len(live))
-            assert plan.narrow == (plan.scheme.k < wanted.k)
-            assert set(plan.left_out) == set(range(wanted.width)) - live
-            for index, drive in enumerate(plan.seats):
+            assert plan.reduced_width == (plan.scheme.k < wanted.k)
+            assert set(plan.skipped_slots) == set(range(wanted.width)) - live
+            for index, drive in enumerate(plan.targets):
                 if order[index].slot in live:
                     assert drive == order[index]
 
@@ -93,10 +93,10 @@ def test_every_set_of_outcomes_commits_exactly_when_the_rule_says_so(
     width, k = plan.scheme.width, plan.scheme.k
     for count in range(width + 1):
         for stored in combinations(range(width), count):
-            verdict = judge(plan, stored)
-            assert verdict.commits == (count == width or count >= k + 1)
-            assert set(verdict.marks) == {plan.seats[i].slot for i in range(width)} - {
-                plan.seats[i].slot for i in stored
+            verdict = check_quorum(plan, stored)
+            assert verdict.can_commit == (count == width or count >= k + 1)
+            assert set(verdict.marks) == {plan.targets[i].slot for i in range(width)} - {
+                plan.targets[i].slot for i in stored
             }
 
 
@@ -110,8 +110,8 @@ def test_marks_name_every_drive_of_the_order_that_holds_no_shard(
     if plan is None:
         return
     stored = data.draw(st.sets(st.integers(0, plan.scheme.width - 1)))
-    holders = {plan.seats[i].slot for i in stored}
-    verdict = judge(plan, stored)
+    holders = {plan.targets[i].slot for i in stored}
+    verdict = check_quorum(plan, stored)
     assert set(verdict.marks) >= {d.slot for d in order[: plan.scheme.width]} - holders
     assert not set(verdict.marks) & holders
 
@@ -121,17 +121,17 @@ def test_replacements_are_live_and_were_not_tried() -> None:
     live = {d.slot for d in order} - {Slot(1)}
     plan = plan_of(Scheme(4, 2), LARGE, order, {d.slot for d in order})
     assert plan is not None
-    assert replacements(plan, {1}, order, live, {order[6].drive_id}) == {1: order[7]}
-    assert replacements(plan, {1}, order[:6], live, ()) == {}
+    assert replacement_drives(plan, {1}, order, live, {order[6].drive_id}) == {1: order[7]}
+    assert replacement_drives(plan, {1}, order[:6], live, ()) == {}
 
 
 def test_a_drive_that_came_back_in_another_slot_is_no_replacement() -> None:
     order = drives(3)
     plan = plan_of(Scheme(1, 1), LARGE, order, {d.slot for d in order[:2]})
     assert plan is not None
-    assert plan.seats == order[:2]
+    assert plan.targets == order[:2]
     back = replace(order[0], slot=Slot(9))
     later = (back, order[1], order[2])
     live = {d.slot for d in later}
-    assert replacements(plan, {1}, later, live, ()) == {1: order[2]}
-    assert replacements(plan, {1}, later, live, {order[2].drive_id}) == {}
+    assert replacement_drives(plan, {1}, later, live, ()) == {1: order[2]}
+    assert replacement_drives(plan, {1}, later, live, {order[2].drive_id}) == {}

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gateway.domain.identity.iam import USER, IamRefused
-from gateway.domain.listing import Question, list_keys
+from gateway.domain.identity.iam import USER, IamError
+from gateway.domain.listing import ListingQuery, list_keys
 from gateway.metadata import keys
 from gateway.metadata.errors import (
     BucketBusy,
@@ -115,7 +115,7 @@ def test_the_first_write_window_refuses_no_creation() -> None:
         opens = True
         user = IamRecord(kind="", unique_id="", name="", path="/", created_ms=0)
         await rig.metadata.identities.create(OWNER.account_id, USER, "ann", user)
-        with pytest.raises(IamRefused, match="already exists"):
+        with pytest.raises(IamError, match="already exists"):
             await rig.metadata.identities.create(OWNER.account_id, USER, "Ann", user)
 
     run(main)
@@ -294,7 +294,7 @@ def test_pages_of_a_real_bucket_follow_each_other(
         seen: list[bytes] = []
         after = None
         while True:
-            question = Question(prefix.encode(), delimiter.encode(), after, keys_max)
+            question = ListingQuery(prefix.encode(), delimiter.encode(), after, keys_max)
             listing = await list_keys(pages, question)
             seen += sorted(listing.keys + listing.prefixes)
             after = listing.next

@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER, IamError, IamErrorCode
 from gateway.metadata import keys
 from gateway.metadata.errors import AccountInUse, SessionExpired
 from gateway.metadata.identities import grants
-from gateway.metadata.identities.identities import Change, Entity
+from gateway.metadata.identities.identities import EntityChange, IamEntity
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.records import IamRecord
 from placement.metastore.interface import Range, prefix_end
@@ -54,8 +54,8 @@ def run(test: Callable[[World], Awaitable[None]], *, lost_responses: float = 0.0
     asyncio.run(main())
 
 
-def refusal_of(error: pytest.ExceptionInfo[IamRefused]) -> Refusal:
-    return error.value.refusal
+def refusal_of(error: pytest.ExceptionInfo[IamError]) -> IamErrorCode:
+    return error.value.code
 
 
 def test_of_two_that_make_the_same_user_one_succeeds() -> None:
@@ -66,7 +66,7 @@ def test_of_two_that_make_the_same_user_one_succeeds() -> None:
             other.create(world.account, USER, "eve", BLANK),
             return_exceptions=True,
         )
-        assert sum(isinstance(each, Entity) for each in made) == 1
+        assert sum(isinstance(each, IamEntity) for each in made) == 1
 
     run(test)
 
@@ -124,7 +124,9 @@ def test_lost_answers_do_not_double_or_lose_a_change(seed: int) -> None:
         await identities.rename(account, USER, "bob", new_name="rob", new_path=None)
         bob = await identities.find(account, USER, "rob")
         assert bob.record.access_keys == (made.record.access_key,)
-        assert await identities.attachments(await identities.find(account, POLICY, "all")) == 1
+        assert (
+            await identities.count_attachments(await identities.find(account, POLICY, "all")) == 1
+        )
         await grants.remove_from_group(identities, account, "team", "rob")
         await grants.detach(identities, account, USER, "rob", world.policy)
         await grants.delete_access_key(identities, account, "rob", made.record.access_key)
@@ -173,8 +175,8 @@ def test_a_policy_that_cannot_be_read_forbids_all() -> None:
     async def test(world: World) -> None:
         made = await grants.create_access_key(world.identities, world.account, "bob")
 
-        async def damage(entity: Entity) -> Change:
-            return Change(msgspec.structs.replace(entity.record, inline=(("p", b"rubbish"),)))
+        async def damage(entity: IamEntity) -> EntityChange:
+            return EntityChange(msgspec.structs.replace(entity.record, inline=(("p", b"rubbish"),)))
 
         await world.identities.change(world.account, USER, "bob", damage)
         identity = await world.metadata.identity(made.record.access_key)
@@ -219,16 +221,16 @@ def test_an_account_is_deleted_only_when_nothing_of_iam_is_in_it() -> None:
         for kind, name in ((USER, "bob"), (GROUP, "team"), (POLICY, "all")):
             await world.identities.delete(world.account, kind, name)
         await world.metadata.accounts.delete("alice")
-        with pytest.raises(IamRefused) as refused:
+        with pytest.raises(IamError) as refused:
             await world.identities.find(world.account, USER, "bob")
-        assert refusal_of(refused) is Refusal.NO_SUCH_ENTITY
+        assert refusal_of(refused) is IamErrorCode.NO_SUCH_ENTITY
 
     run(test)
 
 
 def test_nothing_is_made_in_an_account_that_is_gone() -> None:
     async def test(world: World) -> None:
-        with pytest.raises(IamRefused, match="does not exist"):
+        with pytest.raises(IamError, match="does not exist"):
             await world.identities.create("999999999999", USER, "ghost", BLANK)
 
     run(test)

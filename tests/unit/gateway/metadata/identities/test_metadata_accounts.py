@@ -12,7 +12,7 @@ from gateway.metadata.errors import (
     AccountInUse,
     AccountInvalid,
     NoSuchAccount,
-    SealBroken,
+    UnsealFailed,
 )
 from gateway.metadata.identities.accounts import IDENTITY_AGE_SECONDS_MAX
 from gateway.metadata.sealing import SealingKey
@@ -144,9 +144,9 @@ def test_a_deleted_identity_is_stale_for_the_stated_time_at_most() -> None:
         other = rig.gateway()
         assert await other.identity(made.access_key) is not None
         await rig.metadata.accounts.delete("alice")
-        assert other.identity_now(made.access_key) is not None
+        assert other.cached_identity(made.access_key) is not None
         rig.clock.seconds += IDENTITY_AGE_SECONDS_MAX + 0.1
-        assert other.identity_now(made.access_key) is None
+        assert other.cached_identity(made.access_key) is None
         assert await other.identity(made.access_key) is None
 
     run(main)
@@ -166,7 +166,7 @@ def test_the_watch_drops_identities_that_changed() -> None:
             await rig.metadata.accounts.delete("alice")
             for _ in range(20):
                 await asyncio.sleep(0)
-            assert watching.identity_now(made.access_key) is None
+            assert watching.cached_identity(made.access_key) is None
         finally:
             await watching.close()
 
@@ -187,7 +187,7 @@ def test_secrets_are_sealed_and_open_only_with_the_cluster_key() -> None:
             randomness=rig.randomness,
             sealing_key=SealingKey(bytes(32)),
         )
-        with pytest.raises(SealBroken):
+        with pytest.raises(UnsealFailed):
             await foreign.identity(made.access_key)
 
     run(main)
@@ -197,5 +197,5 @@ def test_a_sealed_secret_cannot_be_moved_to_another_key() -> None:
     sealed = SEALING_KEY.seal(b"secret", b"k/one", SeededRandomness(1))
     assert SEALING_KEY.open(sealed, b"k/one") == b"secret"
     for damaged, name in ((sealed, b"k/two"), (sealed[:-1], b"k/one"), (b"", b"k/one")):
-        with pytest.raises(SealBroken):
+        with pytest.raises(UnsealFailed):
             SEALING_KEY.open(damaged, name)

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.identity import iam
-from gateway.domain.identity.iam import POLICY, USER, IamRefused, Refusal
+from gateway.domain.identity.iam import POLICY, USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import (
     VERSIONS_MAX,
     PolicyVersion,
@@ -19,10 +19,10 @@ from gateway.domain.identity.policy_versions import (
 from gateway.metadata.identities import grants, policy_attachments
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.policy_versions import (
-    choose_version,
     create_version,
     delete_version,
     find_version,
+    set_default_version,
     versions_of,
     with_versions,
 )
@@ -65,9 +65,9 @@ def test_another_version_is_chosen() -> None:
 
 def test_the_version_that_counts_is_not_deleted() -> None:
     both = FIRST.with_new(b"second", 20, as_default=True)
-    with pytest.raises(IamRefused) as refused:
+    with pytest.raises(IamError) as refused:
         both.without(both.default)
-    assert refused.value.refusal is Refusal.DELETE_CONFLICT
+    assert refused.value.code is IamErrorCode.DELETE_CONFLICT
     assert both.without(FIRST.default).newest_first == (both.default,)
 
 
@@ -75,9 +75,9 @@ def test_there_are_five_versions_at_most_and_their_numbers_never_come_again() ->
     versions = FIRST
     for number in range(2, VERSIONS_MAX + 1):
         versions = versions.with_new(b"", number, as_default=False)
-    with pytest.raises(IamRefused) as refused:
+    with pytest.raises(IamError) as refused:
         versions.with_new(b"", 9, as_default=True)
-    assert refused.value.refusal is Refusal.LIMIT_EXCEEDED
+    assert refused.value.code is IamErrorCode.LIMIT_EXCEEDED
     newest = versions.newest_first[0]
     again = versions.without(newest).with_new(b"", 9, as_default=False)
     assert again.newest_first[0].number == newest.number + 1
@@ -93,12 +93,12 @@ def test_versions_stay_in_order_whatever_is_done(steps: list[tuple[str, int, boo
             elif (found := versions.find(number)) is not None:
                 change = versions.with_default if step == "c" else versions.without
                 versions = change(found)
-        except IamRefused:
+        except IamError:
             pass
         numbers = [each.number for each in versions.newest_first]
         assert numbers == sorted(set(numbers), reverse=True)
         assert 1 <= len(numbers) <= VERSIONS_MAX
-        assert numbers[0] <= versions.made
+        assert numbers[0] <= versions.highest_number
 
 
 @pytest.mark.parametrize(
@@ -162,7 +162,7 @@ def test_only_the_version_that_counts_is_judged_by() -> None:
 
         await create_version(identities, account, world.arn, DENY, as_default=False)
         assert await allowed()
-        await choose_version(identities, account, world.arn, "v2")
+        await set_default_version(identities, account, world.arn, "v2")
         assert not await allowed()
         await create_version(identities, account, world.arn, ALLOW, as_default=True)
         assert await allowed()
@@ -194,7 +194,7 @@ def test_lost_answers_make_no_version_twice(seed: int) -> None:
             made = await create_version(identities, account, arn, DENY, as_default=True)
             assert made.number == number
         await delete_version(identities, account, arn, "v2")
-        await choose_version(identities, account, arn, "v1")
+        await set_default_version(identities, account, arn, "v1")
         assert await world.numbers() == [3, 1]
         policy = await grants.find_policy(identities, account, arn)
         assert find_version(policy, "v1").document == policy.record.document == ALLOW
@@ -206,9 +206,9 @@ def test_a_policy_with_further_versions_is_not_deleted() -> None:
     async def test(world: World) -> None:
         identities, account = world.identities, world.account
         await create_version(identities, account, world.arn, DENY, as_default=True)
-        with pytest.raises(IamRefused) as refused:
+        with pytest.raises(IamError) as refused:
             await identities.delete(account, POLICY, "all")
-        assert refused.value.refusal is Refusal.DELETE_CONFLICT
+        assert refused.value.code is IamErrorCode.DELETE_CONFLICT
         await delete_version(identities, account, world.arn, "v1")
         await identities.delete(account, POLICY, "all")
 
@@ -220,10 +220,10 @@ def test_versions_that_are_not_there() -> None:
         identities, account = world.identities, world.account
         elsewhere = world.arn.replace("/all", "/path/all")
         for arn, version in ((world.arn, "v2"), (world.arn, "v1.x"), (elsewhere, "v1")):
-            for change in (choose_version, delete_version):
-                with pytest.raises(IamRefused) as refused:
+            for change in (set_default_version, delete_version):
+                with pytest.raises(IamError) as refused:
                     await change(identities, account, arn, version)
-                assert refused.value.refusal is Refusal.NO_SUCH_ENTITY
+                assert refused.value.code is IamErrorCode.NO_SUCH_ENTITY
 
     run(test)
 
@@ -235,8 +235,10 @@ def test_whom_policies_are_attached_to() -> None:
         await grants.attach(identities, account, USER, "bob", world.arn)
         await grants.attach(identities, account, USER, "bob", known)
         policy = await grants.find_policy(identities, account, world.arn)
-        (holder,) = await policy_attachments.holders_of_own(identities, policy)
+        (holder,) = await policy_attachments.entities_with_policy(identities, policy)
         assert holder.record.name == "bob"
-        assert (await policy_attachments.attachments_of_known(identities, account))[known] == 1
+        assert (await policy_attachments.count_built_in_attachments(identities, account))[
+            known
+        ] == 1
 
     run(test)

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Sequence
 import msgspec
 
 from gateway.metadata import keys
-from gateway.metadata.objects.long_reads import ANNOUNCED_AFTER_SECONDS, READ_SECONDS_MAX, LongReads
-from gateway.metadata.transactions.blob_groups import garbage_of
+from gateway.metadata.objects.long_reads import READ_SECONDS_MAX, REGISTER_AFTER_SECONDS, LongReads
+from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.objects.reader import BlobStream
 from gateway.s3.message import Buffer, ResponseStream
 from ops.keeper.gc.garbage import GRACE_SECONDS
@@ -28,14 +28,14 @@ class Reads(Scene):
         async def opening() -> bytes | ResponseStream:
             return BlobStream(4, (b"some",), more()) if body is None else body
 
-        return await self.reads.held(RECORD, opening)
+        return await self.reads.protect(RECORD, opening)
 
     async def round(self, seconds: float) -> list[bytes]:
         """So much later: the groups that are announced."""
         self.clock.at += seconds
-        await self.reads._round()
-        found = await self.metastore.range(Range(keys.READINGS, prefix_end(keys.READINGS)))
-        return [keys.group_read(kv.key) for kv in found.kvs]
+        await self.reads._update()
+        found = await self.metastore.range(Range(keys.LONG_READS, prefix_end(keys.LONG_READS)))
+        return [keys.group_of_long_read(kv.key) for kv in found.kvs]
 
     async def close(self) -> None:
         await self.reads.close()
@@ -51,9 +51,9 @@ def test_garbage_waits_for_who_still_reads_it_and_tells_what_that_holds() -> Non
         scene = Reads()
         stream = await scene.begin()
         assert not isinstance(stream, bytes)
-        await scene.metastore.txn(Txn((), (garbage_of(RECORD_KEY, RECORD, 0),)))
+        await scene.metastore.txn(Txn((), (garbage_write(RECORD_KEY, RECORD, 0),)))
         await scene.garbage.work()
-        assert await scene.round(ANNOUNCED_AFTER_SECONDS) == [GROUP]
+        assert await scene.round(REGISTER_AFTER_SECONDS) == [GROUP]
         for _ in range(3):
             await scene.work(GRACE_SECONDS)
             entry = await scene.entry()
@@ -84,7 +84,7 @@ def test_short_reads_and_those_that_nobody_takes_are_not_announced() -> None:
         assert not isinstance(dropped, bytes)
         del dropped
         before = (await scene.metastore.range(Range(b"a"))).revision
-        assert await scene.round(ANNOUNCED_AFTER_SECONDS) == []
+        assert await scene.round(REGISTER_AFTER_SECONDS) == []
         assert (await scene.metastore.range(Range(b"a"))).revision == before
         assert not scene.reads._lease
         await scene.close()
@@ -96,7 +96,7 @@ def test_what_is_read_stays_announced_after_a_lost_lease_and_for_a_day_at_most()
     async def run() -> None:
         scene = Reads()
         stream = await scene.begin()
-        assert await scene.round(ANNOUNCED_AFTER_SECONDS) == [GROUP]
+        assert await scene.round(REGISTER_AFTER_SECONDS) == [GROUP]
         await scene.metastore.lease_revoke(scene.reads._lease)
         scene.reads.forget_lease()
         assert await scene.round(1) == [GROUP]
@@ -111,9 +111,9 @@ def test_a_process_that_ends_releases_what_it_read() -> None:
     async def run() -> None:
         scene = Reads()
         stream = await scene.begin()
-        assert await scene.round(ANNOUNCED_AFTER_SECONDS) == [GROUP]
+        assert await scene.round(REGISTER_AFTER_SECONDS) == [GROUP]
         await scene.reads.close()
-        found = await scene.metastore.range(Range(keys.READINGS, prefix_end(keys.READINGS)))
+        found = await scene.metastore.range(Range(keys.LONG_READS, prefix_end(keys.LONG_READS)))
         assert found.kvs == ()
         assert stream
         await scene.metastore.close()
@@ -129,10 +129,10 @@ def test_a_read_that_failed_is_over_however_long_its_error_is_kept() -> None:
         scene = Reads()
         kept: list[OSError] = []
         try:
-            await scene.reads.held(RECORD, fail)
+            await scene.reads.protect(RECORD, fail)
         except OSError as error:
             kept.append(error)
-        assert await scene.round(ANNOUNCED_AFTER_SECONDS) == []
+        assert await scene.round(REGISTER_AFTER_SECONDS) == []
         assert kept
         await scene.close()
 

@@ -13,17 +13,17 @@ from gateway.domain.conditions import DeleteConditions, WriteConditions
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry, etag_text
 from gateway.metadata.errors import (
+    CommitPreconditionFailed,
     GroupReclaimed,
     MetadataError,
     NoSuchBucket,
     NoSuchKey,
     PreconditionFailed,
-    RelianceBroken,
 )
 from gateway.metadata.objects.commits import Deletion
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.s3.headers import parse_etags
 from placement.errors import MetastoreUnavailable, OutcomeUnknown
 from placement.ids import Partition, Slot
@@ -474,7 +474,7 @@ def test_a_copy_whose_source_changed_is_refused() -> None:
         assert source is not None
         await delete(rig, "a")
         record = msgspec.structs.replace(source.record, group_owner=source.record_key)
-        with pytest.raises(RelianceBroken):
+        with pytest.raises(CommitPreconditionFailed):
             await rig.metadata.commits.commit(entry, entry.object_key("b"), record, source=source)
 
     run(main)
@@ -488,15 +488,15 @@ def test_what_the_shards_rely_on_is_compared_and_named() -> None:
         record = rig.record()
         assert record.data is not None
         mark = keys.damage(Partition(1), Slot(2))
-        relying = Stored(record.data, (exists(mark),), (), narrow=True)
+        relying = StoredBlob(record.data, (exists(mark),), (), reduced_width=True)
         entry, _ = await rig.metadata.lookup("bucket", "k", OWNER)
         record_key = entry.object_key("k")
-        with pytest.raises(RelianceBroken) as caught:
+        with pytest.raises(CommitPreconditionFailed) as caught:
             await rig.metadata.commits.commit(entry, record_key, record, stored=relying)
         assert caught.value.key == mark
         await rig.memory.txn(Txn((), (Put(mark, b""),)))
         await rig.metadata.commits.commit(entry, record_key, record, stored=relying)
-        (narrow,) = await rig.memory.get_many([keys.narrow(record_key)])
+        (narrow,) = await rig.memory.get_many([keys.reduced_width(record_key)])
         assert narrow is not None
 
     run(main)
@@ -634,16 +634,16 @@ def test_a_lookup_without_waiting_agrees_with_the_waiting_one() -> None:
         await rig.ready()
         record = rig.record()
         await put(rig, "k", record)
-        assert rig.metadata.lookup_now("bucket", "k", OWNER) is None  # the store cannot
+        assert rig.metadata.try_lookup_sync("bucket", "k", OWNER) is None  # the store cannot
         rig.faulty.get_guarded_now = rig.memory.get_guarded_now  # type: ignore[attr-defined]
         rig.faulty.scan_guarded_now = rig.memory.scan_guarded_now  # type: ignore[attr-defined]
         quick = rig.gateway()
-        assert quick.lookup_now("bucket", "k", OWNER) is None  # not cached yet
+        assert quick.try_lookup_sync("bucket", "k", OWNER) is None  # not cached yet
         waited = await quick.lookup("bucket", "k", OWNER)
-        assert quick.lookup_now("bucket", "k", OWNER) == waited
+        assert quick.try_lookup_sync("bucket", "k", OWNER) == waited
         assert isinstance(waited[1], ObjectEntry)
         assert waited[1].key == "k"
-        absent = quick.lookup_now("bucket", "other", OWNER)
+        absent = quick.try_lookup_sync("bucket", "other", OWNER)
         assert absent is not None
         assert absent[1] is None
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import pytest
 
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.objects import object_changes
 from gateway.metadata.objects.object_changes import TooManyFollowers
@@ -41,7 +41,7 @@ class Writer:
             entry.object_key(key),
             record,
             previous=previous,
-            cause=Cause("ObjectTagging:Put"),
+            cause=EventCause("ObjectTagging:Put"),
         )
 
     async def delete(self, key: str) -> None:

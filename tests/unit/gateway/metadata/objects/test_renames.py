@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from gateway.domain.conditions import WriteConditions
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError, NoSuchKey
-from gateway.metadata.objects.renames import Rename
+from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import ObjectRecord
 from gateway.metadata.store import Metadata
 from gateway.s3.headers import parse_etags
@@ -53,7 +53,7 @@ async def rename(
         if found is None:
             raise NoSuchKey(source.encode())
 
-    asked = Rename(
+    asked = RenameRequest(
         entry.object_key(source),
         entry.object_key(destination),
         commit_id or rig.randomness.token(8),
@@ -129,8 +129,8 @@ def test_what_waits_for_reencoding_waits_under_its_new_key(state: str) -> None:
         await rename(rig, "a", "b")
         entry = await rig.metadata.bucket("bucket", OWNER)
         space = await everything(rig)
-        assert keys.narrow(entry.object_key("b")) in space
-        assert keys.narrow(entry.object_key("a")) not in space
+        assert keys.reduced_width(entry.object_key("b")) in space
+        assert keys.reduced_width(entry.object_key("a")) not in space
 
     run(main)
 

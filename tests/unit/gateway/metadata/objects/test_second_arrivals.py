@@ -8,10 +8,10 @@ import pytest
 
 from gateway.domain.versions import ENABLED, SUSPENDED
 from gateway.metadata import keys
-from gateway.metadata.objects.renames import Rename
+from gateway.metadata.objects.renames import RenameRequest
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from placement.errors import OutcomeUnknown
 from placement.metastore.interface import DeleteRange, Put, Txn, TxnResult, prefix_end, unchanged
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
@@ -64,7 +64,7 @@ async def rename(rig: Rig) -> None:
     entry = await rig.metadata.bucket("bucket", OWNER)
     await rig.metadata.renames.run(
         entry,
-        Rename(
+        RenameRequest(
             entry.object_key("k"),
             entry.object_key("elsewhere"),
             rig.randomness.token(8),
@@ -162,7 +162,7 @@ def test_a_late_sending_is_recognised_though_the_map_has_changed_since(versionin
             await set_versioning(rig, versioning)
         (placed,) = await rig.memory.get_many([keys.MAP_CURRENT])
         relied = unchanged(keys.MAP_CURRENT, 0 if placed is None else placed.mod_revision)
-        record, apply, pause = rig.record(), rig.faulty.txn, rig.metadata.transactions.pause
+        record, apply, pause = rig.record(), rig.faulty.txn, rig.metadata.transactions.back_off
         entry, previous = await rig.metadata.lookup("bucket", "k", OWNER)
         place, sent = entry.object_key("k"), list[Txn]()
 
@@ -183,12 +183,12 @@ def test_a_late_sending_is_recognised_though_the_map_has_changed_since(versionin
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(rig.faulty, "txn", late)
-            patch.setattr(rig.metadata.transactions, "pause", meanwhile)
+            patch.setattr(rig.metadata.transactions, "back_off", meanwhile)
             committed = await rig.metadata.commits.commit(
                 entry,
                 place,
                 record,
-                stored=Stored(stored(record).ref, (relied,), (), narrow=False),
+                stored=StoredBlob(stored(record).ref, (relied,), (), reduced_width=False),
                 previous=previous,
             )
         assert committed.commit_id == record.commit_id

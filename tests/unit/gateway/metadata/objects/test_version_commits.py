@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gateway.domain.conditions import WriteConditions
-from gateway.domain.notifications import Cause
+from gateway.domain.notifications import EventCause
 from gateway.domain.replication import Replica
-from gateway.domain.version_listing import VersionQuestion, list_versions
+from gateway.domain.version_listing import VersionQuery, list_versions
 from gateway.domain.versions import RANDOM_SIZE_BYTES, new_stamp
 from gateway.metadata import keys
 from gateway.metadata.entries import ObjectEntry
@@ -65,7 +65,7 @@ async def put(
     metadata: Metadata | None = None,
     conditions: WriteConditions | None = None,
     narrow: bool = False,
-    cause: Cause | None = None,
+    cause: EventCause | None = None,
 ) -> ObjectRecord:
     metadata = metadata or rig.metadata
     record = record or rig.record()
@@ -85,7 +85,7 @@ async def delete(
     rig: Rig,
     key: str = "k",
     metadata: Metadata | None = None,
-    cause: Cause | None = None,
+    cause: EventCause | None = None,
 ) -> ObjectRecord | None:
     metadata = metadata or rig.metadata
     entry, previous = await metadata.lookup("bucket", key, OWNER)
@@ -137,8 +137,8 @@ async def reencode(rig: Rig, record_key: bytes) -> tuple[ObjectRecord, ObjectRec
     fresh = rig.record()
     new = msgspec.structs.replace(old, group=fresh.group, data=fresh.data, group_owner=b"")
     txn = Txn(
-        (unchanged(record_key, found.mod_revision), blob_groups.first_commit_of(new.group)),
-        (Put(record_key, encode(new)), *blob_groups.end_of(record_key, old, 1)),
+        (unchanged(record_key, found.mod_revision), blob_groups.first_commit_compare(new.group)),
+        (Put(record_key, encode(new)), *blob_groups.release_writes(record_key, old, 1)),
     )
     return (old, new) if (await rig.faulty.txn(txn)).succeeded else None
 
@@ -305,7 +305,7 @@ def test_a_request_for_reencoding_moves_with_its_version() -> None:
     rig = Rig()
 
     async def narrow() -> list[bytes]:
-        return [key[2:] for key in await everything(rig) if key.startswith(keys.NARROW)]
+        return [key[2:] for key in await everything(rig) if key.startswith(keys.REDUCED_WIDTH)]
 
     async def main() -> None:
         await ready(rig)
@@ -338,11 +338,11 @@ def test_a_delete_marker_takes_over_no_request_for_reencoding() -> None:
         assert marker is not None
         after = await put(rig)
         entry = await rig.metadata.bucket("bucket", OWNER)
-        moved = keys.narrow(keys.version(entry.object_key("k"), marker.order))
+        moved = keys.reduced_width(keys.version(entry.object_key("k"), marker.order))
         assert moved not in await everything(rig)
         await delete_version(rig, after.version_id)
         marker_key = keys.marker(entry.object_key("k"))
-        assert keys.narrow(marker_key) not in await everything(rig)
+        assert keys.reduced_width(marker_key) not in await everything(rig)
 
     run(main)
 
@@ -483,7 +483,7 @@ def test_whatever_races_nothing_acknowledged_is_lost_and_nothing_leaks(
                 keep(key, marker)
         elif what in (12, 13):
             version = choose.choice(elsewhere)
-            cause = Cause("", replica=Replica(version, 1))
+            cause = EventCause("", replica=Replica(version, 1))
             if elsewhere.index(version) % 3:
                 made = await put(rig, key, metadata=metadata, narrow=True, cause=cause)
                 if not lost:  # else it may have been brought by another
@@ -548,7 +548,7 @@ async def check_listings(rig: Rig, space: dict[bytes, ObjectRecord]) -> None:
     whole = [record.commit_id for _, record in stored_ones]
     for size in (1, 3, 1000):
         listing = await list_versions(
-            rig.metadata.versions.pages(entry), VersionQuestion(keys_max=size)
+            rig.metadata.versions.pages(entry), VersionQuery(keys_max=size)
         )
         assert [msgspec.msgpack.decode(item.value.commit_id) for item in listing.items] == whole[
             :size
@@ -591,7 +591,7 @@ def test_writes_of_one_key_that_lost_a_race_go_on_one_at_a_time(state: str) -> N
 
 
 def test_a_version_is_found_by_its_random_bytes_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gateway.metadata.objects.version_commits._VERSIONS_A_PAGE", 2)
+    monkeypatch.setattr("gateway.metadata.objects.version_commits._VERSIONS_PER_PAGE", 2)
 
     async def scenario() -> None:
         rig = Rig()

@@ -14,7 +14,7 @@ from gateway.metadata.errors import GarbageBacklogged
 from gateway.metadata.objects.commits import Deletion
 from gateway.metadata.records import BlobRef
 from gateway.metadata.store import Metadata
-from gateway.metadata.transactions.garbage_backlog import UNPUBLISHED_MAX, entries_queued
+from gateway.metadata.transactions.garbage_backlog import UNPUBLISHED_MAX, count_garbage_entries
 from gateway.operations.error_map import to_s3_error
 from ops.keeper.gc import garbage
 from ops.keeper.gc.garbage import GRACE_SECONDS, Garbage
@@ -28,7 +28,7 @@ SLOWED, MOST = 40, 60
 
 @pytest.fixture(autouse=True)
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(garbage_backlog, "ENTRIES_SLOWED", SLOWED)
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", SLOWED)
     monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", MOST)
 
 
@@ -108,7 +108,7 @@ def test_entries_are_counted_in_nested_transactions_too() -> None:
     entry = Put(keys.garbage(b"g" * 16), b"")
     other = Put(b"o/x", b"")
     operations = (other, entry, DeleteRange(entry.key), Txn((), (entry, Txn((), (entry, other)))))
-    assert entries_queued(operations) == 3
+    assert count_garbage_entries(operations) == 3
 
 
 def test_overwrites_and_deletes_are_slowed_then_refused_and_new_objects_never() -> None:
@@ -139,7 +139,7 @@ def test_overwrites_and_deletes_are_slowed_then_refused_and_new_objects_never() 
         await scene.delete("nothing")
         backlog = scene.metadata.transactions.backlog
         assert backlog.slowed == MOST - SLOWED
-        assert backlog.refused == MOST - (MOST - SLOWED - 1) + 2
+        assert backlog.rejected == MOST - (MOST - SLOWED - 1) + 2
 
     run(scenario)
 
@@ -202,7 +202,7 @@ def test_what_is_queued_and_collected_again_and_again_never_adds_up(
 
 
 def test_many_own_transactions_are_remembered_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(garbage_backlog, "ENTRIES_SLOWED", 10 * UNPUBLISHED_MAX)
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", 10 * UNPUBLISHED_MAX)
     monkeypatch.setattr(garbage_backlog, "ENTRIES_MAX", 20 * UNPUBLISHED_MAX)
 
     async def scenario(scene: Scene) -> None:

@@ -19,7 +19,7 @@ def test_one_at_a_time_in_the_order_of_asking() -> None:
         at_keys, told = KeyLocks(), list[str]()
 
         async def write(name: str, key: bytes) -> None:
-            with at_keys.at(key) as turn:
+            with at_keys.for_key(key) as turn:
                 for _ in range(2):  # a second lost race costs no second wait
                     await turn.wait()
                     told.append(name)
@@ -39,7 +39,7 @@ def test_who_gives_up_holds_nobody_up() -> None:
         at_keys = KeyLocks()
 
         async def write() -> None:
-            with at_keys.at(b"k") as turn:
+            with at_keys.for_key(b"k") as turn:
                 await turn.wait()
                 await asyncio.sleep(0.01)
 
@@ -54,15 +54,15 @@ def test_who_gives_up_holds_nobody_up() -> None:
 
 
 def test_who_hangs_is_waited_for_briefly(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_locks, "TURN_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(key_locks, "WAIT_SECONDS_MAX", 0.01)
 
     async def scene() -> None:
         at_keys = KeyLocks()
-        with at_keys.at(b"k") as hanging:
+        with at_keys.for_key(b"k") as hanging:
             await hanging.wait()
-            with at_keys.at(b"k") as turn:
+            with at_keys.for_key(b"k") as turn:
                 await turn.wait()
-        with at_keys.at(b"k") as turn:
+        with at_keys.for_key(b"k") as turn:
             await turn.wait()
 
     run(scene())

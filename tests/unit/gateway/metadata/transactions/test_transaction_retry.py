@@ -7,8 +7,8 @@ import pytest
 from gateway.metadata.transactions.retry import (
     UNKNOWN_SECONDS_MAX,
     UNKNOWN_TRIES,
-    Applied,
     Transactions,
+    TxnOutcome,
 )
 from placement.errors import MetastoreFull, MetastoreUnavailable, OutcomeUnknown
 from placement.metastore.interface import Txn, TxnResult
@@ -54,14 +54,14 @@ class SilentStore:
         return TxnResult(True, 7, ())
 
 
-def run(store: SilentStore) -> Applied:
+def run(store: SilentStore) -> TxnOutcome:
     transactions = Transactions(store, clock=store.time, randomness=store.time)  # type: ignore[arg-type]
     return asyncio.run(transactions.run(Txn()))
 
 
 def test_answers_that_are_lost_with_their_connection_are_asked_for_again() -> None:
     store = SilentStore(Time(), lost=UNKNOWN_TRIES - 1, try_seconds=0.01)
-    assert run(store) == Applied(True, True, 7)
+    assert run(store) == TxnOutcome(True, True, 7)
     assert store.tries == UNKNOWN_TRIES
 
 
@@ -101,7 +101,7 @@ def test_a_store_that_dies_with_an_answer_is_asked_again_when_it_is_back() -> No
             return await super().txn(txn)
 
     store = Restarting(Time(), lost=1, try_seconds=0.01)
-    assert run(store) == Applied(True, True, 7)
+    assert run(store) == TxnOutcome(True, True, 7)
     assert store.tries == 2
     assert store.time.seconds < 6.0
 

@@ -11,13 +11,13 @@ from hypothesis import strategies as st
 
 from gateway.domain.lifecycle import (
     DAY_MS,
-    Due,
+    Expiry,
     LifecycleRule,
-    current_due,
+    current_expiry,
     due_ms,
-    lone_marker_ends,
-    noncurrent_ends,
-    upload_due,
+    is_lone_marker_expired,
+    is_noncurrent_expired,
+    upload_expiry,
 )
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.operations.buckets.lifecycle import PACKED_SIZE_BYTES_MAX, lifecycle_rule
@@ -67,7 +67,7 @@ def test_an_object_ends_at_the_midnight_after_its_days() -> None:
 
 
 def test_what_would_end_after_all_dates_that_can_be_told_ends_at_the_last() -> None:
-    due = current_due((_rule(expire_days=2**31 - 1),), "k", tags=(), size_bytes=1, modified_ms=1)
+    due = current_expiry((_rule(expire_days=2**31 - 1),), "k", tags=(), size_bytes=1, modified_ms=1)
     assert due is not None
     assert format_iso8601(due.at_ms) == "9999-12-31T00:00:00.000Z"
     assert format_http_date(due.at_ms // 1000) == "Fri, 31 Dec 9999 00:00:00 GMT"
@@ -81,7 +81,7 @@ def test_of_several_rules_the_one_that_ends_an_object_first_is_told() -> None:
         _rule(id="dated", expire_at_ms=2 * DAY_MS),
         _rule(id="elsewhere", expire_at_ms=1, prefix="b/"),
     )
-    due = current_due(rules, "a/k", tags=(), size_bytes=1, modified_ms=0)
+    due = current_expiry(rules, "a/k", tags=(), size_bytes=1, modified_ms=0)
     assert due == (DAY_MS, "first")
 
 
@@ -114,7 +114,7 @@ def test_a_current_object_ends_by_the_rules_that_concern_it(
         "size_bytes": 10,
         "modified_ms": 0,
     }
-    due = current_due((_rule(**said),), "a/k", **asked)
+    due = current_expiry((_rule(**said),), "a/k", **asked)
     assert (due is not None and due.at_ms <= DAY_MS) is ends
 
 
@@ -132,22 +132,22 @@ def test_a_noncurrent_version_ends_beyond_the_kept_ones(
         "newer": newer,
         "now_ms": now_ms,
     }
-    assert noncurrent_ends(rules, "k", **asked) is ends
+    assert is_noncurrent_expired(rules, "k", **asked) is ends
 
 
 def test_a_lone_marker_ends_at_once_or_by_age() -> None:
     at_once, by_age = _rule(expire_lone_markers=True), _rule(expire_days=1)
-    assert lone_marker_ends((at_once,), "k", modified_ms=0, now_ms=0)
-    assert not lone_marker_ends((by_age,), "k", modified_ms=0, now_ms=DAY_MS - 1)
-    assert lone_marker_ends((by_age,), "k", modified_ms=0, now_ms=DAY_MS)
+    assert is_lone_marker_expired((at_once,), "k", modified_ms=0, now_ms=0)
+    assert not is_lone_marker_expired((by_age,), "k", modified_ms=0, now_ms=DAY_MS - 1)
+    assert is_lone_marker_expired((by_age,), "k", modified_ms=0, now_ms=DAY_MS)
     tagged = _rule(expire_days=1, tags=(("t", "1"),))
-    assert not lone_marker_ends((tagged,), "k", modified_ms=0, now_ms=DAY_MS)
+    assert not is_lone_marker_expired((tagged,), "k", modified_ms=0, now_ms=DAY_MS)
 
 
 def test_an_upload_is_given_up_after_its_days() -> None:
     rules = (_rule(abort_days=1, prefix="a"),)
-    assert upload_due(rules, "a", begun_ms=0) == Due(DAY_MS, rules[0].id)
-    assert upload_due(rules, "b", begun_ms=0) is None
+    assert upload_expiry(rules, "a", begun_ms=0) == Expiry(DAY_MS, rules[0].id)
+    assert upload_expiry(rules, "b", begun_ms=0) is None
 
 
 @pytest.mark.parametrize(
@@ -226,8 +226,8 @@ def test_an_expiration_that_ends_nothing_is_shown_as_it_was_said(inside: str) ->
     (fields,) = parse_lifecycle(_document(STATUS + FILTER + said))
     rule = LifecycleRule(**fields)
     assert said in rule_element(msgspec.structs.asdict(rule))
-    assert not lone_marker_ends((rule,), "a/k", modified_ms=0, now_ms=9 * DAY_MS)
-    assert current_due((rule,), "a/k", tags=(), size_bytes=1, modified_ms=0) is None
+    assert not is_lone_marker_expired((rule,), "a/k", modified_ms=0, now_ms=9 * DAY_MS)
+    assert current_expiry((rule,), "a/k", tags=(), size_bytes=1, modified_ms=0) is None
 
 
 @given(st.text(max_size=200), st.text(max_size=30))

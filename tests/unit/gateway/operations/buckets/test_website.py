@@ -6,8 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.website import Website, document_key, folder_location, location_of, routed
-from gateway.metadata.buckets.website import pack_website, stored_website
+from gateway.domain.website import (
+    Website,
+    directory_location,
+    document_key,
+    find_routing_rule,
+    location_of,
+)
+from gateway.metadata.buckets.website import pack_website, unpack_website
 from gateway.operations.buckets.website import build_website, website_fields
 from gateway.s3.documents.website import parse_website, website_elements
 from gateway.s3.errors import S3Error
@@ -51,7 +57,7 @@ def test_a_folder_is_its_index_document(key: str, document: str) -> None:
 def test_rules_send_away_what_meets_their_conditions(
     key: str, status: int | None, location: str | None
 ) -> None:
-    rule = routed(_read(EVERYTHING), key, status)
+    rule = find_routing_rule(_read(EVERYTHING), key, status)
     if location is None:
         assert rule is None
     else:
@@ -78,14 +84,14 @@ def test_a_rule_may_send_on_with_a_query_or_a_fragment(said: str, location: str)
         "<Condition><HttpErrorCodeReturnedEquals>404</HttpErrorCodeReturnedEquals></Condition>"
     )
     rules = f"<RoutingRule>{condition}<Redirect>{said}</Redirect></RoutingRule>"
-    rule = routed(_read(f"{INDEX}<RoutingRules>{rules}</RoutingRules>"), "a/b?#c", 404)
+    rule = find_routing_rule(_read(f"{INDEX}<RoutingRules>{rules}</RoutingRules>"), "a/b?#c", 404)
     assert rule is not None
     assert location_of(rule, "a/b?#c", protocol="http", host="h") == location
 
 
 def test_a_location_holds_no_raw_controls() -> None:
-    assert folder_location("a\r\nb é") == "/a%0D%0Ab%20%C3%A9/"
-    assert folder_location("/other.test") == "/%2Fother.test/"
+    assert directory_location("a\r\nb é") == "/a%0D%0Ab%20%C3%A9/"
+    assert directory_location("/other.test") == "/%2Fother.test/"
 
 
 @pytest.mark.parametrize(
@@ -98,7 +104,7 @@ def test_a_location_holds_no_raw_controls() -> None:
 )
 def test_a_document_is_kept_and_shown_as_it_was_said(inside: str) -> None:
     website = _read(inside)
-    assert stored_website(pack_website(website), "bucket") == website
+    assert unpack_website(pack_website(website), "bucket") == website
     shown = "".join(website_elements(website_fields(website)))
     assert _read(shown) == website
     assert shown.count("HttpRedirectCode") == inside.count("HttpRedirectCode")

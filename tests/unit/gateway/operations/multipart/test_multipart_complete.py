@@ -18,7 +18,7 @@ from gateway.metadata.records import (
     PartRecord,
     encode,
 )
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.errors import NotEnoughDrives
 from gateway.objects.manifest import parts_of
 from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
@@ -223,7 +223,7 @@ def test_an_aborted_upload_leaves_its_parts_to_the_garbage_entry_of_the_group(ru
             for part in page
         ]
         assert {part.data.blob for part in left} == service.blobs()
-        await uploads.forget_parts(service.rig.memory, group)
+        await uploads.delete_part_records(service.rig.memory, group)
         assert await service.under(keys.PARTS) == []
 
     run(scenario)
@@ -410,7 +410,7 @@ def test_a_manifest_that_the_sweep_took_is_written_again(
         async def late(*arguments: object, **named: object) -> object:
             monkeypatch.setattr(upload_commits, "finish", finish)
             manifest = named["stored_manifest"]
-            assert isinstance(manifest, Stored)
+            assert isinstance(manifest, StoredBlob)
             taken.append(manifest.ref.blob)
             memory = service.rig.memory
             assert await uploads.claim_blob(memory, upload_key, manifest.ref.blob, now_ms=1)

@@ -288,7 +288,12 @@ def test_listing_reads_nothing_of_uploads_that_are_done(run: Run) -> None:
         assert [item.key for item in page.items] == [b"open"]
         assert not page.more
         assert len(await service.under(keys.FINISHED)) == 20
-        assert await uploads.tidy(service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS) == 20
+        assert (
+            await uploads.clean_up_stale(
+                service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS
+            )
+            == 20
+        )
         assert await service.under(keys.FINISHED) == []
 
     run(scenario)
@@ -301,13 +306,18 @@ def test_uploads_that_an_earlier_version_finished_answer_alike_and_are_not_liste
         first = await service.complete(upload_id, parts)
         key = await service.upload_key(upload_id)
         (value,) = await service.under(keys.FINISHED)
-        moved = (DeleteRange(keys.finished(key)), Put(key, value))
+        moved = (DeleteRange(keys.finished_upload(key)), Put(key, value))
         await service.rig.memory.txn(Txn((), moved))
         assert (await service.complete(upload_id, parts)).body == first.body
         metadata = service.context.metadata
         source = uploads.BucketUploads(metadata, await metadata.bucket("bucket", OWNER))
         assert [item.value for item in (await source.page(b"", None, 5)).items] == [None]
-        assert await uploads.tidy(service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS) == 1
+        assert (
+            await uploads.clean_up_stale(
+                service.rig.memory, lambda entry: uploads.DONE_RETENTION_MS
+            )
+            == 1
+        )
         assert await service.upload(upload_id) is None
 
     run(scenario)
@@ -487,8 +497,10 @@ def test_a_part_in_fewer_drives_marks_the_object_for_encoding_anew(run: Run) -> 
         etag = await service.part(upload_id, 1, b"n" * 100_000)
         await service.complete(upload_id, [(1, etag)])
         assert await service.body() == b"n" * 100_000
-        found = await service.rig.memory.range(Range(keys.NARROW, prefix_end(keys.NARROW)))
+        found = await service.rig.memory.range(
+            Range(keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH))
+        )
         entry = await service.context.metadata.bucket("bucket", OWNER)
-        assert [kv.key for kv in found.kvs] == [keys.narrow(entry.object_key("key"))]
+        assert [kv.key for kv in found.kvs] == [keys.reduced_width(entry.object_key("key"))]
 
     run(scenario)

@@ -574,7 +574,7 @@ def test_drives_failing_in_the_commit_cost_no_put(run: Run) -> None:
                 assert record.data is not None
                 assert (record.data.k, record.data.m) == (2, 2)
                 entry, _ = await s.context.metadata.lookup("bucket", "k", OWNER)
-                (queued,) = await s.rig.memory.get_many([keys.narrow(entry.object_key("k"))])
+                (queued,) = await s.rig.memory.get_many([keys.reduced_width(entry.object_key("k"))])
                 assert queued is not None
 
     run(scenario)

@@ -96,7 +96,7 @@ def test_growth_is_told_once_it_is_known() -> None:
         await rig.memory.txn(Txn((), (DeleteRange(keys.usage(new)),)))
         await rig.metadata.quotas.mirror.load()
         await pass_days(1)
-        assert (await rig.memory.get_many([keys.sizes(new)])) == (None,)
+        assert (await rig.memory.get_many([keys.size_history(new)])) == (None,)
 
     asyncio.run(run())
 

@@ -8,7 +8,7 @@ import pytest
 
 from gateway.domain.quotas import Quota
 from gateway.metadata import keys
-from gateway.metadata.limit_changes import set_bucket_quota, usage_of
+from gateway.metadata.limit_changes import read_usage, set_bucket_quota
 from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.multipart.uploads import DONE, OPEN
 from gateway.metadata.records import (
@@ -110,7 +110,9 @@ class Writer:
             return [Put(keys.part(UploadId(upload_id), number), self._part())]
         self._open.remove((key, upload_id))
         if choice < 0.95:
-            kept = keys.finished(key) if choice < 0.93 else key  # earlier releases kept it there
+            kept = (
+                keys.finished_upload(key) if choice < 0.93 else key
+            )  # earlier releases kept it there
             return [
                 DeleteRange(parts, prefix_end(parts)),
                 *((DeleteRange(key),) if kept != key else ()),
@@ -203,13 +205,13 @@ def test_counts_come_out_right_whatever_happens_while_they_are_read(
                 await asyncio.sleep(0)
         await writing
         await settled(rig, duty)
-        assert told(await usage_of(rig.metadata, bucket)) == await recounted(rig, bucket)
-        assert await usage_of(rig.metadata, other) is None
+        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
+        assert await read_usage(rig.metadata, other) is None
         # And from here on by its changes alone.
         for _ in range(50):
             await writers[0].step()
         await settled(rig, duty)
-        assert told(await usage_of(rig.metadata, bucket)) == await recounted(rig, bucket)
+        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
         assert duty.progress.recounts == 0
         await duty.close()
 
@@ -231,7 +233,7 @@ def test_a_watch_that_breaks_is_followed_by_counting_anew() -> None:
         for _ in range(40):
             await writer.step()
         await settled(rig, duty)
-        assert told(await usage_of(rig.metadata, bucket)) == await recounted(rig, bucket)
+        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
         assert duty.progress.recounts == 1
         await duty.close()
 
@@ -283,7 +285,7 @@ def test_a_fault_of_who_follows_costs_a_recount_alone(monkeypatch: pytest.Monkey
             assert duty._following is not None
             await asyncio.wait((duty._following,))
         await settled(rig, duty)
-        assert told(await usage_of(rig.metadata, bucket)) == await recounted(rig, bucket)
+        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
         await duty.close()
 
     asyncio.run(main())
@@ -303,10 +305,10 @@ def test_a_damaged_record_is_passed_over() -> None:
         for _ in range(40):
             await writer.step()
         await settled(rig, duty)
-        found = told(await usage_of(rig.metadata, bucket))
+        found = told(await read_usage(rig.metadata, bucket))
         await rig.memory.txn(Txn((), (DeleteRange(damaged),)))
         await settled(rig, duty)
-        assert told(await usage_of(rig.metadata, bucket)) == found
+        assert told(await read_usage(rig.metadata, bucket)) == found
         assert found == await recounted(rig, bucket)
         await duty.close()
 
@@ -379,7 +381,7 @@ def test_what_a_keeper_that_was_deposed_publishes_late_does_not_stay() -> None:
         await settled(rig, new)
         held.free.set()
         await late
-        assert told(await usage_of(rig.metadata, bucket)) == await recounted(rig, bucket)
+        assert told(await read_usage(rig.metadata, bucket)) == await recounted(rig, bucket)
         await old.close()
         await new.close()
 

@@ -17,12 +17,12 @@ from gateway.domain.bucket_inventory import (
     InventoryRule,
     columns_of,
     due_ms,
-    hive_moment,
-    moment,
+    format_hive_time,
+    format_manifest_time,
     reports_prefix,
 )
 from gateway.metadata import keys
-from gateway.metadata.buckets.inventories import pack_inventories, stored_inventories
+from gateway.metadata.buckets.inventories import pack_inventories, unpack_inventories
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.records import BucketRecord
 from gateway.operations.buckets.inventory import CONFIGURATIONS_MAX
@@ -69,8 +69,8 @@ def test_places_are_those_of_aws() -> None:
     assert reports_prefix(RULE, "source") == "source/r"
     there = InventoryRule(id="r", bucket="b", prefix="a/b")
     assert reports_prefix(there, "source") == "a/b/source/r"
-    assert moment(at("2016-11-06T21:32")) == "2016-11-06T21-32Z"
-    assert hive_moment(at("2016-11-06T21:32")) == "2016-11-06-21-32"
+    assert format_manifest_time(at("2016-11-06T21:32")) == "2016-11-06T21-32Z"
+    assert format_hive_time(at("2016-11-06T21:32")) == "2016-11-06-21-32"
 
 
 def document(identity: str, prefix: str, filtered: str, key_id: str) -> bytes:
@@ -94,7 +94,7 @@ def test_as_many_of_the_longest_configurations_as_a_bucket_may_have_can_be_read_
         identity = f"{number:064}"
         said = parse_inventory(document(identity, *longest), identity, known)
         rules.append(InventoryRule(**said))
-    assert stored_inventories(pack_inventories(tuple(rules)), "source") == tuple(rules)
+    assert unpack_inventories(pack_inventories(tuple(rules)), "source") == tuple(rules)
     for place in range(3):
         longer = (text + "x" * (number == place) for number, text in enumerate(longest))
         with pytest.raises(S3Error, match="too long"):

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from gateway.domain.lifecycle import DAY_MS, LifecycleRule, current_due
+from gateway.domain.lifecycle import DAY_MS, LifecycleRule, current_expiry
 from gateway.domain.tags import Tags
 from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
@@ -46,7 +46,7 @@ async def _tag(rig: Rig, key: str, tags: Tags) -> None:
     entry, current = await rig.metadata.lookup("bucket", key, OWNER)
     assert current is not None
     changed = msgspec.structs.replace(current.record, tags=tags)
-    assert await rig.metadata.versions.amend(entry, current, changed)
+    assert await rig.metadata.versions.update(entry, current, changed)
 
 
 def test_a_damaged_record_holds_up_neither_its_bucket_nor_the_next(
@@ -282,7 +282,7 @@ def test_what_nobody_expected_in_one_bucket_holds_up_no_other(
     def judge_or_fail(rules: Any, key: str, **more: Any) -> Any:
         if key == "bug":
             raise KeyError(key)
-        return current_due(rules, key, **more)
+        return current_expiry(rules, key, **more)
 
     async def scenario() -> None:
         rig = Rig()
@@ -298,5 +298,5 @@ def test_what_nobody_expected_in_one_bucket_holds_up_no_other(
         await _pass(duty)
         assert (duty.progress.expired, duty.progress.passes) == (1, 1)
 
-    monkeypatch.setattr(lifecycle, "current_due", judge_or_fail)
+    monkeypatch.setattr(lifecycle, "current_expiry", judge_or_fail)
     asyncio.run(scenario())

@@ -7,7 +7,7 @@ import pytest
 
 from gateway.domain.storage import garbage_backlog
 from gateway.metadata import keys
-from gateway.metadata.limit_records import GarbageWaiting
+from gateway.metadata.limit_records import GarbageCountRecord
 from gateway.metadata.records import decode, encode
 from ops.keeper.gc.garbage_counts import COUNT_SECONDS, PART, GarbageCounts
 from placement.metastore.interface import DeleteRange, Metastore, Put, Txn, prefix_end
@@ -18,7 +18,7 @@ SLOWED = 10 * PART
 
 @pytest.fixture(autouse=True)
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(garbage_backlog, "ENTRIES_SLOWED", SLOWED)
+    monkeypatch.setattr(garbage_backlog, "ENTRIES_BEFORE_SLOWDOWN", SLOWED)
 
 
 class Scene:
@@ -42,9 +42,9 @@ class Scene:
         self.rig.clock.seconds += COUNT_SECONDS
         await keeper.tell(collected)
 
-    async def told(self) -> GarbageWaiting | None:
+    async def told(self) -> GarbageCountRecord | None:
         (found,) = await self.rig.memory.get_many([keys.GARBAGE_WAITING])
-        return None if found is None else decode(GarbageWaiting, found.value)
+        return None if found is None else decode(GarbageCountRecord, found.value)
 
     async def entries_told(self) -> int:
         told = await self.told()
@@ -133,7 +133,7 @@ def test_what_was_not_told_for_another_was_first_is_told_the_next_time() -> None
 
 def test_figures_of_another_history_or_a_later_version_are_replaced() -> None:
     async def scenario(scene: Scene) -> None:
-        for value in (encode(GarbageWaiting(entries=3, revision=1 << 40)), b"\xff"):
+        for value in (encode(GarbageCountRecord(entries=3, revision=1 << 40)), b"\xff"):
             await scene.rig.memory.txn(Txn((), (Put(keys.GARBAGE_WAITING, value),)))
             await scene.queue(20)
             await scene.tell(scene.keeper())

@@ -13,7 +13,7 @@ import pytest
 from gateway.domain.multipart import ListedPart, completion_token
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import GroupReclaimed, MetadataError, RelianceBroken
+from gateway.metadata.errors import CommitPreconditionFailed, GroupReclaimed, MetadataError
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.multipart.uploads import PartEntry, UploadEntry
 from gateway.metadata.records import (
@@ -26,7 +26,7 @@ from gateway.metadata.records import (
     decode,
     encode,
 )
-from gateway.metadata.transactions.stored_blob import Stored
+from gateway.metadata.transactions.stored_blob import StoredBlob
 from ops.keeper.gc.ended_uploads import EndedUploads
 from placement.errors import OutcomeUnknown
 from placement.ids import Partition, Slot, UploadId
@@ -101,7 +101,7 @@ class Case:
             part.number,
             part,
             value=encode(part),
-            stored=Stored(part.data, (), (), narrow=False),
+            stored=StoredBlob(part.data, (), (), reduced_width=False),
             now_ms=5,
         )
 
@@ -145,7 +145,7 @@ class Case:
             previous=None,
             conditions=None,
             unused=unused,
-            narrow=False,
+            reduced_width=False,
             now_ms=9,
         )
         return record
@@ -294,7 +294,7 @@ def test_a_part_whose_first_sending_arrives_late_is_not_replaced_by_itself() -> 
                 part.number,
                 part,
                 value=encode(part),
-                stored=Stored(part.data, (exists(mark.key),), (), narrow=False),
+                stored=StoredBlob(part.data, (exists(mark.key),), (), reduced_width=False),
                 now_ms=5,
             )
         assert await case.used_blobs() == {part.data.blob}
@@ -320,7 +320,7 @@ def test_a_part_of_an_upload_that_ended_is_refused_by_its_key() -> None:
         case = await Case.begin()
         upload = await case.upload()
         await case.abort()
-        with pytest.raises(RelianceBroken) as raised:
+        with pytest.raises(CommitPreconditionFailed) as raised:
             await case.commit(case.part(), upload)
         assert raised.value.key == case.upload_key
 
@@ -436,7 +436,7 @@ def test_tidying_forgets_old_answers_and_reopens_what_was_cut_off() -> None:
         await upload_commits.freeze(
             case.rig.metadata, case.bucket, upload, parts, token=b"t", now_ms=1000
         )
-        tidy = uploads.tidy
+        tidy = uploads.clean_up_stale
         assert await tidy(case.rig.memory, lambda entry: uploads.STALE_COMPLETION_MS - 1) == 0
         assert await tidy(case.rig.memory, lambda entry: uploads.STALE_COMPLETION_MS) == 1
         assert (now := await case.upload()) is not None
@@ -465,7 +465,7 @@ def test_an_answer_is_kept_for_an_hour_whatever_the_clocks_on_the_wall_say() -> 
         assert await case.complete() is not None
         clock = Clock()
         duty = EndedUploads(case.rig.memory, clock)
-        answer = keys.finished(case.upload_key)
+        answer = keys.finished_upload(case.upload_key)
         for clock.seconds in (0.0, 3599.0):
             await duty.work()
             assert await case.rig.memory.get_many([answer]) != (None,)
@@ -502,7 +502,7 @@ def test_a_completion_that_was_reopened_behind_its_back_commits_nothing() -> Non
         assert await upload_commits.reopen(case.rig.metadata, frozen) is not None
         replacement = case.part()
         await case.commit(replacement)
-        with pytest.raises(RelianceBroken) as raised:
+        with pytest.raises(CommitPreconditionFailed) as raised:
             await case.finish(frozen, parts.entries, ())
         assert raised.value.key == case.upload_key
         assert await case.used_blobs() == {replacement.data.blob}

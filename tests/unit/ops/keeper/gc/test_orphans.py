@@ -81,7 +81,7 @@ def report_full(cluster, drive) -> None:
 
 
 async def ledger_size(cluster: Cluster) -> int:
-    return len([kv async for kv in all_under(cluster.metastore, keys.SET_ASIDE, page_keys=100)])
+    return len([kv async for kv in all_under(cluster.metastore, keys.QUARANTINE, page_keys=100)])
 
 
 def test_an_orphan_is_kept_for_72_hours_and_then_deleted():
@@ -150,7 +150,7 @@ def test_a_damaged_ledger_starts_the_retention_time_again():
         sweep = start_sweep(cluster)
         await lose_records(cluster, CODED)
         await sweep.work()
-        for key in (keys.SWEEP, keys.SET_ASIDE + cluster.refs[CODED].blob):
+        for key in (keys.SWEEP, keys.QUARANTINE + cluster.refs[CODED].blob):
             await pass_after(cluster, sweep, 70)
             await cluster.metastore.txn(Txn((), (Put(key, b"\xff"),)))
             await pass_after(cluster, sweep, 0 if key == keys.SWEEP else 70)

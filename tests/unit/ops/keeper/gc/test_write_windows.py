@@ -5,7 +5,7 @@ from typing import Any
 
 from gateway.metadata import keys
 from gateway.metadata.records import GarbageRecord, ObjectRecord, decode
-from gateway.metadata.transactions.blob_groups import garbage_of
+from gateway.metadata.transactions.blob_groups import garbage_write
 from gateway.metadata.transactions.write_windows import is_open, window_compare, window_of
 from ops.keeper.gc.garbage import GRACE_SECONDS, RETENTION_SECONDS, Garbage
 from ops.keeper.gc.write_windows import WINDOW_SECONDS, Windows
@@ -146,7 +146,7 @@ def test_an_entry_stays_until_the_windows_are_closed_that_were_open_when_it_was_
     async def scene() -> None:
         at = Scene()
         await at.metastore.txn(Txn((), (Put(keys.window(4), b"\x01"),)))
-        await at.metastore.txn(Txn((), (garbage_of(RECORD_KEY, a_record(), 1),)))
+        await at.metastore.txn(Txn((), (garbage_write(RECORD_KEY, a_record(), 1),)))
         await at.work(0.0)
         await at.work(GRACE_SECONDS)
         entry = await at.entry()
@@ -176,7 +176,7 @@ def test_what_another_record_uses_is_told_of_for_as_long_and_queued_anew_by_the_
         at = Scene()
         copy_key = keys.object_(b"b" * 8, b"copy")  # type: ignore[arg-type]
         reference = keys.reference(GROUP, copy_key)
-        queued = garbage_of(RECORD_KEY, a_record(), 1)
+        queued = garbage_write(RECORD_KEY, a_record(), 1)
         await at.metastore.txn(Txn((), (queued, Put(reference, b""))))
         await at.work(0.0)
         await at.work(GRACE_SECONDS)

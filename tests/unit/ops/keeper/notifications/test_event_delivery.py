@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import pytest
 
-from gateway.domain.notifications import Cause, NotificationRule, destination_arn
+from gateway.domain.notifications import EventCause, NotificationRule, destination_arn
 from gateway.http_client.webhook import DeliveryFailed
 from gateway.metadata import keys
 from gateway.metadata.buckets.notifications import pack_notifications
@@ -344,11 +344,11 @@ def test_a_removal_in_the_millisecond_of_the_write_is_an_event_of_its_own() -> N
         await rig.metadata.change_bucket("bucket", OWNER, notifying)
         entry, _ = await rig.metadata.lookup("bucket", "k", OWNER)
         key, record, at_ms = entry.object_key("k"), rig.record(), rig.clock.wall_ms
-        cause = Cause("ObjectCreated:Put")
+        cause = EventCause("ObjectCreated:Put")
         await rig.metadata.commits.commit(entry, key, record, stored=stored(record), cause=cause)
         entry, previous = await rig.metadata.lookup("bucket", "k", OWNER)
         rig.clock.wall_ms = at_ms
-        removal = Cause("ObjectRemoved")
+        removal = EventCause("ObjectRemoved")
         await rig.metadata.commits.delete(entry, key, previous=previous, cause=removal)
         assert len(await waiting(rig)) == 2
 
@@ -389,11 +389,11 @@ def test_there_is_an_event_exactly_for_each_change_that_took_place(seed: int) ->
                         record,
                         stored=stored(record),
                         previous=previous,
-                        cause=Cause("ObjectCreated:Put"),
+                        cause=EventCause("ObjectCreated:Put"),
                     )
                     entry, previous = await metadata.lookup("bucket", "k", OWNER)
                     await metadata.commits.delete(
-                        entry, key, previous=previous, cause=Cause("ObjectRemoved")
+                        entry, key, previous=previous, cause=EventCause("ObjectRemoved")
                     )
                 except (MetadataError, OutcomeUnknown):
                     continue

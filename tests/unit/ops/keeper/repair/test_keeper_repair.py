@@ -10,7 +10,7 @@ import pytest
 
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, GarbageRecord, ObjectRecord, decode, encode
-from gateway.objects.errors import BlobOutOfReach
+from gateway.objects.errors import BlobUnavailable
 from ops.keeper.repair.repair import Repair, View
 from ops.keeper.repair.shard_scan import find
 from placement.cluster_map import ClusterMap, DriveState
@@ -77,7 +77,7 @@ class NoLists:
     """Objects whose lists of parts cannot be read."""
 
     async def read_bytes(self, ref: BlobRef) -> bytes:
-        raise BlobOutOfReach("away")
+        raise BlobUnavailable("away")
 
 
 def test_a_list_of_parts_that_cannot_be_read_holds_up_nothing_but_the_end_of_moves() -> None:

@@ -15,7 +15,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.lifecycle import pack_lifecycle
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode
 from gateway.metadata.transactions.blob_groups import claim
-from gateway.objects.interface import Staged
+from gateway.objects.interface import StagedWrite
 from gateway.objects.manifest import body_blobs, decode_parts, parts_of
 from ops.config.environment import LIFECYCLE_DAY_SECONDS
 from ops.keeper.buckets.lifecycle import Lifecycle
@@ -232,7 +232,7 @@ class Meddler:
         self._after = after
         service.store.stage = self.stage  # type: ignore[method-assign]
 
-    async def stage(self, *arguments: Any, **options: Any) -> Staged:
+    async def stage(self, *arguments: Any, **options: Any) -> StagedWrite:
         staged = await self._stage(*arguments, **options)
         self._after -= 1
         if self._after == -1:
@@ -413,7 +413,7 @@ def test_a_narrow_object_of_a_class_gets_the_width_of_its_class(run: Run) -> Non
         assert after.data is not None
         assert (after.data.k, after.data.m) == (5, 1)
         assert await service.body() == BODY
-        assert await service.under(keys.NARROW) == []
+        assert await service.under(keys.REDUCED_WIDTH) == []
         await demand_tidy(service)
 
     run(scenario)

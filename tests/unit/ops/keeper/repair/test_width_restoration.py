@@ -85,7 +85,7 @@ def test_what_cannot_be_reencoded_now_stays_queued(error: ObjectsError, asked: i
         duty = duty_over(rig, objects)
         assert not await duty.work()
         assert objects.asked == asked
-        left = await rig.memory.range(Range(keys.NARROW, prefix_end(keys.NARROW)))
+        left = await rig.memory.range(Range(keys.REDUCED_WIDTH, prefix_end(keys.REDUCED_WIDTH)))
         assert len(left.kvs) == 2
 
     asyncio.run(main())
@@ -210,12 +210,12 @@ def test_what_is_queued_after_the_last_one_was_given_up_has_its_turn(run: Run) -
         await service.call("DeleteObject", "DELETE", "gone")
         duty = duty_of(service)
         assert not await duty.work()
-        assert await service.under(keys.NARROW) == []
+        assert await service.under(keys.REDUCED_WIDTH) == []
         await put_narrow(service, "key")
         assert await width_of(service, "key") == 2
         assert not await duty.work()
         assert await width_of(service, "key") == 4
-        assert await service.under(keys.NARROW) == []
+        assert await service.under(keys.REDUCED_WIDTH) == []
         assert await service.body() == BODY
 
     run(scenario)
@@ -232,11 +232,11 @@ def test_a_delete_marker_is_not_stored_again(run: Run) -> None:
         await service.call("DeleteObject", "DELETE", "key")
         entry = await service.context.metadata.bucket("bucket", OWNER)
         marker_key = keys.marker(entry.object_key("key"))
-        await service.rig.memory.txn(Txn((), (Put(keys.narrow(marker_key), b""),)))
+        await service.rig.memory.txn(Txn((), (Put(keys.reduced_width(marker_key), b""),)))
         (before,) = await service.under(marker_key)
         assert not await duty_of(service).work()
         assert await service.under(marker_key) == [before]
-        assert await service.under(keys.NARROW) == []
+        assert await service.under(keys.REDUCED_WIDTH) == []
         assert await service.garbage() == []
 
     run(scenario)
@@ -249,7 +249,7 @@ def test_a_copy_of_what_is_narrow_waits_too(run: Run) -> None:
         duty = duty_of(service)
         assert not await duty.work()
         assert [await width_of(service, key) for key in ("key", "copy")] == [4, 4]
-        assert await service.under(keys.NARROW) == []
+        assert await service.under(keys.REDUCED_WIDTH) == []
         assert await service.under(keys.REFERENCES) == []
         assert await service.body("copy") == BODY
 
@@ -270,6 +270,6 @@ def test_a_drive_that_is_there_but_out_by_the_map_makes_no_object_wider(run: Run
         service.node.calls.clear()
         assert not await duty.work()
         assert service.node.calls == []
-        assert len(await service.under(keys.NARROW)) == 1
+        assert len(await service.under(keys.REDUCED_WIDTH)) == 1
 
     run(scenario)

@@ -551,7 +551,7 @@ def test_what_was_put_under_a_master_key_before_it_left_is_not_sent() -> None:
         assert current is not None
         envelope = EncryptionEnvelope(kind="aws:kms", wrapped_key=b"w")
         changed = msgspec.structs.replace(current.record, encryption=encode(envelope))
-        assert await it.rig.metadata.versions.amend(entry, current, changed)
+        assert await it.rig.metadata.versions.update(entry, current, changed)
         it.far.is_down = False
         await it.later(PAUSE_SECONDS[1])
         assert (it.far.taken, await it.waiting(), await it.status("a")) == ([], 0, "")

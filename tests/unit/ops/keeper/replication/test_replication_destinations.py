@@ -5,7 +5,7 @@ import pytest
 
 from gateway.domain.versions import version_text
 from gateway.metadata import keys
-from gateway.metadata.buckets.replication import ExistingRecord
+from gateway.metadata.buckets.replication import BackfillRecord
 from gateway.metadata.records import ObjectRecord, decode, encode
 from ops.keeper.replication.queues import queues_waited_for
 from ops.keeper.replication.replicator import REFUSED_SECONDS
@@ -240,15 +240,15 @@ def test_a_search_for_what_was_there_goes_on_where_it_was() -> None:
             await it.put(name)
         await it.configure(msgspec.structs.replace(RULE, existing=True))
         entry = await it.rig.metadata.bucket("bucket", OWNER)
-        begun = ExistingRecord(bucket="bucket", family=3, after=entry.object_key("a"))
-        key = keys.existing(keys.replications_of(entry.bucket_id))
+        begun = BackfillRecord(bucket="bucket", family=3, after=entry.object_key("a"))
+        key = keys.backfill(keys.replications_of(entry.bucket_id))
         await it.rig.memory.txn(Txn((), (Put(key, encode(begun)),)))
         await it.later()
         assert [key for method, key in sorted(it.far.methods_and_keys()) if method == "PUT"] == [
             "b",
             "c",
         ]
-        left = await it.rig.memory.range(Range(keys.EXISTING, prefix_end(keys.EXISTING)))
+        left = await it.rig.memory.range(Range(keys.BACKFILLS, prefix_end(keys.BACKFILLS)))
         assert left.kvs == ()
 
     play(scene)

@@ -50,7 +50,7 @@ def test_what_was_there_before_is_looked_for_anew_when_nobody_can_read_how_far_t
         await it.configure(msgspec.structs.replace(RULE, existing=True))
         entry = await it.rig.metadata.bucket("bucket", OWNER)
         queue = keys.replication_queue(entry.bucket_id, destination_id(RULE.destination))
-        await it.rig.memory.txn(Txn((), (Put(keys.existing(queue), DAMAGED),)))
+        await it.rig.memory.txn(Txn((), (Put(keys.backfill(queue), DAMAGED),)))
         await it.later()
         assert it.far.methods_and_keys() == [("PUT", "a")]
 
@@ -70,7 +70,9 @@ def test_what_cannot_be_read_of_a_deleted_bucket_goes() -> None:
         await it.rig.metadata.delete_bucket("bucket", OWNER)
         await it.later()
         assert await it.waiting() == 0
-        assert not (await it.rig.memory.range(Range(keys.EXISTING, prefix_end(keys.EXISTING)))).kvs
+        assert not (
+            await it.rig.memory.range(Range(keys.BACKFILLS, prefix_end(keys.BACKFILLS)))
+        ).kvs
 
     play(scene)
 
