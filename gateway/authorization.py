@@ -22,7 +22,7 @@ from gateway.domain.access import (
     is_denied,
     is_permitted,
 )
-from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, Caller
+from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, PolicyCaller
 from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import Tags
 from gateway.domain.versions import VersionIdKind, classify_version_id, version_bytes
@@ -319,11 +319,11 @@ class RequestAuthorizer:
         return AccessRequest(to_policy_caller(self.principal), action, arn, condition_keys)
 
 
-def to_policy_caller(principal: Principal) -> Caller:
-    """Convert a principal to the `Caller` that policy evaluation uses."""
+def to_policy_caller(principal: Principal) -> PolicyCaller:
+    """Convert a principal to the `PolicyCaller` that policy evaluation uses."""
     if principal is ANONYMOUS or not principal.access_key:
         return ANONYMOUS_CALLER
-    return Caller(
+    return PolicyCaller(
         principal.account_id,
         principal.arn,
         principal.canonical_id,

@@ -12,7 +12,7 @@ from typing import Final
 
 from gateway.authorization import access_denied, is_action_allowed
 from gateway.domain.access import allows
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.metadata.entries import BucketEntry
 from gateway.s3.message import Principal
 
@@ -46,7 +46,7 @@ def require_delivery_permission(
         return
     resource = f"arn:aws:s3:::{target.name}/{key}"
     access_request = AccessRequest(
-        Caller("", "", service=service),
+        PolicyCaller("", "", service=service),
         _PUT_OBJECT,
         resource,
         _ServiceConditionKeys(service, source),

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from gateway.domain import acl
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy
-from gateway.domain.policy.evaluation import NO_MATCH, Evaluation, evaluate
+from gateway.domain.policy.evaluation import NO_MATCH, PolicyEvaluation, evaluate
 from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.public_access import is_public
 
@@ -180,16 +180,16 @@ def may_assume(
     return own.allowed is not PrincipalMatch.NONE
 
 
-def _evaluate_identity(request: AccessRequest, identity: Sequence[Policy]) -> Evaluation:
+def _evaluate_identity(request: AccessRequest, identity: Sequence[Policy]) -> PolicyEvaluation:
     """Evaluate the caller's identity policies. Root needs none, and anonymous callers have none."""
     if request.caller.is_anonymous:
         return NO_MATCH
     if request.caller.is_root:
-        return Evaluation(False, PrincipalMatch.DIRECT)
+        return PolicyEvaluation(False, PrincipalMatch.DIRECT)
     return evaluate(identity, request)
 
 
-def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketRules) -> Evaluation:
+def _evaluate_bucket_policy(request: AccessRequest, bucket: BucketRules) -> PolicyEvaluation:
     if bucket.policy is None:
         return NO_MATCH
     caller = request.caller
@@ -235,7 +235,11 @@ def _evaluate_acls(
 
 
 def _match_acl(
-    caller: Caller, grants: acl.Grants | None, owner: str, permission: str, block: PublicAccessBlock
+    caller: PolicyCaller,
+    grants: acl.Grants | None,
+    owner: str,
+    permission: str,
+    block: PublicAccessBlock,
 ) -> PrincipalMatch:
     """Return how an ACL grants a permission to the caller.
 

@@ -1,7 +1,7 @@
 """S3 Inventory configurations: which reports a bucket's owner wants, how often and where.
 
-Source: S3 User Guide, "Cataloging and analyzing your data with S3 Inventory", "Locating your inventory
-list".
+Source: S3 User Guide, "Cataloging and analyzing your data with S3 Inventory", "Locating your
+inventory list".
 """
 
 import time

@@ -116,7 +116,7 @@ def requested_encryption(
 
     Raises EncryptionError.
     """
-    customer = customer_key(headers)
+    customer = parse_customer_key(headers)
     managed = headers.get(ENCRYPTION)
     if customer is not None:
         if managed is not None:
@@ -150,14 +150,14 @@ def requested_encryption(
         raise _invalid_argument(
             ENCRYPTION, managed, "The encryption method specified is not supported"
         )
-    bucket_key = _bucket_key(headers)
+    bucket_key = _parse_bucket_key(headers)
     if bucket_key is None:
         bucket_key = default is not None and default.algorithm == KMS and default.bucket_key
     key_id = headers.get(KEY_ID, "")
     if not key_id and default is not None and default.algorithm == KMS:
         key_id = default.key_id
     return EncryptionSpec(
-        EncryptionKind.SSE_KMS, parse_key_id(key_id), _context(headers), bucket_key
+        EncryptionKind.SSE_KMS, parse_key_id(key_id), _parse_context(headers), bucket_key
     )
 
 
@@ -165,7 +165,7 @@ def _spec_from_default(
     default: DefaultEncryption, headers: Mapping[str, str]
 ) -> EncryptionSpec | None:
     if default.algorithm == KMS:
-        requested = _bucket_key(headers)
+        requested = _parse_bucket_key(headers)
         bucket_key = default.bucket_key if requested is None else requested
         return EncryptionSpec(
             EncryptionKind.SSE_KMS, parse_key_id(default.key_id), bucket_key=bucket_key
@@ -258,7 +258,7 @@ def require_updatable(kind: str | None) -> None:
     )
 
 
-def customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> CustomerKey | None:
+def parse_customer_key(headers: Mapping[str, str], prefix: str = "x-amz-") -> CustomerKey | None:
     """Parse a request's SSE-C key, or a copy source's if `prefix` is SOURCE. Return None if absent.
 
     Raises EncryptionError if a header is missing or malformed.
@@ -414,7 +414,7 @@ def _reject_kms_headers(headers: Mapping[str, str]) -> None:
             )
 
 
-def _bucket_key(headers: Mapping[str, str]) -> bool | None:
+def _parse_bucket_key(headers: Mapping[str, str]) -> bool | None:
     text = headers.get(BUCKET_KEY)
     if text is None:
         return None
@@ -423,7 +423,7 @@ def _bucket_key(headers: Mapping[str, str]) -> bool | None:
     return text.lower() == "true"
 
 
-def _context(headers: Mapping[str, str]) -> str:
+def _parse_context(headers: Mapping[str, str]) -> str:
     text = headers.get(CONTEXT)
     if text is None:
         return ""

@@ -66,7 +66,7 @@ class ListingQuery:
 
 
 @dataclass(slots=True)
-class Listing:
+class KeyListing:
     """The result of an object listing. `next` is where to continue if it is truncated."""
 
     keys: list[bytes]
@@ -110,27 +110,27 @@ def common_prefix(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
     return None if found < 0 else key[: found + len(delimiter)]
 
 
-async def list_keys(source: PageSource, query: ListingQuery) -> Listing:
+async def list_keys(source: PageSource, query: ListingQuery) -> KeyListing:
     """List keys and common prefixes.
 
     The listing seeks past each common prefix, so it reads about as many keys as it returns.
     """
     assert 0 <= query.keys_max <= KEYS_MAX
     if query.keys_max == 0:
-        return Listing([], [], [], None)
+        return KeyListing([], [], [], None)
     start = query.after or ListingPosition(StartMode.AT, query.prefix)
     if query.delimiter:
         return await _list_rolled_up(source, query, start)
     page = await source.page(query.prefix, start, query.keys_max)
     more = ListingPosition(StartMode.AFTER, page.keys[-1]) if page.more else None
-    return Listing(page.keys, page.values, [], more)
+    return KeyListing(page.keys, page.values, [], more)
 
 
 async def _list_rolled_up(
     source: PageSource, query: ListingQuery, start: ListingPosition
-) -> Listing:
+) -> KeyListing:
     prefix, delimiter, keys_max = query.prefix, query.delimiter, query.keys_max
-    listing = Listing([], [], [], None)
+    listing = KeyListing([], [], [], None)
     keys, values, prefixes = listing.keys, listing.values, listing.prefixes
     limit = min(keys_max + 1, FIRST_PAGE_WITH_DELIMITER)
     skip, size_delimiter = len(prefix), len(delimiter)
@@ -155,7 +155,7 @@ async def _list_rolled_up(
             prefixes.append(rolled)
             index += 1
             if index < end and found_keys[index].startswith(rolled):
-                index = _first_beyond(found_keys, rolled, index)
+                index = _first_index_after_prefix(found_keys, rolled, index)
                 sought = index == end
         if not page.more:
             return listing
@@ -165,7 +165,7 @@ async def _list_rolled_up(
         limit = min(limit, room + 1)
 
 
-def _first_beyond(keys: list[bytes], prefix: bytes, start: int) -> int:
+def _first_index_after_prefix(keys: list[bytes], prefix: bytes, start: int) -> int:
     """Return the index of the first key from `start` on that does not begin with the prefix."""
     return bisect_left(keys, 1, start, key=lambda key: not key.startswith(prefix))
 

@@ -17,28 +17,28 @@ class Quota(NamedTuple):
     objects_max: int | None = None
 
 
-class Amount(NamedTuple):
+class UsageAmount(NamedTuple):
     """A number of bytes and objects: either a usage, or a change in usage that may be negative."""
 
     size_bytes: int = 0
     objects: int = 0
 
-    def plus(self, other: "Amount") -> "Amount":
-        return Amount(self.size_bytes + other.size_bytes, self.objects + other.objects)
+    def plus(self, other: "UsageAmount") -> "UsageAmount":
+        return UsageAmount(self.size_bytes + other.size_bytes, self.objects + other.objects)
 
-    def minus(self, other: "Amount") -> "Amount":
-        return Amount(self.size_bytes - other.size_bytes, self.objects - other.objects)
+    def minus(self, other: "UsageAmount") -> "UsageAmount":
+        return UsageAmount(self.size_bytes - other.size_bytes, self.objects - other.objects)
 
     @property
-    def positive_part(self) -> "Amount":
+    def positive_part(self) -> "UsageAmount":
         """This amount with negative values replaced by zero."""
-        return Amount(max(self.size_bytes, 0), max(self.objects, 0))
+        return UsageAmount(max(self.size_bytes, 0), max(self.objects, 0))
 
 
-NOTHING = Amount()
+ZERO_USAGE = UsageAmount()
 
 
-def exceeded_limit(quota: Quota, used: Amount, growth: Amount) -> str | None:
+def exceeded_limit(quota: Quota, used: UsageAmount, growth: UsageAmount) -> str | None:
     """Describe the limit that a write would exceed, such as "100 objects", or return None.
 
     A write that adds nothing always fits, even if the usage is already over the quota.

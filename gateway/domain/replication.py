@@ -1,7 +1,7 @@
 """Replication rules of a bucket: which new versions go to which buckets of other stores.
 
-Source: S3 User Guide, "Replicating objects within and across Regions", "Replication configuration file
-elements", "Getting replication status information".
+Source: S3 User Guide, "Replicating objects within and across Regions", "Replication configuration
+file elements", "Getting replication status information".
 """
 
 import re

@@ -109,8 +109,8 @@ def already_has_scheme(
 ) -> bool:
     """Return whether an object already has the scheme of `choice`, so it needs no re-encoding.
 
-    `recorded` is the scheme in its record. If that is None, only its `blobs` show what the default was
-    when it was written.
+    `recorded` is the scheme in its record. If that is None, only its `blobs` show what the
+    default was when it was written.
     """
     wanted = choice.scheme or schemes.default
     if scheme_from_record(recorded) == wanted:

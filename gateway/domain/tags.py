@@ -40,9 +40,9 @@ def check_tags(tags: Sequence[tuple[str, str]], *, count_max: int) -> Tags:
         raise TooManyTags(f"{kind} cannot be greater than {count_max}")
     seen: set[str] = set()
     for key, value in tags:
-        if not 1 <= _length(key) <= KEY_LENGTH_MAX or not _has_valid_characters(key):
+        if not 1 <= _utf16_length(key) <= KEY_LENGTH_MAX or not _has_valid_characters(key):
             raise TagError("The TagKey you have provided is invalid", key)
-        if _length(value) > VALUE_LENGTH_MAX or not _has_valid_characters(value):
+        if _utf16_length(value) > VALUE_LENGTH_MAX or not _has_valid_characters(value):
             raise TagError("The TagValue you have provided is invalid", key)
         if key.lower().startswith(_RESERVED_PREFIX):
             raise TagError("System tags cannot be added/updated by requester", key)
@@ -52,7 +52,7 @@ def check_tags(tags: Sequence[tuple[str, str]], *, count_max: int) -> Tags:
     return tuple(sorted(tags))
 
 
-def _length(text: str) -> int:
+def _utf16_length(text: str) -> int:
     return len(text) + sum(character > "\uffff" for character in text)
 
 

@@ -51,7 +51,7 @@ def current_transition_target(
     `storage_class` is its present class, with "" for STANDARD.
     """
     due: list[tuple[int, str]] = []
-    for rule, moves in _moves(rules, key, tags, size_bytes):
+    for rule, moves in _matching_transitions(rules, key, tags, size_bytes):
         for move in moves:
             at_ms = move.at_ms
             if at_ms is None:
@@ -79,7 +79,7 @@ def noncurrent_transition_target(
     versions of the key.
     """
     due: list[tuple[int, str]] = []
-    for rule, moves in _moves(rules, key, tags, size_bytes, noncurrent=True):
+    for rule, moves in _matching_transitions(rules, key, tags, size_bytes, noncurrent=True):
         for move in moves:
             at_ms = due_ms(succeeded_ms, move.days, day_ms)
             if (
@@ -91,7 +91,7 @@ def noncurrent_transition_target(
     return _choose_target(due, storage_class)
 
 
-def _moves(
+def _matching_transitions(
     rules: LifecycleRules, key: str, tags: Tags, size_bytes: int, *, noncurrent: bool = False
 ) -> Iterator[tuple[LifecycleRule, tuple[Transition, ...]]]:
     for rule in rules:
@@ -133,7 +133,7 @@ def find_transition_error(rule: LifecycleRule) -> str | None:
     for move in (*rule.transitions, *rule.noncurrent_transitions):
         if move.at_ms is None and move.storage_class in _INFREQUENT:
             noncurrent = move in rule.noncurrent_transitions
-            name, action = _names(noncurrent=noncurrent)
+            name, action = _element_names(noncurrent=noncurrent)
             if move.days < INFREQUENT_DAYS_MIN:
                 return (
                     f"'{name}' in {action} action must be greater than or equal to"
@@ -142,14 +142,14 @@ def find_transition_error(rule: LifecycleRule) -> str | None:
     return _find_order_error(rule, noncurrent=False) or _find_order_error(rule, noncurrent=True)
 
 
-def _names(*, noncurrent: bool) -> tuple[str, str]:
+def _element_names(*, noncurrent: bool) -> tuple[str, str]:
     if noncurrent:
         return "NoncurrentDays", "NoncurrentVersionTransition"
     return "Days", "Transition"
 
 
 def _find_order_error(rule: LifecycleRule, *, noncurrent: bool) -> str | None:
-    name, action = _names(noncurrent=noncurrent)
+    name, action = _element_names(noncurrent=noncurrent)
     moves = rule.noncurrent_transitions if noncurrent else rule.transitions
     expiration = "NoncurrentVersionExpiration" if noncurrent else "Expiration"
     ends = rule.noncurrent_days if noncurrent else rule.expire_days

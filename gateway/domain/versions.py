@@ -81,7 +81,7 @@ def new_stamp(versioning: str, *, above: int, now_ns: int, random: bytes) -> Ver
 def make_version_id(order: int, random: bytes) -> bytes:
     """Build a version id from an order and 16 random bytes."""
     assert len(random) == RANDOM_SIZE_BYTES
-    return _masked(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
+    return _mask_order(order, random).to_bytes(_ORDER_SIZE_BYTES, "big") + random
 
 
 def is_valid_stamp(stamp: VersionStamp, versioning: str, *, above: int) -> bool:
@@ -105,8 +105,8 @@ def version_bytes(text: str) -> bytes:
 
 def order_of(version_id: bytes) -> int:
     """Return the order encoded in a version id other than the null version's."""
-    return _masked(int.from_bytes(version_id[:_ORDER_SIZE_BYTES], "big"), version_id[8:])
+    return _mask_order(int.from_bytes(version_id[:_ORDER_SIZE_BYTES], "big"), version_id[8:])
 
 
-def _masked(order: int, random: bytes) -> int:
+def _mask_order(order: int, random: bytes) -> int:
     return order ^ int.from_bytes(random[:_ORDER_SIZE_BYTES], "big")

@@ -14,7 +14,7 @@ from gateway.metadata.store import Metadata
 async def act(
     metadata: Metadata, account: str, name: str, parameters: Mapping[str, str]
 ) -> Answer | None:
-    """Carry out an action of IAM in the account of that name or id. Raises IamError, Contended,
+    """Carry out an action of IAM in the account of that name or id. Raises IamError, TooMuchContention,
     NoSuchAccount."""
     action = ACTIONS.get(name)
     if action is None or action.service != "iam":

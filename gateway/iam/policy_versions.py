@@ -8,7 +8,7 @@ from gateway.domain.identity.policy_versions import (
     VERSION_ID,
     PolicyVersion,
     PolicyVersions,
-    number_of,
+    parse_version_number,
 )
 from gateway.iam.action import Action, Call
 from gateway.iam.policies import demand_own, managed_document, own_policy, policy_arn
@@ -45,7 +45,7 @@ async def _get(call: Call) -> Answer:
     arn, version_id = policy_arn(call), _version_id(call)
     known = managed_policy(arn)
     if known is not None:
-        if number_of(version_id) != _OF_KNOWN.number:
+        if parse_version_number(version_id) != _OF_KNOWN.number:
             raise versions.no_such_version_error(arn, version_id)
         shown = version_element(_OF_KNOWN, is_default=True, document=known.document)
         return {"PolicyVersion": shown}

@@ -23,7 +23,7 @@ from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form, read_form
 from gateway.iam.responses import answer, refusal
-from gateway.metadata.errors import Contended
+from gateway.metadata.errors import TooMuchContention
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.message import Principal, S3Request, S3Response
@@ -70,7 +70,7 @@ class QueryService:
             message = refused.message
         except ClientDisconnected:
             raise
-        except Contended:
+        except TooMuchContention:
             code, status = IamErrorCode.CONCURRENT_MODIFICATION.value
             message = "The request was rejected because others change the same just now."
         except BodyTooLargeError:

@@ -13,7 +13,7 @@ from gateway.domain.access import BucketRules, is_permitted
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import GROUP, ROLE, USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
@@ -49,7 +49,9 @@ async def _simulate_principal(call: Call) -> Answer:
         demand_permission(call, "iam:SimulatePrincipalPolicy", arn)
     entity = await _source(call, arn)
     policies = [policy async for policy in _policies_of(call, entity)]
-    caller = Caller(call.account_id, arn, call.principal.canonical_id, entity.record.unique_id)
+    caller = PolicyCaller(
+        call.account_id, arn, call.principal.canonical_id, entity.record.unique_id
+    )
     tried = replace(call, principal=_as_principal(call, entity))
     return _results(tried, caller, [*policies, *_given_policies(call)])
 
@@ -81,7 +83,7 @@ async def _simulate_custom(call: Call) -> Answer:
         call.account_id, USER, "/", "simulated"
     )
     tried = replace(call, principal=_named(call, arn))
-    return _results(tried, Caller(call.account_id, arn), policies)
+    return _results(tried, PolicyCaller(call.account_id, arn), policies)
 
 
 def _named(call: Call, arn: str) -> Principal:
@@ -138,7 +140,7 @@ def _given_policies(call: Call) -> list[_Named]:
     ]
 
 
-def _results(call: Call, caller: Caller, policies: list[_Named]) -> Answer:
+def _results(call: Call, caller: PolicyCaller, policies: list[_Named]) -> Answer:
     """Each action on each resource."""
     form = call.form
     actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)

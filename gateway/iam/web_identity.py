@@ -18,7 +18,7 @@ from gateway.domain.identity.web_tokens import (
     session_claim,
     verify,
 )
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.conditions import condition_key
 from gateway.iam.action import Action, Call
 from gateway.iam.condition_keys import facts_of
@@ -101,7 +101,7 @@ def _is_trusted(call: Call, role: IamEntity, provider: IamEntity, token: WebToke
         if each
     }
     further["sts:roleauthorizedbyidp"] = ("true" if token.authorizes(role.arn) else "false",)
-    caller = Caller(role.account_id, provider.arn, federated=provider.arn)
+    caller = PolicyCaller(role.account_id, provider.arn, federated=provider.arn)
     facts = facts_of(call, role.account_id, further, resource_tags=role.record.tags)
     question = AccessRequest(caller, _PERMISSION, role.arn, facts)
     trust = load_trust_policy(role.record.document, role.record.principals)

@@ -26,7 +26,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import KmsKeyRecord, KmsKeyVersion, decode, encode
 from gateway.metadata.sealing import NONCE_SIZE_BYTES, SealingKey
 from gateway.metadata.transactions.retry import Transactions
-from gateway.metadata.watch import Watcher
+from gateway.metadata.watch import PrefixWatcher
 from placement.metastore.interface import (
     Compare,
     Metastore,
@@ -76,7 +76,7 @@ class KeyRing:
         self._randomness = randomness
         self._cache: dict[str, tuple[AESGCM, ...]] = {}
         self._generation = 0
-        self._watcher = Watcher(
+        self._watcher = PrefixWatcher(
             metastore,
             (keys.KMS_KEYS,),
             clock=clock,

@@ -21,7 +21,7 @@ class NotBucketOwner(MetadataError):
         self.bucket = bucket
 
 
-class BucketTaken(MetadataError):
+class BucketNameTaken(MetadataError):
     """Another account already owns a bucket with this name."""
 
     def __init__(self, bucket: str) -> None:
@@ -29,7 +29,7 @@ class BucketTaken(MetadataError):
         self.bucket = bucket
 
 
-class BucketOwned(MetadataError):
+class BucketAlreadyOwned(MetadataError):
     """The caller already owns a bucket with this name, in `region`."""
 
     def __init__(self, bucket: str, region: str) -> None:
@@ -99,17 +99,19 @@ class ConditionalConflict(MetadataError):
     """A conditional request ran out of retries because of concurrent writes. Try again."""
 
 
-class Contended(MetadataError):
+class TooMuchContention(MetadataError):
     """An unconditional request ran out of retries because of concurrent writes. Try again later."""
 
 
-def contention_error(operation: str, *, conditional: bool) -> ConditionalConflict | Contended:
+def contention_error(
+    operation: str, *, conditional: bool
+) -> ConditionalConflict | TooMuchContention:
     """Return the error for a write or delete that has run out of retries."""
     if conditional:
         return ConditionalConflict(
             f"a conditional {operation} conflicted with too many concurrent writes"
         )
-    return Contended(f"a {operation} conflicted with too many concurrent writes")
+    return TooMuchContention(f"a {operation} conflicted with too many concurrent writes")
 
 
 class CommitPreconditionFailed(MetadataError):

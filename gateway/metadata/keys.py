@@ -441,7 +441,7 @@ def backfill(queue: bytes) -> bytes:
 
 
 def queue_of_backfill(key: bytes) -> bytes:
-    """Return the prefix of the replication queue that an `backfill` progress key belongs to."""
+    """Return the prefix of the replication queue that a backfill progress key belongs to."""
     return REPLICATIONS + key[len(BACKFILLS) :]
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from gateway.domain.quotas import QUOTA_MAX, Quota
 from gateway.metadata import keys
-from gateway.metadata.errors import BucketBusy, Contended, QuotaInvalid
+from gateway.metadata.errors import BucketBusy, QuotaInvalid, TooMuchContention
 from gateway.metadata.limit_records import QuotaRecord, StoreSettings, UsageRecord
 from gateway.metadata.records import decode, encode
 from gateway.metadata.store import Metadata
@@ -44,7 +44,7 @@ async def set_account_quota(metadata: Metadata, name_or_id: str, quota: Quota | 
     record = await metadata.accounts.get_by_name_or_id(name_or_id)
     change = _quota_write(keys.account_quota(record.account_id), quota, "")
     if not await _try_write(metadata, exists(keys.account(record.account_id)), change):
-        raise Contended(f"account {record.name} was deleted during the request")
+        raise TooMuchContention(f"account {record.name} was deleted during the request")
 
 
 async def read_quota(metadata: Metadata, key: bytes) -> Quota | None:
@@ -68,7 +68,7 @@ async def store_settings(metadata: Metadata) -> StoreSettings:
 async def change_settings(
     metadata: Metadata, change: Callable[[StoreSettings], StoreSettings]
 ) -> StoreSettings:
-    """Apply `change` to the store-wide settings and return the result. Raises Contended."""
+    """Apply `change` to the store-wide settings and return the result. Raises TooMuchContention."""
     for attempt in range(_TRIES):
         (found,) = await metadata.metastore.get_many([keys.STORE_SETTINGS])
         current = StoreSettings() if found is None else decode(StoreSettings, found.value)
@@ -79,7 +79,7 @@ async def change_settings(
         ):
             return new
         await metadata.transactions.back_off(attempt, first_seconds=0.001)
-    raise Contended("the settings are being changed by other requests; try again")
+    raise TooMuchContention("the settings are being changed by other requests; try again")
 
 
 def _quota_write(key: bytes, quota: Quota | None, name: str) -> Operation:

@@ -1,6 +1,6 @@
 """Stored records of quotas, bucket usage and store-wide settings."""
 
-from gateway.domain.quotas import Amount, Quota
+from gateway.domain.quotas import Quota, UsageAmount
 from gateway.metadata.records import Record
 
 
@@ -41,9 +41,9 @@ class UsageRecord(Record, frozen=True, kw_only=True):
     parts_bytes: int = 0
 
     @property
-    def amount(self) -> Amount:
+    def amount(self) -> UsageAmount:
         """The total bytes and objects that count against quotas."""
-        return Amount(
+        return UsageAmount(
             self.size_bytes + self.noncurrent_bytes + self.parts_bytes,
             self.objects + self.noncurrent,
         )

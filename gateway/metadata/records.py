@@ -157,24 +157,9 @@ class ListedObject(Record, frozen=True, kw_only=True):
     storage_class: str
 
 
-class ListedVersion(Record, frozen=True, kw_only=True):
+class ListedVersion(ListedObject, frozen=True, kw_only=True):
     """The fields of an ObjectRecord up to `delete_marker`, for version listings."""
 
-    owner: str
-    group: msgspec.Raw
-    size_bytes: int
-    etag: bytes
-    etag_parts: int
-    modified_ms: int
-    commit_id: msgspec.Raw
-    data: msgspec.Raw
-    parts: msgspec.Raw
-    manifest: msgspec.Raw
-    checksum: ListedChecksum | None
-    content_type: msgspec.Raw
-    headers: msgspec.Raw
-    metadata: msgspec.Raw
-    storage_class: str
     version_id: bytes
     order: int
     tags: msgspec.Raw

@@ -18,13 +18,13 @@ from gateway.metadata.entries import (
 )
 from gateway.metadata.errors import BucketBusy
 from gateway.metadata.identities.accounts import Accounts, Identity
-from gateway.metadata.identities.credentials import Credentials
+from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.identities import Identities
 from gateway.metadata.objects.commits import Commits
 from gateway.metadata.objects.long_reads import LongReads
 from gateway.metadata.objects.object_changes import ObjectChanges
 from gateway.metadata.objects.renames import Renames
-from gateway.metadata.objects.version_store import Versions
+from gateway.metadata.objects.version_store import VersionStore
 from gateway.metadata.records import BucketRecord
 from gateway.metadata.sealing import SealingKey
 from gateway.metadata.settings.destinations import Destinations
@@ -32,7 +32,7 @@ from gateway.metadata.settings.quotas import Quotas
 from gateway.metadata.settings.remotes import Remotes
 from gateway.metadata.transactions.retry import Transactions
 from gateway.metadata.unreadable import entry_or_placeholder, record_or_placeholder
-from gateway.metadata.watch import Watcher
+from gateway.metadata.watch import PrefixWatcher
 from gateway.s3.message import Principal
 from placement.metastore.interface import (
     GuardedScan,
@@ -47,7 +47,7 @@ from placement.runtime.clock import Clock, Randomness
 _REFRESHES_MAX = 8
 
 
-class BucketPages:
+class ObjectPageSource:
     """A `PageSource` over a bucket's current objects, with encoded records as values.
 
     Every page is read together with the bucket's key, so that a recreated bucket is never listed
@@ -130,7 +130,7 @@ class Metadata:
         self.buckets = buckets or Buckets(
             metastore, self.transactions, clock=clock, randomness=randomness
         )
-        credentials = Credentials(clock=clock, randomness=randomness, sealing_key=sealing_key)
+        credentials = CredentialFactory(clock=clock, randomness=randomness, sealing_key=sealing_key)
         self.accounts = Accounts(
             metastore,
             self.transactions,
@@ -150,7 +150,7 @@ class Metadata:
             clock=clock,
             randomness=randomness,
         )
-        self.versions = Versions(
+        self.versions = VersionStore(
             self.buckets, self.transactions, self.commits.versions, self.snapshot, self.now_ms
         )
         self.renames = Renames(
@@ -172,7 +172,7 @@ class Metadata:
             None if self.sync_metastore is None else self.sync_metastore.get_guarded_now
         )
         self._watchers = (
-            Watcher(
+            PrefixWatcher(
                 metastore,
                 (keys.BUCKETS,),
                 clock=clock,
@@ -180,7 +180,7 @@ class Metadata:
                 changed=self.buckets.invalidate,
                 lost=self.buckets.clear,
             ),
-            Watcher(
+            PrefixWatcher(
                 metastore,
                 (keys.ACCOUNTS, keys.ACCESS_KEYS, keys.IDENTITIES),
                 clock=clock,
@@ -235,7 +235,10 @@ class Metadata:
         object_lock: bool = False,
         tags: tuple[tuple[str, str], ...] = (),
     ) -> BucketEntry:
-        """Create a bucket. Raises BucketOwned, BucketTaken, TooManyBuckets or BucketBusy."""
+        """Create a bucket.
+
+        Raises BucketAlreadyOwned, BucketNameTaken, TooManyBuckets or BucketBusy.
+        """
         return await self.buckets.create(
             name,
             principal,
@@ -345,9 +348,9 @@ class Metadata:
         self.buckets.require_same(entry, kv)
         return tuple(results)
 
-    def pages(self, entry: BucketEntry) -> BucketPages:
+    def pages(self, entry: BucketEntry) -> ObjectPageSource:
         """Return the page source for listing a bucket's objects. `entry` must be freshly read."""
-        return BucketPages(self, entry)
+        return ObjectPageSource(self, entry)
 
     def now_ms(self) -> int:
         """Return the current Unix time in milliseconds."""

@@ -35,7 +35,7 @@ _LONG_ARRAY, _SHORT_TEXT, _SHORT_TEXT_MAX = 0xDC, 0xA0, 32
 """The MessagePack headers of an array of over 15 elements and of a string under 32 bytes."""
 _ETAG = bytes(16)
 
-H = TypeVar("H", ListedObject, ListedVersion)
+H = TypeVar("H", bound=ListedObject)
 
 
 def entry_or_placeholder(record_key: bytes, found: KeyValue | None) -> ObjectEntry | None:

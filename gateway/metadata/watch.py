@@ -15,7 +15,7 @@ RETRY_SECONDS_MIN = 0.05
 RETRY_SECONDS_MAX = 2.0
 
 
-class Watcher:
+class PrefixWatcher:
     """Watches key prefixes, with one task per prefix, and calls `changed(key)` for every change.
 
     It calls `lost()` whenever changes may have been missed: at the start and when a watch fails.

@@ -17,7 +17,7 @@ from gateway.http.message import BodyTooLargeError, HttpRequest
 from gateway.iam.action import Wire
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.service import read_signed
-from gateway.metadata.errors import Contended
+from gateway.metadata.errors import TooMuchContention
 from gateway.minio_admin import policies, users
 from gateway.minio_admin.caller import Caller
 from gateway.minio_admin.encryption import (
@@ -119,7 +119,7 @@ class MinioAdmin:
         except IamError as refused:
             code, status = refused.code.value
             message = refused.message
-        except Contended:
+        except TooMuchContention:
             code, status, message = "SlowDown", 503, "Others change the same just now."
         except Undecipherable:
             code, status = "XMinioAdminConfigBadJSON", 400

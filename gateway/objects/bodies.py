@@ -45,9 +45,7 @@ class StreamBody:
 
 
 class StartedBody:
-    """A `RequestBody` that replays the bytes already read from another body, then continues with the
-    rest.
-    """
+    """A request body that replays the bytes already read from another body, then the rest."""
 
     def __init__(self, start: bytearray, rest: RequestBody) -> None:
         self.size_bytes = rest.size_bytes

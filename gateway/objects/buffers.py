@@ -8,7 +8,7 @@ import mmap
 from collections import deque
 from dataclasses import dataclass
 
-from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from placement.schemes import Scheme
 from storage_node.io.shard_file import BLOCK_SIZE_BYTES
 
@@ -152,7 +152,7 @@ class BatchLayout:
 
     @classmethod
     def for_geometry(
-        cls, geometry: Geometry, m: int, buffer_size_bytes: int, region_size_bytes: int
+        cls, geometry: StripeGeometry, m: int, buffer_size_bytes: int, region_size_bytes: int
     ) -> "BatchLayout":
         """Return the layout with as many stripes per batch as fit, and at least one."""
         slot = geometry.k * geometry.fragment_size_bytes
@@ -196,7 +196,7 @@ class WriteBuffers:
         buffer, region = _sizes_of(scheme)
         return buffer <= self.buffers.size_bytes and region <= self.regions.size_bytes
 
-    def layout(self, geometry: Geometry, m: int) -> BatchLayout:
+    def layout(self, geometry: StripeGeometry, m: int) -> BatchLayout:
         """Return the layout of a blob with this geometry in the pools' buffers."""
         return BatchLayout.for_geometry(
             geometry, m, self.buffers.size_bytes, self.regions.size_bytes

@@ -7,7 +7,7 @@ from typing import TypeVar
 from gateway.metadata.errors import CommitPreconditionFailed, GroupReclaimed
 from gateway.metadata.records import BlobRef, Record, encode
 from gateway.metadata.transactions.stored_blob import ShardsNotStored, StoredBlob
-from gateway.objects.errors import NotEnoughDrives, PlacementChanged, WriteFellShort
+from gateway.objects.errors import NotEnoughDrives, PlacementChanged, WriteQuorumMissed
 from gateway.objects.interface import Objects, StagedWrite
 from placement.errors import OutcomeUnknown
 
@@ -54,7 +54,7 @@ async def commit_blob(
             except ShardsNotStored as error:
                 last = error
                 publishing, stored, use_carrier = False, None, False
-            except (WriteFellShort, GroupReclaimed) as error:
+            except (WriteQuorumMissed, GroupReclaimed) as error:
                 last = error
                 publishing, stored = False, None
                 staged = await objects.restage(staged)

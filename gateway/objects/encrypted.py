@@ -18,7 +18,7 @@ from gateway.domain.storage.ciphertext import (
     BLOCK_PLAIN_SIZE_BYTES,
     BLOCK_STORED_SIZE_BYTES,
     TAG_SIZE_BYTES,
-    Block,
+    CipherBlock,
     blocks_of,
     stored_range,
     stored_size,
@@ -247,7 +247,7 @@ async def read_encrypted(objects: Objects, pieces: Sequence[EncryptedPiece]) -> 
     return BlobStream(sum(piece.length for piece in pieces), await anext(groups), groups)
 
 
-def _blocks(pieces: Sequence[EncryptedPiece]) -> Iterator[tuple[BlobCipher, Block]]:
+def _blocks(pieces: Sequence[EncryptedPiece]) -> Iterator[tuple[BlobCipher, CipherBlock]]:
     for piece in pieces:
         for block in blocks_of(piece.offset, piece.length, piece.ref.size_bytes):
             yield piece.cipher, block

@@ -15,7 +15,7 @@ class StoreFull(NotEnoughDrives):
     """A write failed because too many drives are full. Add drives or delete objects."""
 
 
-class WriteFellShort(NotEnoughDrives):
+class WriteQuorumMissed(NotEnoughDrives):
     """Drives failed during a write, but k shards were stored.
 
     `Objects.restage` can copy the blob at reduced width without the client's help.

@@ -37,12 +37,12 @@ async def hash_whole(digests: Hashing, data: bytes, threads: Executor | None = N
     executor.
     """
     if len(data) <= INLINE_SIZE_BYTES_MAX:
-        _feed(digests, data)
+        _update_digests(digests, data)
     else:
-        await asyncio.get_running_loop().run_in_executor(threads, _feed, digests, data)
+        await asyncio.get_running_loop().run_in_executor(threads, _update_digests, digests, data)
 
 
-def _feed(digests: Hashing, data: bytes) -> None:
+def _update_digests(digests: Hashing, data: bytes) -> None:
     view = memoryview(data)
     digests.update_md5(view)
     digests.update_rest(view)

@@ -93,7 +93,7 @@ class Objects(Protocol):
     async def restage(self, staged: StagedWrite) -> StagedWrite:
         """Copy a staged blob to a new blob on the remaining drives, and discard the old one.
 
-        `commit_blob` calls this after `WriteFellShort` or `PlacementChanged`.
+        `commit_blob` calls this after `WriteQuorumMissed` or `PlacementChanged`.
         """
         ...
 

@@ -70,7 +70,7 @@ class _Batch:
 
 
 @dataclass(frozen=True, slots=True)
-class _Piece:
+class _ShardPiece:
     """The part of a batch to write to one shard's file."""
 
     index: int
@@ -80,12 +80,12 @@ class _Piece:
 
 
 @dataclass(slots=True)
-class _Lane:
+class _BatchWrite:
     """A batch that is being encoded or written to disk."""
 
     region: memoryview | None
     """None for the final partial blocks, which are not in a region."""
-    writes: dict[Future[None], list[_Piece]] = field(default_factory=dict)
+    writes: dict[Future[None], list[_ShardPiece]] = field(default_factory=dict)
 
 
 class LargeWriter:
@@ -124,7 +124,7 @@ class LargeWriter:
         self._carried: dict[int, bytes] = {}
         """For each shard, the trailing bytes that do not fill a block yet."""
         self._coding: list[Future[None]] = []
-        self._lanes: deque[_Lane] = deque()
+        self._lanes: deque[_BatchWrite] = deque()
         self._abandoned: list[Future[None]] = []
         """Disk operations that are no longer awaited but may still be running."""
         self._cleanup_task: asyncio.Task[None] | None = None
@@ -269,7 +269,7 @@ class LargeWriter:
             # Release this request's regions before waiting, to avoid a deadlock.
             await self._finish_all_writes()
             region = await regions.acquire()
-        lane = _Lane(region)
+        lane = _BatchWrite(region)
         self._lanes.append(lane)
         self._coding += (
             self._threads.coding.submit(self._hash, batch),
@@ -317,7 +317,7 @@ class LargeWriter:
         )
         return True
 
-    def _free(self, lane: _Lane) -> None:
+    def _free(self, lane: _BatchWrite) -> None:
         if lane.region is not None:
             self._memory.regions.release(lane.region)
 
@@ -395,7 +395,7 @@ class LargeWriter:
         elif lane.region is not None:
             self._memory.regions.abandon()
 
-    async def _wait_for_writes(self, writes: dict[Future[None], list[_Piece]]) -> bool:
+    async def _wait_for_writes(self, writes: dict[Future[None], list[_ShardPiece]]) -> bool:
         """Wait for the writes, abandoning those on stuck disks. Return whether all finished."""
         count = sum(len(pieces) for pieces in writes.values())
         waiting = {asyncio.wrap_future(write): write for write in writes}
@@ -410,7 +410,7 @@ class LargeWriter:
             self._abandon_write(waiting[future], writes.pop(waiting[future]))
         return not left
 
-    def _abandon_write(self, write: Future[None], pieces: Sequence[_Piece]) -> None:
+    def _abandon_write(self, write: Future[None], pieces: Sequence[_ShardPiece]) -> None:
         """Mark the drives of a hung write as failed.
 
         The kernel may still read the write's region, so the region is not reused.
@@ -422,11 +422,11 @@ class LargeWriter:
         """Write each shard's final partial block."""
         end = self._geometry.shard_size_bytes
         pieces = [
-            _Piece(index, self._files[index], memoryview(part), end - len(part))
+            _ShardPiece(index, self._files[index], memoryview(part), end - len(part))
             for index, part in self._carried.items()
             if part and index not in self._staged.failed
         ]
-        lane = _Lane(None)
+        lane = _BatchWrite(None)
         self._lanes.append(lane)
         self._submit(lane, pieces, ends=True)
         await self._finish_oldest_write()
@@ -450,7 +450,7 @@ class LargeWriter:
             start = position * slot
             self._digests.update_md5(batch.buffer[start : start + size])
 
-    def _encode(self, batch: _Batch, lane: _Lane) -> None:
+    def _encode(self, batch: _Batch, lane: _BatchWrite) -> None:
         """Update the digests other than MD5, encode the batch and submit its disk writes."""
         region = lane.region
         assert region is not None
@@ -469,7 +469,7 @@ class LargeWriter:
             region[start : start + ahead] = self._carried.get(index, b"")
             self._carried[index] = bytes(region[start + whole : start + end])
             part = region[start : start + whole]
-            pieces.append(_Piece(index, self._files[index], part, offset - ahead))
+            pieces.append(_ShardPiece(index, self._files[index], part, offset - ahead))
         self._submit(lane, pieces)
 
     def _lay_out(self, batch: _Batch, region: memoryview, at: int) -> int:
@@ -496,15 +496,17 @@ class LargeWriter:
             at += CHECKSUM_SIZE_BYTES + length
         return at
 
-    def _submit(self, lane: _Lane, pieces: Sequence[_Piece], *, ends: bool = False) -> None:
+    def _submit(
+        self, lane: _BatchWrite, pieces: Sequence[_ShardPiece], *, ends: bool = False
+    ) -> None:
         """Submit the pieces for writing, with one thread per device."""
-        by_device: dict[int, list[_Piece]] = {}
+        by_device: dict[int, list[_ShardPiece]] = {}
         for piece in pieces:
             by_device.setdefault(piece.file.device, []).append(piece)
         for one in by_device.values():
             lane.writes[self._threads.disks.submit(self._write, one, ends)] = one
 
-    def _write(self, pieces: Sequence[_Piece], ends: bool) -> None:
+    def _write(self, pieces: Sequence[_ShardPiece], ends: bool) -> None:
         for piece in pieces:
             if piece.index in self._staged.failed:
                 continue

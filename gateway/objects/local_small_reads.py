@@ -1,4 +1,4 @@
-"""Reads single-stripe blobs from drives of this host without awaiting: the hot path of small GETs."""
+"""Reads single-stripe blobs from local drives synchronously: the hot path of small GETs."""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol, runtime_checkable

@@ -9,7 +9,12 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry, ReadStep, steps_of
+from gateway.domain.storage.ranges import (
+    CHECKSUM_SIZE_BYTES,
+    ReadStep,
+    StripeGeometry,
+    split_into_steps,
+)
 from gateway.domain.storage.read_plan import ReadPlan, ShardSource, choose_copy
 from gateway.metadata.records import BlobRef
 from gateway.objects.counters import BlobCounts
@@ -311,7 +316,9 @@ class _StepFetch:
             self._reader.record_failure(location, Outcome.DAMAGED)
 
 
-def has_valid_checksums(geometry: Geometry, step: ReadStep, run: memoryview, place: int) -> bool:
+def has_valid_checksums(
+    geometry: StripeGeometry, step: ReadStep, run: memoryview, place: int
+) -> bool:
     """Return whether a shard's data for a step is complete and matches its checksums.
 
     `place` binds the checksums to the shard (`placement.fragment_binding`).
@@ -331,7 +338,7 @@ def has_valid_checksums(geometry: Geometry, step: ReadStep, run: memoryview, pla
 
 
 def decode_step(
-    geometry: Geometry, m: int, step: ReadStep, fragments: Mapping[int, memoryview]
+    geometry: StripeGeometry, m: int, step: ReadStep, fragments: Mapping[int, memoryview]
 ) -> list[Buffer]:
     """Return a step's data from verified shards, decoding only the missing data fragments."""
     k = geometry.k
@@ -397,7 +404,7 @@ async def read_ranges(
         if length == 0:
             continue
         reader = BlobReader(ref, context)
-        for step in steps_of(reader.geometry, offset, length, STEP_SIZE_BYTES):
+        for step in split_into_steps(reader.geometry, offset, length, STEP_SIZE_BYTES):
             yield await reader.read(step)
 
 

@@ -47,7 +47,7 @@ class FileWrites:
             for index, response in zip(indices, responses, strict=True):
                 opened[index] = response
 
-        await self._each_node(_by_node(plan, range(len(plan.targets))), on_node)
+        await self._each_node(_group_by_node(plan, range(len(plan.targets))), on_node)
         shards: list[StagedShard] = []
         for index, response in enumerate(opened):
             if isinstance(response, Outcome):
@@ -109,7 +109,7 @@ class FileWrites:
             responses = await self._nodes[name].commit(commits)
             outcomes.update(zip(indices, responses, strict=True))
 
-        await self._each_node(_by_node(plan, alive), on_node)
+        await self._each_node(_group_by_node(plan, alive), on_node)
         for index in alive:
             if outcomes[index] is Outcome.STORED:
                 staged.stored[index] = plan.targets[index]
@@ -131,7 +131,7 @@ class FileWrites:
             dropped = [(by_index[i].drive, by_index[i].token) for i in indices]
             await self._nodes[name].abort(dropped)
 
-        await self._each_node(_by_node(plan, list(by_index)), on_node)
+        await self._each_node(_group_by_node(plan, list(by_index)), on_node)
 
     def _appender(
         self, staged: StagedFiles
@@ -170,7 +170,7 @@ class FileWrites:
                 group.create_task(guarded(name, indices))
 
 
-def _by_node(plan: WritePlan, indices: Sequence[int]) -> dict[str, list[int]]:
+def _group_by_node(plan: WritePlan, indices: Sequence[int]) -> dict[str, list[int]]:
     grouped: dict[str, list[int]] = {}
     for index in indices:
         grouped.setdefault(plan.targets[index].node, []).append(index)

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from gateway.domain.storage.ranges import Geometry
+from gateway.domain.storage.ranges import StripeGeometry
 from gateway.domain.storage.write_plan import WritePlan
 from gateway.metadata.records import BlobRef
 from placement.cluster_map import MapDrive
@@ -58,6 +58,6 @@ class StagedFiles:
 StagedBlob = StagedBytes | StagedFiles
 
 
-def geometry_of(ref: BlobRef) -> Geometry:
+def geometry_of(ref: BlobRef) -> StripeGeometry:
     """Return how a stored blob is divided into stripes and fragments."""
-    return Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
+    return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)

@@ -17,7 +17,7 @@ from gateway.objects.errors import (
     NotEnoughDrives,
     PlacementChanged,
     StoreFull,
-    WriteFellShort,
+    WriteQuorumMissed,
 )
 from gateway.objects.hashing import Hashing, NoHashing, hash_whole
 from gateway.objects.interface import StagedWrite
@@ -127,7 +127,7 @@ class ObjectStore:
     ) -> StagedWrite:
         """Receive and hash `size_bytes` from the body. Raises its errors and `NotEnoughDrives`."""
         blob, plan, map_compare = self._plan(size_bytes, scheme)
-        ref = _ref(blob, plan, size_bytes)
+        ref = _make_blob_ref(blob, plan, size_bytes)
         if not _fits_memory(ref):
             return await self._stage_files(body, size_bytes, digests, group, scheme)
         data = await body.read_all(size_bytes)
@@ -160,7 +160,7 @@ class ObjectStore:
     ) -> StagedWrite:
         """Stage a blob whose data is in memory."""
         blob, plan, map_compare = self._plan(len(data), scheme, group)
-        ref = _ref(blob, plan, len(data))
+        ref = _make_blob_ref(blob, plan, len(data))
         if _fits_memory(ref):
             return StagedBytes(ref, group or GroupId(blob), plan, map_compare, data, scheme)
         return await self._stage_files(
@@ -192,7 +192,7 @@ class ObjectStore:
     async def commit(self, staged: StagedWrite, owner_key: bytes, record: bytes) -> StoredBlob:
         """Make all shards durable, and write damage marks for any drives that were skipped.
 
-        Raises `WriteFellShort` if the blob can be restaged, `NotEnoughDrives` if it is lost, or
+        Raises `WriteQuorumMissed` if the blob can be restaged, `NotEnoughDrives` if it is lost, or
         `MetastoreUnavailable`.
         """
         blob = _as_staged_blob(staged)
@@ -325,7 +325,7 @@ class ObjectStore:
         """Return a new blob id, its write plan, and the compare for the map that the plan used.
 
         The commit must use that compare even if a newer map is known by then. Blobs of metadata
-        snapshots get ids that end in `SNAPSHOT_MARK`.
+        snapshots get ids that end in `SNAPSHOT_ID_SUFFIX`.
         """
         if not self._ids:
             # One system call for many ids.
@@ -354,7 +354,7 @@ class ObjectStore:
         """
         for _ in range(len(self._topology.map.drives) + 1):
             blob, plan, map_compare = self._plan(size_bytes, scheme, group)
-            ref = _ref(blob, plan, size_bytes)
+            ref = _make_blob_ref(blob, plan, size_bytes)
             shards = await self._files.open(ref, plan)
             if shards is not None:
                 staged = StagedFiles(ref, group or GroupId(blob), plan, map_compare, shards, scheme)
@@ -405,7 +405,7 @@ class ObjectStore:
         if not quorum.can_commit:
             text = f"{len(stored)} of {blob.plan.scheme.width} shards were stored"
             if len(stored) >= blob.ref.k or isinstance(blob, StagedBytes):
-                raise WriteFellShort(text)
+                raise WriteQuorumMissed(text)
             raise NotEnoughDrives(text)
         compares = [blob.map_compare, blob.window]
         puts: list[Put] = []
@@ -442,7 +442,7 @@ def _group_of(blob: StagedBlob) -> GroupId | None:
     return None if blob.group == blob.ref.blob else blob.group
 
 
-def _ref(blob: BlobId, plan: WritePlan, size_bytes: int) -> BlobRef:
+def _make_blob_ref(blob: BlobId, plan: WritePlan, size_bytes: int) -> BlobRef:
     scheme = plan.scheme
     return BlobRef(
         blob=blob,

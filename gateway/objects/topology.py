@@ -352,7 +352,8 @@ class Topology:
             found_current, found_windows = await self._metastore.read([_CURRENT, _WINDOWS])
             if not found_current.kvs:
                 raise MetastoreUnavailable(
-                    "there is no cluster map yet: machines are missing, or `ostraka admin init` was not run"
+                    "there is no cluster map yet: machines are missing,"
+                    " or `ostraka admin init` was not run"
                 )
             (current,) = found_current.kvs
             epoch = Epoch(decode(MapCurrent, current.value).epoch)
@@ -475,7 +476,7 @@ class Topology:
                 revision = await self._load()
                 watch = self._metastore.watch(_MAPS, prefix_end(_MAPS), start_revision=revision + 1)
                 async for batch in watch:
-                    if any(_is_followed(event.kv.key) for event in batch.events):
+                    if any(_is_map_or_window_key(event.kv.key) for event in batch.events):
                         await self._load()
             except NewerFormat as error:
                 _log.error("%s", error)
@@ -490,5 +491,5 @@ class Topology:
             await self.poll()
 
 
-def _is_followed(key: bytes) -> bool:
+def _is_map_or_window_key(key: bytes) -> bool:
     return key == keys.MAP_CURRENT or key.startswith(keys.WINDOWS)

@@ -105,8 +105,8 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     MalformedPolicy: _malformed_policy,
     metadata.NoSuchBucket: _no_such_bucket,
     metadata.NotBucketOwner: ErrorCode.ACCESS_DENIED,
-    metadata.BucketTaken: _bucket_error(ErrorCode.BUCKET_ALREADY_EXISTS),
-    metadata.BucketOwned: _bucket_error(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
+    metadata.BucketNameTaken: _bucket_error(ErrorCode.BUCKET_ALREADY_EXISTS),
+    metadata.BucketAlreadyOwned: _bucket_error(ErrorCode.BUCKET_ALREADY_OWNED_BY_YOU),
     metadata.BucketNotEmpty: _not_empty,
     metadata.TooManyBuckets: ErrorCode.TOO_MANY_BUCKETS,
     metadata.NoSuchKey: _no_such_key,
@@ -117,7 +117,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     # Lost races, which SDKs retry
     metadata.ConditionalConflict: ErrorCode.CONDITIONAL_REQUEST_CONFLICT,
     metadata.BucketBusy: ErrorCode.OPERATION_ABORTED,
-    metadata.Contended: ErrorCode.SLOW_DOWN,
+    metadata.TooMuchContention: ErrorCode.SLOW_DOWN,
     metadata.GarbageBacklogged: ErrorCode.SLOW_DOWN,
     metadata.CommitPreconditionFailed: ErrorCode.OPERATION_ABORTED,
     metadata.NewKeyPredictionFailed: ErrorCode.OPERATION_ABORTED,
@@ -161,7 +161,7 @@ ERROR_MAP: dict[type[Exception], ErrorMapping] = {
     objects.NotEnoughDrives: _unavailable(
         "Too few drives are accepting writes. Reads may still work."
     ),
-    objects.WriteFellShort: ErrorCode.SERVICE_UNAVAILABLE,
+    objects.WriteQuorumMissed: ErrorCode.SERVICE_UNAVAILABLE,
     objects.PlacementChanged: ErrorCode.SERVICE_UNAVAILABLE,
     objects.BlobUnavailable: _unavailable(
         "Too many drives that hold this object are offline. It can be read when they are back "

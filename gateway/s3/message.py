@@ -116,7 +116,7 @@ class Principal(msgspec.Struct, frozen=True):
     session: PrincipalSession | None = None
     tags: tuple[tuple[str, str], ...] = ()
     written_arn: str | None = None
-    """Passed on to `gateway.domain.policy.access_request.Caller`, which documents it."""
+    """Passed on to `gateway.domain.policy.access_request.PolicyCaller`, which documents it."""
 
     def __post_init__(self) -> None:
         """Enable the owner fast path for an account root that carries no authorizer."""

@@ -8,16 +8,16 @@ from typing import Final, TypeVar
 import msgspec
 
 from gateway.domain.encryption import AES256
-from gateway.domain.quotas import NOTHING, Quota
+from gateway.domain.quotas import ZERO_USAGE, Quota
 from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import decode_bucket_entry
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
     BucketBusy,
-    Contended,
     NoSuchAccount,
     NoSuchBucket,
     QuotaInvalid,
+    TooMuchContention,
 )
 from gateway.metadata.limit_changes import (
     change_settings,
@@ -198,7 +198,7 @@ class Limits:
         record: AccountRecord = await _answered(self._metadata.accounts.get_by_name_or_id(name))
         key = keys.account_quota(record.account_id)
         quota = await _answered(read_quota(self._metadata, key))
-        held = NOTHING
+        held = ZERO_USAGE
         for usage in self._metadata.quotas.usage.values():
             if usage.owner == record.account_id:
                 held = held.plus(usage.amount)
@@ -288,7 +288,7 @@ async def _answered(work: Awaitable[T]) -> T:
         ) from error
     except QuotaInvalid as error:
         raise AdminError(400, "InvalidInput", str(error), "invalid_quota") from error
-    except (BucketBusy, Contended) as error:
+    except (BucketBusy, TooMuchContention) as error:
         raise AdminError(409, "ConcurrentModification", str(error), "contended") from error
     except (MetastoreUnavailable, OutcomeUnknown) as error:
         raise unavailable(error) from error

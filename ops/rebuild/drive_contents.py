@@ -4,7 +4,7 @@ import logging
 from collections.abc import AsyncIterator, Callable, Mapping, Set
 from dataclasses import dataclass, field
 
-from gateway.domain.storage.ranges import Geometry, steps_of
+from gateway.domain.storage.ranges import StripeGeometry, split_into_steps
 from gateway.metadata import keys
 from gateway.metadata.records import BlobRef, RecordError, decode
 from gateway.metadata.snapshots import SnapshotPart, digest_of
@@ -187,10 +187,10 @@ async def read_blob(
     ref: BlobRef, holders: list[ShardAddress], nodes: Mapping[str, NodeInterface]
 ) -> bytes:
     """Read a blob from any k shards whose fragments pass their checksums. Raises Unreadable."""
-    geometry = Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
+    geometry = StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
     parts: list[Buffer] = []
     bad: set[ShardAddress] = set()
-    for step in steps_of(geometry, 0, ref.size_bytes, ref.stripe_size_bytes):
+    for step in split_into_steps(geometry, 0, ref.size_bytes, ref.stripe_size_bytes):
         offset = geometry.shard_offset(step.first)
         length = geometry.shard_offset(step.last) - offset
         good: dict[int, memoryview] = {}

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gateway.domain.identity.iam import IamError
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.actions import reject_unknown_actions
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 from gateway.domain.policy.errors import MalformedPolicy
@@ -100,7 +100,10 @@ def _tolerant(parse: Callable[[bytes], object]) -> Callable[[bytes], None]:
 
 def _judge(policy: Policy) -> None:
     is_public(policy)
-    for caller in (Caller("", ""), Caller("123456789012", "arn:aws:iam::123456789012:user/ann")):
+    for caller in (
+        PolicyCaller("", ""),
+        PolicyCaller("123456789012", "arn:aws:iam::123456789012:user/ann"),
+    ):
         for action, resource in (
             ("s3:GetObject", "arn:aws:s3:::bucket/a/b é"),
             ("s3:ListBucket", "arn:aws:s3:::bucket"),

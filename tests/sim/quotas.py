@@ -9,7 +9,7 @@ there is at most what nobody was answered. In quiet times what is published is w
 import asyncio
 from typing import TYPE_CHECKING
 
-from gateway.domain.quotas import NOTHING, Amount, Quota
+from gateway.domain.quotas import ZERO_USAGE, Quota, UsageAmount
 from gateway.metadata import keys
 from gateway.metadata.limit_records import QuotaRecord, UsageRecord
 from gateway.metadata.records import BucketRecord, ObjectRecord, decode, encode
@@ -88,26 +88,28 @@ async def check_quota(world: "World", processes: int | None = None) -> None:
     processes = processes or len(world.gateways) + begun
     unsure = [size for at, size in world.unsure_of_quota if at > since]
     held = await held_by_limited(world)
-    most = Amount(processes * SIZE_BYTES_MAX + sum(unsure), processes * OBJECTS_MAX + len(unsure))
+    most = UsageAmount(
+        processes * SIZE_BYTES_MAX + sum(unsure), processes * OBJECTS_MAX + len(unsure)
+    )
     if held.size_bytes > most.size_bytes or held.objects > most.objects:
         quota = Quota(SIZE_BYTES_MAX, OBJECTS_MAX)
         raise Wrong(f"{held} under {quota}: {processes} processes account for {most}")
 
 
-async def held_by_limited(world: "World") -> Amount:
+async def held_by_limited(world: "World") -> UsageAmount:
     """What records say."""
     objects = keys.objects_of(await _bucket_id(world))
     found = await world.etcd.store.range(Range(objects, prefix_end(objects)))
-    held = NOTHING
+    held = ZERO_USAGE
     for kv in found.kvs:
-        held = held.plus(Amount(decode(ObjectRecord, kv.value).size_bytes, 1))
+        held = held.plus(UsageAmount(decode(ObjectRecord, kv.value).size_bytes, 1))
     return held
 
 
 async def miscounted(world: "World") -> str | None:
     """Why what is published of the bucket is not what there is."""
     (found,) = await world.etcd.store.get_many([keys.usage(await _bucket_id(world))])
-    told = NOTHING if found is None else decode(UsageRecord, found.value).amount
+    told = ZERO_USAGE if found is None else decode(UsageRecord, found.value).amount
     held = await held_by_limited(world)
     return None if told == held else f"{told} is published, {held} is there"
 

@@ -188,8 +188,8 @@ def require_deletable(
     if other_versions:
         raise IamError(
             IamErrorCode.DELETE_CONFLICT,
-            "This policy has more than one version. Before you delete a policy, you must delete the "
-            "policy's versions. The default version is deleted with the policy.",
+            "This policy has more than one version. Before you delete a policy, you must delete "
+            "the policy's versions. The default version is deleted with the policy.",
         )
 
 

@@ -32,7 +32,7 @@ class ManagedPolicy:
         return "ANPA" + self.name.upper()[:17].ljust(17, "0")
 
 
-def _policy(name: str, description: str, *actions: str) -> ManagedPolicy:
+def _build_policy(name: str, description: str, *actions: str) -> ManagedPolicy:
     statement = {"Effect": "Allow", "Action": list(actions), "Resource": "*"}
     text = json.dumps({"Version": "2012-10-17", "Statement": [statement]})
     read = read_policy(text.encode(), with_principals=False)
@@ -44,16 +44,18 @@ _READING_IAM: Final = (
     *("iam:Get*", "iam:List*", "iam:SimulateCustomPolicy", "iam:SimulatePrincipalPolicy"),
 )
 ALL: Final[tuple[ManagedPolicy, ...]] = (
-    _policy("AdministratorAccess", "Full access to everything in the account.", "*"),
-    _policy("AmazonS3FullAccess", "Full access to all buckets.", "s3:*", "s3-object-lambda:*"),
-    _policy(
+    _build_policy("AdministratorAccess", "Full access to everything in the account.", "*"),
+    _build_policy(
+        "AmazonS3FullAccess", "Full access to all buckets.", "s3:*", "s3-object-lambda:*"
+    ),
+    _build_policy(
         "AmazonS3ReadOnlyAccess",
         "Reading all buckets.",
         *("s3:Get*", "s3:List*", "s3:Describe*", "s3-object-lambda:Get*", "s3-object-lambda:List*"),
     ),
-    _policy("IAMFullAccess", "Full access to users, groups, roles and policies.", "iam:*"),
-    _policy("IAMReadOnlyAccess", "Reading users, groups, roles and policies.", *_READING_IAM),
-    _policy(
+    _build_policy("IAMFullAccess", "Full access to users, groups, roles and policies.", "iam:*"),
+    _build_policy("IAMReadOnlyAccess", "Reading users, groups, roles and policies.", *_READING_IAM),
+    _build_policy(
         "ReadOnlyAccess", "Reading everything.", "s3:Get*", "s3:List*", "iam:Get*", "iam:List*"
     ),
 )

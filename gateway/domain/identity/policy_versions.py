@@ -29,7 +29,7 @@ class PolicyVersion(NamedTuple):
         return f"v{self.number}"
 
 
-def number_of(version_id: str) -> int:
+def parse_version_number(version_id: str) -> int:
     """Return the number in a policy version id, or 0 (which no version has) if it is malformed."""
     found = _NUMBERED.fullmatch(version_id)
     return 0 if found is None else int(found[1])

@@ -6,7 +6,7 @@ from typing import Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class PolicyCaller:
     """The sender of a request, as policies see it.
 
     An account's root has the `arn` "arn:aws:iam::<account>:root", and an anonymous caller has no
@@ -43,7 +43,7 @@ def root_arn(account_id: str) -> str:
     return f"arn:aws:iam::{account_id}:root"
 
 
-ANONYMOUS_CALLER = Caller("", "")
+ANONYMOUS_CALLER = PolicyCaller("", "")
 """The caller of unsigned requests."""
 
 
@@ -62,7 +62,7 @@ class ConditionKeySource(Protocol):
 class AccessRequest:
     """A request to authorize. `action` has the form "s3:GetObject", and `resource` is an ARN."""
 
-    caller: Caller
+    caller: PolicyCaller
     action: str
     resource: str
     condition_keys: ConditionKeySource

@@ -10,7 +10,12 @@ from typing import Final
 
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.policy.errors import LEGACY, SYNTAX, MalformedPolicy
-from gateway.domain.policy.operators import OPERATORS, Operator, ValueMatcher, parse_boolean
+from gateway.domain.policy.operators import (
+    OPERATORS,
+    ConditionOperator,
+    ValueMatcher,
+    parse_boolean,
+)
 from gateway.domain.policy.wildcards import normalize_condition_key
 
 _INVALID_KEY: Final = "Policy has an invalid condition key"
@@ -96,7 +101,9 @@ def read_conditions(
             of_s3 = key.lower().startswith("s3:")
             name = condition_key(key) if foreign and not of_s3 else _validate_known_key(key)
             conditions.append(
-                _read(operator, name, parse_condition_values(values), variables=variables)
+                _parse_condition(
+                    operator, name, parse_condition_values(values), variables=variables
+                )
             )
     return tuple(conditions)
 
@@ -119,7 +126,9 @@ def parse_condition_values(values: object) -> tuple[str, ...]:
     return tuple(found)
 
 
-def _read(operator: str, key: str, values: tuple[str, ...], *, variables: bool) -> Condition:
+def _parse_condition(
+    operator: str, key: str, values: tuple[str, ...], *, variables: bool
+) -> Condition:
     name = operator
     every, some = name.startswith("ForAllValues:"), name.startswith("ForAnyValue:")
     if every or some:
@@ -131,7 +140,7 @@ def _read(operator: str, key: str, values: tuple[str, ...], *, variables: bool) 
             raise MalformedPolicy("Invalid condition value for operator Null") from None
         return Condition(operator, key, values, presence=presence)
     if_exists = name.endswith("IfExists")
-    rule: Operator | None = _OPERATORS.get(name.removesuffix("IfExists").lower())
+    rule: ConditionOperator | None = _OPERATORS.get(name.removesuffix("IfExists").lower())
     if rule is None:
         raise MalformedPolicy(f"Invalid Condition type : {operator}")
     try:
@@ -155,7 +164,9 @@ def _read(operator: str, key: str, values: tuple[str, ...], *, variables: bool) 
     )
 
 
-_OPERATORS: Final[Mapping[str, Operator]] = {name.lower(): rule for name, rule in OPERATORS.items()}
+_OPERATORS: Final[Mapping[str, ConditionOperator]] = {
+    name.lower(): rule for name, rule in OPERATORS.items()
+}
 
 
 def condition_key(key: str) -> str:

@@ -105,7 +105,7 @@ def read_policy(text: bytes, *, with_principals: bool, with_resources: bool = Tr
     if not isinstance(listed, list) or not listed:
         raise MalformedPolicy("Could not parse the policy: Statement is empty!")
     statements = tuple(
-        _statement(
+        _parse_statement(
             each,
             with_principals=with_principals,
             with_resources=with_resources,
@@ -179,7 +179,7 @@ def _check_depth(document: object) -> None:
     raise MalformedPolicy("Invalid policy syntax.")
 
 
-def _statement(
+def _parse_statement(
     given: object, *, with_principals: bool, with_resources: bool, variables: bool
 ) -> Statement:
     if not isinstance(given, dict):
@@ -197,17 +197,17 @@ def _statement(
         misspelt = isinstance(effect, str) and effect.lower() in ("allow", "deny")
         raise MalformedPolicy(f"Invalid effect : {effect}", LEGACY if misspelt else SYNTAX)
     other_actions = _is_negated(given, "Action", "NotAction", _NO_ACTIONS)
-    resources, other_resources = _resources_of(given, with_resources, variables=variables)
+    resources, other_resources = _parse_resource_element(given, with_resources, variables=variables)
     return Statement(
         sid=sid,
         allows=effect == "Allow",
-        principals=_principals(
+        principals=_parse_principals(
             given,
             effect == "Allow",
             with_principals=with_principals,
             with_resources=with_resources,
         ),
-        actions=_actions(given["NotAction" if other_actions else "Action"]),
+        actions=_parse_actions(given["NotAction" if other_actions else "Action"]),
         negates_actions=other_actions,
         resources=resources,
         negates_resources=other_resources,
@@ -233,7 +233,7 @@ def _is_negated(
     return negation in given
 
 
-def _principals(
+def _parse_principals(
     given: dict[str, object], allows: bool, *, with_principals: bool, with_resources: bool
 ) -> Principals | None:
     if not with_principals:
@@ -247,7 +247,7 @@ def _principals(
     return read_principals(given["NotPrincipal" if negated else "Principal"], negated=negated)
 
 
-def _strings(value: object, message: str, missing: str) -> list[str]:
+def _parse_string_list(value: object, message: str, missing: str) -> list[str]:
     listed = value if isinstance(value, list) else [value]
     found = [each for each in listed if isinstance(each, str)]
     if not found or len(found) != len(listed):
@@ -255,9 +255,9 @@ def _strings(value: object, message: str, missing: str) -> list[str]:
     return found
 
 
-def _actions(value: object) -> tuple[Pattern, ...]:
+def _parse_actions(value: object) -> tuple[Pattern, ...]:
     patterns: list[Pattern] = []
-    for action in _strings(value, "Policy has invalid action", _NO_ACTIONS):
+    for action in _parse_string_list(value, "Policy has invalid action", _NO_ACTIONS):
         if _ACTION.fullmatch(action) is None:
             raise MalformedPolicy("Policy has invalid action", _action_error_message(action))
         patterns.append(Pattern(action, variables=False, ignore_case=True))
@@ -274,7 +274,7 @@ def _action_error_message(action: str) -> str:
     return SYNTAX if _VENDOR.fullmatch(vendor) else f"Vendor {vendor} is not valid"
 
 
-def _resources_of(
+def _parse_resource_element(
     given: dict[str, object], expected: bool, *, variables: bool
 ) -> tuple[tuple[Pattern, ...], bool]:
     """Return a statement's resource patterns and whether they are negated.
@@ -286,12 +286,14 @@ def _resources_of(
             raise MalformedPolicy("Has prohibited field Resource")
         return (), True
     negated = _is_negated(given, "Resource", "NotResource", _NO_RESOURCES)
-    return _resources(given["NotResource" if negated else "Resource"], variables=variables), negated
+    return _parse_resources(
+        given["NotResource" if negated else "Resource"], variables=variables
+    ), negated
 
 
-def _resources(value: object, *, variables: bool) -> tuple[Pattern, ...]:
+def _parse_resources(value: object, *, variables: bool) -> tuple[Pattern, ...]:
     patterns: list[Pattern] = []
-    for resource in _strings(value, "Policy has invalid resource", _NO_RESOURCES):
+    for resource in _parse_string_list(value, "Policy has invalid resource", _NO_RESOURCES):
         if resource != "*" and not resource.startswith("arn:"):
             raise MalformedPolicy(
                 "Policy has invalid resource",

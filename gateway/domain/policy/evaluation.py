@@ -13,22 +13,22 @@ from gateway.domain.policy.wildcards import Pattern, VariableLookup
 
 
 @dataclass(frozen=True, slots=True)
-class Evaluation:
+class PolicyEvaluation:
     """The result of evaluating policies.
 
-    `allowed` says how an Allow matched the caller. With `PrincipalMatch.ACCOUNT`, the caller's own account
-    must allow the request too.
+    `allowed` says how an Allow matched the caller. With `PrincipalMatch.ACCOUNT`, the caller's
+    own account must allow the request too.
     """
 
     denied: bool
     allowed: PrincipalMatch
 
 
-NO_MATCH = Evaluation(False, PrincipalMatch.NONE)
-DENIED = Evaluation(True, PrincipalMatch.NONE)
+NO_MATCH = PolicyEvaluation(False, PrincipalMatch.NONE)
+DENIED = PolicyEvaluation(True, PrincipalMatch.NONE)
 
 
-def evaluate(policies: Iterable[Policy], request: AccessRequest) -> Evaluation:
+def evaluate(policies: Iterable[Policy], request: AccessRequest) -> PolicyEvaluation:
     """Evaluate several policies of the same type together. Any matching Deny wins."""
     allowed = PrincipalMatch.NONE
     enough = PrincipalMatch.SESSION if request.caller.role_arn else PrincipalMatch.DIRECT
@@ -42,7 +42,7 @@ def evaluate(policies: Iterable[Policy], request: AccessRequest) -> Evaluation:
             if not statement.allows:
                 return DENIED
             allowed = max(allowed, match)
-    return Evaluation(False, allowed) if allowed else NO_MATCH
+    return PolicyEvaluation(False, allowed) if allowed else NO_MATCH
 
 
 def _match_statement(statement: Statement, request: AccessRequest) -> PrincipalMatch:

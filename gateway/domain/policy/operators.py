@@ -93,7 +93,7 @@ def parse_boolean(text: str) -> bool:
     return lowered == "true"
 
 
-def _binary(text: str) -> bytes:
+def _parse_binary(text: str) -> bytes:
     try:
         return b64decode(text, validate=True)
     except binascii.Error as error:
@@ -118,7 +118,7 @@ def _parse_network_cached(text: str) -> Network:
     return found
 
 
-def _within(given: object, wanted: object) -> bool:
+def _is_subnet(given: object, wanted: object) -> bool:
     assert isinstance(given, Network)
     assert isinstance(wanted, Network)
     if isinstance(given, ipaddress.IPv4Network):
@@ -130,7 +130,7 @@ _BETWEEN_PARTS: Final = re.compile(r":(?![^${}]{0,256}\})")
 """Matches a colon outside a policy variable such as `${aws:PrincipalAccount}`."""
 
 
-class _Arn:
+class _ArnPattern:
     """An ARN pattern that is matched field by field. Wildcards span colons only in the last
     field.
     """
@@ -154,7 +154,7 @@ class _Arn:
 
 
 @dataclass(frozen=True, slots=True)
-class Operator:
+class ConditionOperator:
     """A condition operator. A `negated` operator holds when no value matches."""
 
     read: Callable[[str, bool], ValueMatcher]
@@ -162,7 +162,7 @@ class Operator:
     negated: bool = False
 
 
-def _string(
+def _string_parser(
     *, wildcards: bool = False, ignore_case: bool = False
 ) -> Callable[[str, bool], ValueMatcher]:
     def read(text: str, variables: bool) -> ValueMatcher:
@@ -171,51 +171,61 @@ def _string(
     return read
 
 
-def _fixed(
+def _value_parser(
     parse: Callable[[str], object], compare: Callable[[object, object], bool]
 ) -> Callable[[str, bool], ValueMatcher]:
     return lambda text, variables: _ParsedValue(text, parse, compare)
 
 
-def _relations(prefix: str, parse: Callable[[str], float]) -> dict[str, Operator]:
+def _comparison_operators(
+    prefix: str, parse: Callable[[str], float]
+) -> dict[str, ConditionOperator]:
     def relation(compare: Callable[[float, float], bool]) -> Callable[[str, bool], ValueMatcher]:
         def compared(given: object, wanted: object) -> bool:
             assert isinstance(given, float)
             assert isinstance(wanted, float)
             return compare(given, wanted)
 
-        return _fixed(parse, compared)
+        return _value_parser(parse, compared)
 
     return {
-        f"{prefix}Equals": Operator(relation(lambda given, wanted: given == wanted)),
-        f"{prefix}NotEquals": Operator(relation(lambda given, wanted: given == wanted), True),
-        f"{prefix}LessThan": Operator(relation(lambda given, wanted: given < wanted)),
-        f"{prefix}LessThanEquals": Operator(relation(lambda given, wanted: given <= wanted)),
-        f"{prefix}GreaterThan": Operator(relation(lambda given, wanted: given > wanted)),
-        f"{prefix}GreaterThanEquals": Operator(relation(lambda given, wanted: given >= wanted)),
+        f"{prefix}Equals": ConditionOperator(relation(lambda given, wanted: given == wanted)),
+        f"{prefix}NotEquals": ConditionOperator(
+            relation(lambda given, wanted: given == wanted), True
+        ),
+        f"{prefix}LessThan": ConditionOperator(relation(lambda given, wanted: given < wanted)),
+        f"{prefix}LessThanEquals": ConditionOperator(
+            relation(lambda given, wanted: given <= wanted)
+        ),
+        f"{prefix}GreaterThan": ConditionOperator(relation(lambda given, wanted: given > wanted)),
+        f"{prefix}GreaterThanEquals": ConditionOperator(
+            relation(lambda given, wanted: given >= wanted)
+        ),
     }
 
 
 def _read_arn(text: str, variables: bool) -> ValueMatcher:
-    return _Arn(text, variables=variables)
+    return _ArnPattern(text, variables=variables)
 
 
-OPERATORS: Final[dict[str, Operator]] = {
-    "StringEquals": Operator(_string()),
-    "StringNotEquals": Operator(_string(), True),
-    "StringEqualsIgnoreCase": Operator(_string(ignore_case=True)),
-    "StringNotEqualsIgnoreCase": Operator(_string(ignore_case=True), True),
-    "StringLike": Operator(_string(wildcards=True)),
-    "StringNotLike": Operator(_string(wildcards=True), True),
-    **_relations("Numeric", parse_number),
-    **_relations("Date", parse_time),
-    "Bool": Operator(_fixed(parse_boolean, lambda given, wanted: given == wanted)),
-    "BinaryEquals": Operator(_fixed(_binary, lambda given, wanted: given == wanted)),
-    "IpAddress": Operator(_fixed(parse_network, _within)),
-    "NotIpAddress": Operator(_fixed(parse_network, _within), True),
-    "ArnEquals": Operator(_read_arn),
-    "ArnLike": Operator(_read_arn),
-    "ArnNotEquals": Operator(_read_arn, True),
-    "ArnNotLike": Operator(_read_arn, True),
+OPERATORS: Final[dict[str, ConditionOperator]] = {
+    "StringEquals": ConditionOperator(_string_parser()),
+    "StringNotEquals": ConditionOperator(_string_parser(), True),
+    "StringEqualsIgnoreCase": ConditionOperator(_string_parser(ignore_case=True)),
+    "StringNotEqualsIgnoreCase": ConditionOperator(_string_parser(ignore_case=True), True),
+    "StringLike": ConditionOperator(_string_parser(wildcards=True)),
+    "StringNotLike": ConditionOperator(_string_parser(wildcards=True), True),
+    **_comparison_operators("Numeric", parse_number),
+    **_comparison_operators("Date", parse_time),
+    "Bool": ConditionOperator(_value_parser(parse_boolean, lambda given, wanted: given == wanted)),
+    "BinaryEquals": ConditionOperator(
+        _value_parser(_parse_binary, lambda given, wanted: given == wanted)
+    ),
+    "IpAddress": ConditionOperator(_value_parser(parse_network, _is_subnet)),
+    "NotIpAddress": ConditionOperator(_value_parser(parse_network, _is_subnet), True),
+    "ArnEquals": ConditionOperator(_read_arn),
+    "ArnLike": ConditionOperator(_read_arn),
+    "ArnNotEquals": ConditionOperator(_read_arn, True),
+    "ArnNotLike": ConditionOperator(_read_arn, True),
 }
 """All condition operators except Null, which tests whether a key is present."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Final
 
-from gateway.domain.policy.access_request import Caller, root_arn
+from gateway.domain.policy.access_request import PolicyCaller, root_arn
 from gateway.domain.policy.errors import MalformedPolicy
 
 INVALID: Final = "Invalid principal in policy"
@@ -68,7 +68,7 @@ class Principals:
             ids=self.ids | {ids[arn] for arn in self.arns if arn in ids},
         )
 
-    def match(self, caller: Caller) -> PrincipalMatch:
+    def match(self, caller: PolicyCaller) -> PrincipalMatch:
         """Return how these principals match the caller.
 
         An account in NotPrincipal excludes only its root user.
@@ -78,7 +78,7 @@ class Principals:
             return found
         return PrincipalMatch.NONE if found >= PrincipalMatch.DIRECT else PrincipalMatch.DIRECT
 
-    def _match(self, caller: Caller) -> PrincipalMatch:
+    def _match(self, caller: PolicyCaller) -> PrincipalMatch:
         if caller.service:
             matches = self.anybody or caller.service in self.services
             return PrincipalMatch.DIRECT if matches else PrincipalMatch.NONE
@@ -133,7 +133,7 @@ def read_principals(value: object, *, negated: bool) -> Principals:
             elif kind == "AWS" and _UNIQUE_ID.fullmatch(each):
                 ids.add(each)
             elif kind == "AWS":
-                arns.add(_arn(each))
+                arns.add(_normalize_arn(each))
             elif kind == "CanonicalUser" and _CANONICAL.fullmatch(each):
                 canonical.add(each.lower())
             elif kind == "Federated" and each:
@@ -164,7 +164,7 @@ def reject_malformed_principals(principals: Principals) -> None:
         raise MalformedPolicy(INVALID)
 
 
-def _arn(text: str) -> str:
+def _normalize_arn(text: str) -> str:
     if _ACCOUNT.fullmatch(text):
         return root_arn(text)
     if _CANONICAL.fullmatch(text) and len(text) == 64:

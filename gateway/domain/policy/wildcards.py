@@ -37,7 +37,7 @@ class Glob:
                 segments.append([])
             else:
                 segments[-1].append(token)
-        compiled = [_segment(each) for each in segments]
+        compiled = [_compile_segment(each) for each in segments]
         self._only = compiled[0] if len(compiled) == 1 else None
         self._first, self._last = compiled[0], compiled[-1]
         self._middle = tuple(each for each in compiled[1:-1] if each[1])
@@ -76,7 +76,7 @@ ONE: Final = _Wildcard()
 Token = str | Variable | _Wildcard
 
 
-def _segment(tokens: list[Token]) -> tuple[re.Pattern[str], int]:
+def _compile_segment(tokens: list[Token]) -> tuple[re.Pattern[str], int]:
     """Compile a segment without stars into a regular expression, and return it with its length."""
     text, length = "", 0
     for token in tokens:
@@ -99,7 +99,7 @@ class Pattern:
     ) -> None:
         self.text = text
         self._ignore_case = ignore_case
-        self._tokens = _tokens(text, variables=variables, wildcards=wildcards, fold=ignore_case)
+        self._tokens = _tokenize(text, variables=variables, wildcards=wildcards, fold=ignore_case)
         fixed = not any(isinstance(token, Variable) for token in self._tokens)
         self._glob = Glob(self._tokens) if fixed else None
 
@@ -127,18 +127,18 @@ class Pattern:
         return all(isinstance(token, str) for token in self._tokens)
 
 
-def _tokens(text: str, *, variables: bool, wildcards: bool, fold: bool) -> tuple[Token, ...]:
+def _tokenize(text: str, *, variables: bool, wildcards: bool, fold: bool) -> tuple[Token, ...]:
     tokens: list[Token] = []
     position = 0
     for found in _VARIABLE.finditer(text) if variables else ():
         _tokenize_text(text[position : found.start()], tokens, wildcards=wildcards, fold=fold)
-        tokens.append(_variable(found[1]))
+        tokens.append(_parse_variable(found[1]))
         position = found.end()
     _tokenize_text(text[position:], tokens, wildcards=wildcards, fold=fold)
     return tuple(tokens)
 
 
-def _variable(inside: str) -> Token:
+def _parse_variable(inside: str) -> Token:
     if inside in _LITERALS:
         return inside
     name, comma, default = inside.partition(",")

@@ -12,7 +12,7 @@ BLOCK_STORED_SIZE_BYTES: Final = 64 << 10
 BLOCK_PLAIN_SIZE_BYTES: Final = BLOCK_STORED_SIZE_BYTES - TAG_SIZE_BYTES
 
 
-class Block(NamedTuple):
+class CipherBlock(NamedTuple):
     """An encrypted block within a range read, which needs `take` plaintext bytes from offset
     `skip`.
     """
@@ -44,7 +44,7 @@ def stored_range(offset: int, length: int, stored_size_bytes: int) -> tuple[int,
     return start, end - start
 
 
-def blocks_of(offset: int, length: int, stored_size_bytes: int) -> Iterator[Block]:
+def blocks_of(offset: int, length: int, stored_size_bytes: int) -> Iterator[CipherBlock]:
     """Yield the encrypted blocks that cover a plaintext range, in order."""
     end = offset + length
     while offset < end:
@@ -52,5 +52,5 @@ def blocks_of(offset: int, length: int, stored_size_bytes: int) -> Iterator[Bloc
         stored = min(BLOCK_STORED_SIZE_BYTES, stored_size_bytes - number * BLOCK_STORED_SIZE_BYTES)
         take = min(stored - TAG_SIZE_BYTES - skip, end - offset)
         assert take > 0, "the range goes beyond the stored bytes"
-        yield Block(number, stored, skip, take)
+        yield CipherBlock(number, stored, skip, take)
         offset += take

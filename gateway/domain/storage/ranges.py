@@ -8,7 +8,7 @@ CHECKSUM_SIZE_BYTES = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Geometry:
+class StripeGeometry:
     """How a blob of `size_bytes` is divided into stripes of k data fragments each.
 
     All stripes have `stripe_size_bytes`, except that the last may be shorter.
@@ -71,8 +71,8 @@ class ReadStep:
     indices: tuple[int, ...]
 
 
-def steps_of(
-    geometry: Geometry, offset: int, length: int, step_size_bytes: int
+def split_into_steps(
+    geometry: StripeGeometry, offset: int, length: int, step_size_bytes: int
 ) -> Iterator[ReadStep]:
     """Split [offset, offset + length) of a blob into read steps of about `step_size_bytes`."""
     assert offset >= 0
@@ -95,7 +95,9 @@ def steps_of(
         first = last
 
 
-def pieces_of(sizes: Sequence[int], offset: int, length: int) -> Iterator[tuple[int, int, int]]:
+def overlapping_parts(
+    sizes: Sequence[int], offset: int, length: int
+) -> Iterator[tuple[int, int, int]]:
     """Yield (part index, offset, length) for each of the concatenated parts that a range
     overlaps.
     """

@@ -158,7 +158,7 @@ class ReadPlan:
     def add_search_results(
         self, locations: Iterable[ShardSource], failed: Collection[ShardSource]
     ) -> None:
-        """Add the shard locations that a search of all nodes found, except those in `record_failure`."""
+        """Add the shard locations that a search of all nodes found, except those in `failed`."""
         self._searched = True
         for location in locations:
             known = self._candidates[location.index] if 0 <= location.index < self._width else None

@@ -14,10 +14,10 @@ from gateway.metadata.buckets.notifications import unpack_notifications
 from gateway.metadata.buckets.replication import unpack_replication
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import (
+    BucketAlreadyOwned,
     BucketBusy,
+    BucketNameTaken,
     BucketNotEmpty,
-    BucketOwned,
-    BucketTaken,
     NoSuchAccount,
     NoSuchBucket,
     TooManyBuckets,
@@ -194,8 +194,8 @@ class Buckets:
     ) -> BucketEntry:
         """Create a bucket whose name has been validated. Object lock also enables versioning.
 
-        Raises BucketOwned, BucketTaken, TooManyBuckets, BucketBusy, or NoSuchAccount if the account
-        was deleted concurrently.
+        Raises BucketAlreadyOwned, BucketNameTaken, TooManyBuckets, BucketBusy, or NoSuchAccount if
+        the account was deleted concurrently.
         """
         key = keys.bucket(name)
         account_key = keys.account(principal.account_id)
@@ -244,11 +244,11 @@ class Buckets:
 
     def _conflict_error(
         self, name: str, found: KeyValue, principal: Principal
-    ) -> BucketOwned | BucketTaken:
+    ) -> BucketAlreadyOwned | BucketNameTaken:
         entry = self.cache_entry(name, found)
         if entry.record.owner == principal.account_id:
-            return BucketOwned(name, entry.record.region)
-        return BucketTaken(name)
+            return BucketAlreadyOwned(name, entry.record.region)
+        return BucketNameTaken(name)
 
     async def delete(self, name: str, principal: Principal, *, is_counted: bool = False) -> None:
         """Delete an empty bucket and abort its multipart uploads, as S3 does.

@@ -12,13 +12,13 @@ from gateway.metadata.errors import (
     AccountExists,
     AccountInUse,
     AccountInvalid,
-    Contended,
     NoSuchAccount,
     SessionExpired,
+    TooMuchContention,
 )
 from gateway.metadata.identities.callers import entity_principal, root_principal, session_principal
-from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET, Credentials
-from gateway.metadata.identities.sessions import Sessions
+from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET, CredentialFactory
+from gateway.metadata.identities.sessions import SessionTokens
 from gateway.metadata.records import AccessKeyRecord, AccountRecord, decode, encode
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.retry import Transactions
@@ -73,7 +73,7 @@ class _CachedIdentity(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class NewAccount:
+class CreatedAccount:
     """A newly created account. This is the only time that its secret key is revealed."""
 
     record: AccountRecord
@@ -96,14 +96,14 @@ class Accounts:
         *,
         clock: Clock,
         randomness: Randomness,
-        credentials: Credentials,
+        credentials: CredentialFactory,
     ) -> None:
         self._metastore = metastore
         self._transactions = transactions
         self._clock = clock
         self._randomness = randomness
         self._credentials = credentials
-        self.sessions = Sessions(credentials)
+        self.sessions = SessionTokens(credentials)
         self._cached: dict[str, _CachedIdentity] = {}
         self._generation = 0
 
@@ -245,7 +245,7 @@ class Accounts:
         email: str = "",
         access_key: str | None = None,
         secret_key: str | None = None,
-    ) -> NewAccount:
+    ) -> CreatedAccount:
         """Create an account with one access key, which is random unless given.
 
         Raises AccountInvalid, or AccountExists if the name or access key is taken.
@@ -266,19 +266,19 @@ class Accounts:
                 Txn((*creation.compares, *once), creation.success)
             )
             if applied.succeeded:
-                return NewAccount(record, access_key, secret_key)
+                return CreatedAccount(record, access_key, secret_key)
             mine, by_name, by_key = await self._metastore.get_many(
                 [keys.account(digits), keys.account_name(name), keys.access_key(access_key)]
             )
             if mine is not None and decode(AccountRecord, mine.value) == record:
-                return NewAccount(record, access_key, secret_key)
+                return CreatedAccount(record, access_key, secret_key)
             if not applied.certain:
                 raise OutcomeUnknown(f"it is unknown whether account {name} was or will be created")
             if by_name is not None:
                 raise AccountExists(f"an account named {name} already exists")
             if by_key is not None:
                 raise AccountExists(f"the access key {access_key} already exists")
-        raise Contended("accounts are being changed by other requests; try again")
+        raise TooMuchContention("accounts are being changed by other requests; try again")
 
     async def delete(self, name_or_id: str) -> AccountRecord:
         """Delete an account and its access keys. Raises NoSuchAccount or AccountInUse."""
@@ -324,7 +324,9 @@ class Accounts:
                 return record
             if not applied.certain and await self.account(account_id) is None:
                 return record
-        raise Contended(f"account {name_or_id} is being changed by other requests; try again")
+        raise TooMuchContention(
+            f"account {name_or_id} is being changed by other requests; try again"
+        )
 
     async def ensure_root(self, access_key: str, secret_key: str) -> AccountRecord:
         """Create or update the root account so that this is its only access key.
@@ -359,7 +361,7 @@ class Accounts:
             self.clear()
             if applied.succeeded:
                 return record
-        raise Contended("the root account is being changed by other requests; try again")
+        raise TooMuchContention("the root account is being changed by other requests; try again")
 
     def _replace_root_key_txn(
         self, record: AccountRecord, mod_revision: int, access_key: str, secret_key: str

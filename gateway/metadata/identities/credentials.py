@@ -17,7 +17,7 @@ SECRET: Final = re.compile(r"[\x21-\x7e]{8,128}")
 """Valid forms of access keys and secrets that an operator supplies."""
 
 
-class Credentials:
+class CredentialFactory:
     """Generates access keys and secrets, and encrypts secrets for storage. One per process."""
 
     def __init__(self, *, clock: Clock, randomness: Randomness, sealing_key: SealingKey) -> None:

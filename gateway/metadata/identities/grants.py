@@ -8,7 +8,7 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.metadata import keys
-from gateway.metadata.errors import Contended
+from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
 from gateway.metadata.identities.policies import pack_policy, unpack_policy
 from gateway.metadata.identities.records import IamRecord
@@ -303,7 +303,7 @@ async def create_access_key(
         )
         if (await identities.transactions.run(txn)).succeeded:
             return new_key
-    raise Contended("the access keys are being changed by other requests; try again")
+    raise TooMuchContention("the access keys are being changed by other requests; try again")
 
 
 async def _find_existing_key(
@@ -348,7 +348,7 @@ async def set_access_key_active(
         )
         if (await identities.transactions.run(txn)).succeeded:
             return
-    raise Contended("the access keys are being changed by other requests; try again")
+    raise TooMuchContention("the access keys are being changed by other requests; try again")
 
 
 async def delete_access_key(
@@ -371,7 +371,7 @@ async def delete_access_key(
         if applied.succeeded:
             return
         outcome_unknown = outcome_unknown or not applied.certain
-    raise Contended("the access keys are being changed by other requests; try again")
+    raise TooMuchContention("the access keys are being changed by other requests; try again")
 
 
 def _require_held_key(owner: KeyHolder, access_key: str) -> bytes:

@@ -8,8 +8,8 @@ import msgspec
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.metadata import keys
-from gateway.metadata.errors import Contended
-from gateway.metadata.identities.credentials import ACCESS_KEY_ALPHABET, Credentials
+from gateway.metadata.errors import TooMuchContention
+from gateway.metadata.identities.credentials import ACCESS_KEY_ALPHABET, CredentialFactory
 from gateway.metadata.identities.records import IamRecord
 from gateway.metadata.records import decode, encode
 from gateway.metadata.transactions import blob_groups
@@ -90,7 +90,7 @@ class Identities:
         self,
         metastore: Metastore,
         transactions: Transactions,
-        credentials: Credentials,
+        credentials: CredentialFactory,
     ) -> None:
         self.metastore = metastore
         self.transactions = transactions
@@ -190,7 +190,7 @@ class Identities:
     ) -> IamEntity:
         """Create an entity from `record`, adding its id and creation time.
 
-        Raises IamError or Contended.
+        Raises IamError or TooMuchContention.
         """
         if await self._count(keys.identity_names(account_id, kind.letter)) >= kind.quota:
             raise iam.limit_exceeded_error(f"{kind.title}sPerAccount", kind.quota)
@@ -230,7 +230,7 @@ class Identities:
                     f"The account {account_id} does not exist any more.",
                 )
             # A write window closed, or an entity of the same name was created and deleted: retry.
-        raise Contended(
+        raise TooMuchContention(
             f"{kind.word} {name} could not be created because of other requests; try again"
         )
 
@@ -239,7 +239,7 @@ class Identities:
     ) -> IamEntity:
         """Update or delete an entity as `decide` specifies, retrying after lost races.
 
-        Raises IamError, Contended or whatever `decide` raises.
+        Raises IamError, TooMuchContention or whatever `decide` raises.
         """
         outcome_unknown = False
         for _ in range(_TRIES):
@@ -252,11 +252,11 @@ class Identities:
                 raise
             if change is None:
                 return entity
-            applied = await self.transactions.run(_txn(entity, change))
+            applied = await self.transactions.run(_change_txn(entity, change))
             if applied.succeeded:
                 return entity if change.record is None else entity._replace(record=change.record)
             outcome_unknown = outcome_unknown or not applied.certain
-        raise Contended(f"{kind.word} {name} is being changed by other requests; try again")
+        raise TooMuchContention(f"{kind.word} {name} is being changed by other requests; try again")
 
     async def delete(self, account_id: str, kind: EntityKind, name: str) -> None:
         """Delete an entity. Raises IamError if it is missing or still has keys, policies or
@@ -345,7 +345,7 @@ class Identities:
         return None
 
 
-def _txn(entity: IamEntity, change: EntityChange) -> Txn:
+def _change_txn(entity: IamEntity, change: EntityChange) -> Txn:
     writes = change.operations
     if change.record is not None:
         writes = (Put(entity.key, encode(change.record)), *writes)

@@ -6,7 +6,11 @@ import msgspec
 
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import IamError, IamErrorCode
-from gateway.domain.identity.policy_versions import PolicyVersion, PolicyVersions, number_of
+from gateway.domain.identity.policy_versions import (
+    PolicyVersion,
+    PolicyVersions,
+    parse_version_number,
+)
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import EntityChange, IamEntity, Identities
 from gateway.metadata.identities.records import IamRecord, PolicyVersionRecord
@@ -45,7 +49,7 @@ def with_versions(record: IamRecord, versions: PolicyVersions) -> IamRecord:
 
 def find_version(policy: IamEntity, version_id: str) -> PolicyVersion:
     """Return the policy's version with this id. Raises IamError (NoSuchEntity)."""
-    found = versions_of(policy.record).find(number_of(version_id))
+    found = versions_of(policy.record).find(parse_version_number(version_id))
     if found is None:
         raise no_such_version_error(policy.arn, version_id)
     return found

@@ -1,4 +1,4 @@
-"""Stored records of users, groups, roles and managed policies, and the contents of session tokens."""
+"""Stored records of IAM entities, and the contents of session tokens."""
 
 from gateway.metadata.records import PolicyPrincipal, Record
 

@@ -9,7 +9,7 @@ from base64 import b64decode, urlsafe_b64encode
 from typing import NamedTuple
 
 from gateway.metadata.errors import UnsealFailed
-from gateway.metadata.identities.credentials import Credentials
+from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.identities.records import SessionRecord
 from gateway.metadata.records import RecordError, decode, encode
 from gateway.s3.authentication import TEMPORARY_KEY_PREFIX
@@ -29,10 +29,10 @@ class NewSession(NamedTuple):
         return f"NewSession({self.access_key!r})"
 
 
-class Sessions:
+class SessionTokens:
     """Issues and decrypts session tokens."""
 
-    def __init__(self, credentials: Credentials) -> None:
+    def __init__(self, credentials: CredentialFactory) -> None:
         self._credentials = credentials
 
     def issue(

@@ -1,4 +1,4 @@
-"""The transactions that create, fill, complete and abort multipart uploads. Reads are in `uploads`."""
+"""The transactions that create, fill, complete and abort multipart uploads."""
 
 from collections.abc import Iterator, Sequence
 from functools import partial
@@ -7,13 +7,13 @@ import msgspec
 
 from gateway.domain.conditions import WriteConditions
 from gateway.domain.notifications import EventCause
-from gateway.domain.quotas import Amount
+from gateway.domain.quotas import UsageAmount
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
 from gateway.metadata.errors import (
     CommitPreconditionFailed,
-    Contended,
     GroupReclaimed,
+    TooMuchContention,
 )
 from gateway.metadata.multipart.uploads import (
     BLOBS_PER_GARBAGE_ENTRY,
@@ -21,7 +21,7 @@ from gateway.metadata.multipart.uploads import (
     DONE,
     OPEN,
     PartEntry,
-    Parts,
+    PartList,
     UploadEntry,
     as_open,
     unchanged_parts,
@@ -58,7 +58,7 @@ from placement.metastore.transactions import matches
 
 
 async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: UploadRecord) -> None:
-    """Create a multipart upload. Raises NoSuchBucket or Contended."""
+    """Create a multipart upload. Raises NoSuchBucket or TooMuchContention."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), UploadId(record.upload_id))
     upload_keys = (upload_key, keys.finished_upload(upload_key), keys.garbage(record.upload_id))
     for race in range(RACES_MAX):
@@ -70,10 +70,10 @@ async def create(metadata: Metadata, bucket: BucketEntry, key: str, record: Uplo
         if (await metadata.transactions.run(txn)).succeeded:
             return
         await metadata.transactions.back_off(race, first_seconds=0.001)
-        bucket, found = await _read_again(metadata, bucket, upload_keys)
+        bucket, found = await _read_with_bucket(metadata, bucket, upload_keys)
         if any(found):
             return  # an earlier attempt succeeded, though the upload may have ended since
-    raise Contended("the bucket is being changed by other requests; try again")
+    raise TooMuchContention("the bucket is being changed by other requests; try again")
 
 
 async def commit_part(
@@ -90,7 +90,7 @@ async def commit_part(
     """Commit a part, whose encoding is `value`, and queue any part it replaces as garbage.
 
     Raises CommitPreconditionFailed (for `stored`, or for the upload's key if the upload is no
-    longer open), GroupReclaimed, NoSuchBucket, Contended or OutcomeUnknown.
+    longer open), GroupReclaimed, NoSuchBucket, TooMuchContention or OutcomeUnknown.
     """
     part_key = keys.part(upload.upload_id, number)
     garbage_key = keys.garbage(part.data.blob)
@@ -115,7 +115,7 @@ async def commit_part(
                 return
             guard.is_unknown = guard.is_unknown or not applied.certain
             await metadata.transactions.back_off(race, first_seconds=0.001)
-            bucket, found = await _read_again(metadata, bucket, wanted)
+            bucket, found = await _read_with_bucket(metadata, bucket, wanted)
             found_upload, previous, garbage, *compared = found
             # Even if this attempt certainly failed, an earlier one may have arrived late.
             if guard.is_unknown and _part_was_applied(part, previous, garbage):
@@ -133,7 +133,7 @@ async def commit_part(
                         raise OutcomeUnknown("the part may have been committed and then replaced")
                     raise CommitPreconditionFailed(compare.key)
             upload = current
-        raise Contended("a part upload conflicted with too many concurrent writes")
+        raise TooMuchContention("a part upload conflicted with too many concurrent writes")
 
 
 def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValue | None) -> bool:
@@ -145,10 +145,10 @@ def _part_was_applied(part: PartRecord, found: KeyValue | None, garbage: KeyValu
     return decode(GarbageRecord, garbage.value).commit_id == part.commit_id
 
 
-def _growth_of_part(part: PartRecord, previous: KeyValue | None) -> Amount:
+def _growth_of_part(part: PartRecord, previous: KeyValue | None) -> UsageAmount:
     """Return how much a part adds to its bucket's usage, less the part that it replaces."""
     replaced = 0 if previous is None else decode(PartRecord, previous.value).size_bytes
-    return Amount(part.size_bytes - replaced)
+    return UsageAmount(part.size_bytes - replaced)
 
 
 def _garbage_of_part(part: PartRecord, now_ms: int) -> Put:
@@ -160,7 +160,7 @@ async def freeze(
     metadata: Metadata,
     bucket: BucketEntry,
     upload: UploadEntry,
-    parts: Parts,
+    parts: PartList,
     *,
     token: bytes,
     now_ms: int,
@@ -296,7 +296,7 @@ async def abort(
     applied = await metadata.transactions.run(txn)
     if applied.succeeded or applied.certain:
         return applied.succeeded
-    return await _is_queued(metadata, bucket, upload.key, upload.upload_id)
+    return await _is_queued_as_garbage(metadata, bucket, upload.key, upload.upload_id)
 
 
 async def was_aborted(
@@ -304,17 +304,17 @@ async def was_aborted(
 ) -> bool:
     """Return whether the upload was aborted and its parts await deletion. Raises NoSuchBucket."""
     upload_key = keys.upload(bucket.bucket_id, key.encode(), upload_id)
-    return await _is_queued(metadata, bucket, upload_key, upload_id)
+    return await _is_queued_as_garbage(metadata, bucket, upload_key, upload_id)
 
 
-async def _is_queued(
+async def _is_queued_as_garbage(
     metadata: Metadata, bucket: BucketEntry, upload_key: bytes, upload_id: bytes
 ) -> bool:
-    _, (queued,) = await _read_again(metadata, bucket, (keys.garbage(upload_id),))
+    _, (queued,) = await _read_with_bucket(metadata, bucket, (keys.garbage(upload_id),))
     return queued is not None and decode(GarbageRecord, queued.value).owner_key == upload_key
 
 
-async def _read_again(
+async def _read_with_bucket(
     metadata: Metadata, bucket: BucketEntry, wanted: Sequence[bytes]
 ) -> tuple[BucketEntry, tuple[KeyValue | None, ...]]:
     """Read the bucket and some other keys atomically. Raises NoSuchBucket."""

@@ -1,7 +1,7 @@
-"""Reads of stored multipart uploads, including the keeper's queries. Writes are in `upload_commits`.
+"""Reads of stored multipart uploads, including the keeper's queries.
 
-An upload at `u/…` is `open`, or `completing` (its parts are frozen, and a completion with `token` is
-running or was interrupted). When it is `done` it moves to `f/…`, out of the way of listings, and
+An upload at `u/…` is `open`, or `completing` (its parts are frozen, and a completion with `token`
+is running or interrupted). When it is `done` it moves to `f/…`, out of the way of listings, and
 stays for an hour so that a repeated completion gets the same response. Stores older than 0.1.0 have
 some done uploads at `u/…`, which are read too. Parts are at `p/<upload id><number>`. Their blob
 group is the upload's id, and the owner key in their envelopes is the upload's key.
@@ -102,7 +102,7 @@ class PartEntry(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class PartList:
     """An upload's parts in number order, read starting at `revision`."""
 
     entries: tuple[PartEntry, ...]
@@ -161,7 +161,7 @@ async def find(
     )
 
 
-async def read_parts(metastore: Metastore, upload_id: bytes) -> Parts:
+async def read_parts(metastore: Metastore, upload_id: bytes) -> PartList:
     """Read all parts of an upload.
 
     The pages are not read atomically. Compare `unchanged_parts` at the returned revision to confirm
@@ -172,12 +172,12 @@ async def read_parts(metastore: Metastore, upload_id: bytes) -> Parts:
     async for page in _part_pages(metastore, upload_id):
         revision = revision or page.revision
         entries.extend(map(part_entry, page.kvs))
-    return Parts(tuple(entries), revision)
+    return PartList(tuple(entries), revision)
 
 
 async def page_of_parts(
     metadata: Metadata, bucket: BucketEntry, upload: UploadEntry, *, after: int, limit: int
-) -> Parts | None:
+) -> PartList | None:
     """Return up to `limit` parts with numbers above `after`, or None if the upload has ended.
 
     Raises NoSuchBucket.
@@ -192,8 +192,8 @@ async def page_of_parts(
     if current is None or current.record.state == DONE:
         return None
     if not limit:  # the metadata store would treat a limit of 0 as unlimited
-        return Parts((), found.revision)
-    return Parts(tuple(map(part_entry, found.kvs)), found.revision, found.more)
+        return PartList((), found.revision)
+    return PartList(tuple(map(part_entry, found.kvs)), found.revision, found.more)
 
 
 class BucketUploads:
@@ -229,10 +229,10 @@ class BucketUploads:
         if start >= end:
             return UploadPage([], more=False)
         (found,) = await self._metadata.snapshot(self._bucket, (Range(start, end, limit=limit),))
-        return UploadPage([_item(kv) for kv in found.kvs], found.more)
+        return UploadPage([_to_listing_item(kv) for kv in found.kvs], found.more)
 
 
-def _item(kv: KeyValue) -> UploadItem[UploadRecord]:
+def _to_listing_item(kv: KeyValue) -> UploadItem[UploadRecord]:
     key = keys.key_of_object(keys.object_of_upload(kv.key))
     record = decode(UploadRecord, kv.value)
     return UploadItem(key, record.upload_id, None if record.state == DONE else record)

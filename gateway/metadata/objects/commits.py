@@ -42,7 +42,7 @@ _KEYS_PER_READ = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Deletion:
+class DeleteRequest:
     """One key of a DeleteObjects request."""
 
     record_key: bytes
@@ -112,8 +112,8 @@ class Commits:
         retried, and `conditions` are evaluated again.
 
         Raises PreconditionFailed, NoSuchKey (If-Match on a missing object), NoSuchBucket,
-        ConditionalConflict, Contended, GroupReclaimed, CommitPreconditionFailed (for `stored`,
-        `source` or `compares`), QuotaExceeded or OutcomeUnknown.
+        ConditionalConflict, TooMuchContention, GroupReclaimed, CommitPreconditionFailed (for
+        `stored`, `source` or `compares`), QuotaExceeded or OutcomeUnknown.
         """
         assert (
             not record.group_owner
@@ -249,8 +249,8 @@ class Commits:
         """Delete an object, or add a delete marker in a versioned bucket.
 
         Deleting a missing object succeeds unless a condition requires one. `previous` comes from
-        `lookup`. Raises PreconditionFailed, NoSuchKey, NoSuchBucket, ConditionalConflict, Contended
-        or OutcomeUnknown.
+        `lookup`. Raises PreconditionFailed, NoSuchKey, NoSuchBucket, ConditionalConflict,
+        TooMuchContention or OutcomeUnknown.
         """
         for race in range(RACES_MAX):
             if entry.record.versioning:
@@ -286,7 +286,10 @@ class Commits:
         return blob_groups.delete_txn(entry.unchanged, targets, now_ms, events)
 
     async def delete_many(
-        self, entry: BucketEntry, deletions: Sequence[Deletion], cause: EventCause | None = None
+        self,
+        entry: BucketEntry,
+        deletions: Sequence[DeleteRequest],
+        cause: EventCause | None = None,
     ) -> tuple[MetadataError | None, ...]:
         """Delete objects, up to 100 per transaction. Return None or the error for each deletion."""
         results: dict[bytes, MetadataError | None] = {}
@@ -321,7 +324,7 @@ class Commits:
         self,
         entry: BucketEntry,
         batch: Sequence[ObjectEntry],
-        by_key: dict[bytes, Deletion],
+        by_key: dict[bytes, DeleteRequest],
         results: dict[bytes, MetadataError | None],
         cause: EventCause | None,
     ) -> None:
@@ -342,7 +345,7 @@ class Commits:
     async def _delete_one(
         self,
         entry: BucketEntry,
-        deletion: Deletion,
+        deletion: DeleteRequest,
         cause: EventCause | None,
         *,
         previous: ObjectEntry | None = None,

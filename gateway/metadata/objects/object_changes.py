@@ -73,7 +73,9 @@ class ObjectChanges:
             async with aclosing(watch) as batches:  # type: ignore[type-var]
                 async for batch in batches:
                     markers = await self._markers([each for each in batch.events if each.deleted])
-                    changes = [change_of(each, markers.get(each.kv)) for each in batch.events]
+                    changes = [
+                        to_object_change(each, markers.get(each.kv)) for each in batch.events
+                    ]
                     yield [change for change in changes if change is not None]
         finally:
             self._followers -= 1
@@ -113,7 +115,7 @@ def _had_versions(deletion: Event) -> bool:
     return previous is not None and record_or_placeholder(previous.key, previous.value).order > 0
 
 
-def change_of(event: Event, marker: ObjectRecord | None = None) -> ObjectChange | None:
+def to_object_change(event: Event, marker: ObjectRecord | None = None) -> ObjectChange | None:
     """Convert a watch event to an object change, or None if only settings or storage changed."""
     record_key, revision = event.kv.key, event.kv.mod_revision
     before = (
@@ -126,7 +128,7 @@ def change_of(event: Event, marker: ObjectRecord | None = None) -> ObjectChange 
         name, record = f"ObjectRemoved:{DELETED}", before
     else:
         record = record_or_placeholder(record_key, event.kv.value)
-        if before is not None and _content_of(before) == _content_of(record):
+        if before is not None and _content_identity(before) == _content_identity(record):
             return None
         if before is not None and record.order < before.order:  # a delete exposed an older version
             name, record = f"ObjectRemoved:{DELETED}", before
@@ -141,7 +143,7 @@ def change_of(event: Event, marker: ObjectRecord | None = None) -> ObjectChange 
     )
 
 
-def _content_of(record: ObjectRecord) -> tuple[object, ...]:
+def _content_identity(record: ObjectRecord) -> tuple[object, ...]:
     return record.version_id, record.modified_ms, record.size_bytes, etag_text(record)
 
 

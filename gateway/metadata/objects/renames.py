@@ -16,7 +16,7 @@ from gateway.metadata import keys
 from gateway.metadata.buckets.buckets import Buckets
 from gateway.metadata.buckets.replication import queue_new_version
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import Contended
+from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.objects import versions
 from gateway.metadata.objects.event_queue import DELETED, MARKER_CREATED, queue_event
 from gateway.metadata.objects.version_commits import RACES_MAX, VersionCommits, null_unchanged
@@ -73,7 +73,7 @@ class Renames:
         """Rename an object and return its new record.
 
         If the destination already has this commit id, the rename is not repeated. Raises
-        NoSuchBucket, ObjectLocked, Contended, OutcomeUnknown, or whatever `authorize` and
+        NoSuchBucket, ObjectLocked, TooMuchContention, OutcomeUnknown, or whatever `authorize` and
         `validate` raise.
         """
         assert rename.source != rename.destination
@@ -107,7 +107,7 @@ class Renames:
                 unknown_at_revision = None if applied.certain else found.mod_revision
                 guard.is_unknown = guard.is_unknown or not applied.certain
                 await self._transactions.back_off(race, first_seconds=0.001)
-            raise Contended("a rename conflicted with too many concurrent writes")
+            raise TooMuchContention("a rename conflicted with too many concurrent writes")
 
     async def _read_states(
         self, entry: BucketEntry, rename: RenameRequest

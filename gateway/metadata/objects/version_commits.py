@@ -172,7 +172,7 @@ class VersionCommits:
             bucket, pointed, *found = await self._metastore.get_many(wanted)
             entry = self._buckets.require_same(entry, bucket)
             version = _pick_version(wanted[2:], found, b"")
-            order = b"" if pointed is None else _suffix(pointed)
+            order = b"" if pointed is None else _null_version_suffix(pointed)
             if version is not None or order == null_suffix or not order:
                 return entry, version
             null_suffix = order
@@ -245,7 +245,7 @@ class VersionCommits:
         _, on_object, on_marker, reencode, pointed = found[:own]
         null: ObjectEntry | None = None
         if pointed is not None and entry.record.versioning != ENABLED:
-            key = keys.versions_of(object_key) + _suffix(pointed)
+            key = keys.versions_of(object_key) + _null_version_suffix(pointed)
             (kv,) = await self._metastore.get_many([key])
             null = entry_or_placeholder(key, kv)
         state = KeyState(
@@ -531,7 +531,7 @@ class VersionCommits:
 def _move_reencode_marker(
     version_key: bytes, object_key: bytes, operations: Sequence[Operation]
 ) -> tuple[Operation, ...]:
-    """Redirect a re-encoding request among `operations` from the current version to `version_key`."""
+    """Move a re-encoding marker in `operations` from the current version to `version_key`."""
     reencode = keys.reduced_width(object_key)
     return tuple(
         Put(keys.reduced_width(version_key), b"")
@@ -541,7 +541,7 @@ def _move_reencode_marker(
     )
 
 
-def _suffix(pointer: KeyValue) -> bytes:
+def _null_version_suffix(pointer: KeyValue) -> bytes:
     """Return the suffix of the version key that a null version's pointer refers to."""
     return keys.order_suffix(int.from_bytes(pointer.value, "big"))
 

@@ -43,7 +43,7 @@ class SnapshotReader(Protocol):
         ...
 
 
-class Versions:
+class VersionStore:
     """Operations on object versions, available as `Metadata.versions`. Ids are in binary form."""
 
     def __init__(
@@ -196,7 +196,7 @@ class BucketVersions:
             found.sort(key=lambda kv: kv.key[2:])
         if last is not None:
             found = [kv for kv in found if kv.key[2:] <= last]
-        items = _items(found)
+        items = _to_listing_items(found)
         after = None
         if last is not None:
             after = VersionPosition(StartMode.AT, items[-1].key, items[-1].order)
@@ -222,7 +222,7 @@ class BucketVersions:
         return Range(begin, end, limit) if begin < end else None
 
 
-def _items(found: Sequence[KeyValue]) -> list[VersionItem[ListedVersion]]:
+def _to_listing_items(found: Sequence[KeyValue]) -> list[VersionItem[ListedVersion]]:
     heads = listed_versions(found)
     return [
         VersionItem(

@@ -98,7 +98,7 @@ def make_current(state: KeyState, record: ObjectRecord, value: bytes, now_ms: in
         if present.record_key != target:
             writes.delete(present.record_key)
         if record.version_id or present.record.version_id:
-            _demote(writes, state, present, new_group=record.group)
+            _make_noncurrent(writes, state, present, new_group=record.group)
         else:
             _release_group(writes, present, now_ms, successor=record)
     if state.null is not None and not record.version_id:
@@ -189,7 +189,9 @@ def promote(
     return writes
 
 
-def _demote(writes: WriteSet, state: KeyState, present: ObjectEntry, *, new_group: bytes) -> None:
+def _make_noncurrent(
+    writes: WriteSet, state: KeyState, present: ObjectEntry, *, new_group: bytes
+) -> None:
     target = keys.version(state.object_key, present.record.order)
     _move(writes, present, target)
     if not present.record.version_id:

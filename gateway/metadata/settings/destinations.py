@@ -12,7 +12,7 @@ from gateway.domain.broker_addresses import (
 from gateway.domain.notifications import DESTINATION_NAME
 from gateway.metadata import keys
 from gateway.metadata.errors import DestinationExists, DestinationInvalid, NoSuchDestination
-from gateway.metadata.identities.credentials import Credentials
+from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.settings.named_records import NamedRecord, NamedRecords
 from gateway.metadata.settings.web_address import is_web_address
 from gateway.metadata.transactions.retry import Transactions
@@ -40,7 +40,7 @@ class Destinations(NamedRecords[DestinationRecord]):
     """
 
     def __init__(
-        self, metastore: Metastore, transactions: Transactions, credentials: Credentials
+        self, metastore: Metastore, transactions: Transactions, credentials: CredentialFactory
     ) -> None:
         super().__init__(DestinationRecord, keys.DESTINATIONS, metastore, transactions)
         self._credentials = credentials

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from gateway.domain.quotas import NOTHING, Amount, Quota, exceeded_limit
+from gateway.domain.quotas import ZERO_USAGE, Quota, UsageAmount, exceeded_limit
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry
 from gateway.metadata.errors import QuotaExceeded
@@ -40,9 +40,9 @@ class _BucketUsage:
     """A bucket's published usage, and this process's writes that it does not include yet."""
 
     owner: str
-    published: Amount = NOTHING
+    published: UsageAmount = ZERO_USAGE
     revision: int = 0
-    unpublished: deque[tuple[int, Amount]] = field(default_factory=deque)
+    unpublished: deque[tuple[int, UsageAmount]] = field(default_factory=deque)
 
 
 class Quotas:
@@ -66,8 +66,8 @@ class Quotas:
         self.buckets: dict[bytes, QuotaRecord] = {}
         self.accounts: dict[str, QuotaRecord] = {}
         self._bucket_usages: dict[bytes, _BucketUsage] = {}
-        self._used_by_bucket: dict[bytes, Amount] = {}
-        self._used_by_account: dict[str, Amount] = {}
+        self._used_by_bucket: dict[bytes, UsageAmount] = {}
+        self._used_by_account: dict[str, UsageAmount] = {}
         self.mirror = WatchedCache(
             metastore, keys.LIMITS, clock=clock, randomness=randomness, changed=self._on_change
         )
@@ -92,9 +92,9 @@ class Quotas:
                 self.usage[bucket_id] = record = decode(UsageRecord, value)
                 self._publish(bucket_id, record)
         elif key.startswith(keys.BUCKET_QUOTAS):
-            _set(self.buckets, key[len(keys.BUCKET_QUOTAS) :], value)
+            _update_quota(self.buckets, key[len(keys.BUCKET_QUOTAS) :], value)
         elif key.startswith(keys.ACCOUNT_QUOTAS):
-            _set(self.accounts, key[len(keys.ACCOUNT_QUOTAS) :].decode(), value)
+            _update_quota(self.accounts, key[len(keys.ACCOUNT_QUOTAS) :].decode(), value)
         elif key == keys.GARBAGE_WAITING:
             empty = GarbageCountRecord(entries=0, revision=0)
             self._transactions.backlog.publish(
@@ -118,9 +118,9 @@ class Quotas:
         if usage is None:
             return
         for _, amount in usage.unpublished:
-            self._add_usage(bucket_id, usage.owner, NOTHING.minus(amount))
-        self._add_usage(bucket_id, usage.owner, NOTHING.minus(usage.published))
-        if self._used_by_bucket.get(bucket_id) == NOTHING:
+            self._add_usage(bucket_id, usage.owner, ZERO_USAGE.minus(amount))
+        self._add_usage(bucket_id, usage.owner, ZERO_USAGE.minus(usage.published))
+        if self._used_by_bucket.get(bucket_id) == ZERO_USAGE:
             del self._used_by_bucket[bucket_id]
 
     def _bucket_usage(self, bucket_id: bytes, owner: str) -> _BucketUsage:
@@ -129,23 +129,23 @@ class Quotas:
             usage = self._bucket_usages[bucket_id] = _BucketUsage(owner)
         return usage
 
-    def _add_usage(self, bucket_id: bytes, owner: str, by: Amount) -> None:
+    def _add_usage(self, bucket_id: bytes, owner: str, by: UsageAmount) -> None:
         used, of_account = self._used_by_bucket, self._used_by_account
-        used[bucket_id] = used.get(bucket_id, NOTHING).plus(by)
-        of_account[owner] = of_account.get(owner, NOTHING).plus(by)
+        used[bucket_id] = used.get(bucket_id, ZERO_USAGE).plus(by)
+        of_account[owner] = of_account.get(owner, ZERO_USAGE).plus(by)
 
     # Checks
 
-    def used_by_account(self, account_id: str) -> Amount:
+    def used_by_account(self, account_id: str) -> UsageAmount:
         """Return the published usage of an account's buckets plus this process's later writes."""
-        return self._used_by_account.get(account_id, NOTHING)
+        return self._used_by_account.get(account_id, ZERO_USAGE)
 
-    def require_room(self, entry: BucketEntry, growth: Amount) -> None:
+    def require_room(self, entry: BucketEntry, growth: UsageAmount) -> None:
         """Raise QuotaExceeded if `growth` would exceed the bucket's or its account's quota."""
         owner = entry.record.owner
         quota = self.buckets.get(entry.bucket_id)
         if quota is not None:
-            used = self._used_by_bucket.get(entry.bucket_id, NOTHING)
+            used = self._used_by_bucket.get(entry.bucket_id, ZERO_USAGE)
             _require_room(quota.quota, used, growth, f"bucket {entry.name}")
         quota = self.accounts.get(owner)
         if quota is not None:
@@ -154,7 +154,7 @@ class Quotas:
     def run(
         self,
         entry: BucketEntry,
-        compute_growth: Callable[[], Amount],
+        compute_growth: Callable[[], UsageAmount],
         txn: Txn,
         carrier: ShardCarrier | None = None,
     ) -> Coroutine[Any, Any, TxnOutcome]:
@@ -168,7 +168,7 @@ class Quotas:
         return self._transactions.run(txn, carrier)
 
     async def _run_within_quota(
-        self, entry: BucketEntry, growth: Amount, txn: Txn, carrier: ShardCarrier | None
+        self, entry: BucketEntry, growth: UsageAmount, txn: Txn, carrier: ShardCarrier | None
     ) -> TxnOutcome:
         owner, bucket_id = entry.record.owner, entry.bucket_id
         self.require_room(entry, growth)
@@ -185,10 +185,15 @@ class Quotas:
             self._finish_write(bucket_id, owner, in_flight, growth if succeeded else None, revision)
 
     def _finish_write(
-        self, bucket_id: bytes, owner: str, in_flight: Amount, done: Amount | None, revision: int
+        self,
+        bucket_id: bytes,
+        owner: str,
+        in_flight: UsageAmount,
+        done: UsageAmount | None,
+        revision: int,
     ) -> None:
         usage = self._bucket_usage(bucket_id, owner)
-        self._add_usage(bucket_id, owner, NOTHING.minus(in_flight))
+        self._add_usage(bucket_id, owner, ZERO_USAGE.minus(in_flight))
         if done is None or revision <= usage.revision:
             return
         self._add_usage(bucket_id, owner, done)
@@ -199,26 +204,28 @@ class Quotas:
             usage.unpublished.appendleft((later, oldest.plus(next_one)))
 
 
-def growth_of(record: ObjectRecord, ended: ObjectRecord | None, counted_bytes: int = 0) -> Amount:
+def growth_of(
+    record: ObjectRecord, ended: ObjectRecord | None, counted_bytes: int = 0
+) -> UsageAmount:
     """Return how much a new object adds to its bucket's usage.
 
     `ended` is the version that it replaces. `counted_bytes` of the new object are already counted
     as upload parts.
     """
-    growth = Amount(record.size_bytes - counted_bytes, 1)
+    growth = UsageAmount(record.size_bytes - counted_bytes, 1)
     if ended is None or ended.delete_marker:
         return growth
-    return growth.minus(Amount(ended.size_bytes, 1))
+    return growth.minus(UsageAmount(ended.size_bytes, 1))
 
 
-def _set(quotas: dict[K, QuotaRecord], key: K, value: bytes | None) -> None:
+def _update_quota(quotas: dict[K, QuotaRecord], key: K, value: bytes | None) -> None:
     if value is None:
         quotas.pop(key, None)
     else:
         quotas[key] = decode(QuotaRecord, value)
 
 
-def _require_room(quota: Quota, used: Amount, growth: Amount, whose: str) -> None:
+def _require_room(quota: Quota, used: UsageAmount, growth: UsageAmount, whose: str) -> None:
     broken = exceeded_limit(quota, used, growth)
     if broken is not None:
         raise QuotaExceeded(f"The quota of {whose}, {broken}, does not leave room for this.")

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 from gateway.domain.replication import REMOTE_NAME
 from gateway.metadata import keys
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.identities.credentials import Credentials
+from gateway.metadata.identities.credentials import CredentialFactory
 from gateway.metadata.settings.named_records import NamedRecord, NamedRecords
 from gateway.metadata.settings.web_address import is_web_address
 from gateway.metadata.transactions.retry import Transactions
@@ -56,7 +56,7 @@ class Remotes(NamedRecords[RemoteRecord]):
     """Creates, reads and deletes replication remotes. Available as `Metadata.remotes`."""
 
     def __init__(
-        self, metastore: Metastore, transactions: Transactions, credentials: Credentials
+        self, metastore: Metastore, transactions: Transactions, credentials: CredentialFactory
     ) -> None:
         super().__init__(RemoteRecord, keys.REMOTES, metastore, transactions)
         self._credentials = credentials

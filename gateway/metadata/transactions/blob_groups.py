@@ -195,11 +195,11 @@ async def claim(metastore: Metastore, group: bytes, owner_key: bytes, *, now_ms:
 
 
 async def confirm_claims(metastore: Metastore, garbage_keys: Sequence[bytes]) -> None:
-    """Check that most copies of the metadata hold these garbage entries as claimed, before deleting.
+    """Check that most etcd members hold these garbage entries as claimed, before deleting.
 
     Each etcd member evaluates a transaction against its own data, and the client hears only one of
-    them. A member that has lost a reference would report success for a claim that the others rejected.
-    Raises MetastoreUnavailable.
+    them. A member that has lost a reference would report success for a claim that the others
+    rejected. Raises MetastoreUnavailable.
     """
     if not garbage_keys or not isinstance(metastore, ReplicatedMetastore):
         return

@@ -10,7 +10,7 @@ from gateway.domain.replication import REPLICA_HEADER
 from gateway.domain.tags import BUCKET_TAGS_MAX, Tags, check_tags
 from gateway.metadata.buckets.buckets import OwnedBuckets
 from gateway.metadata.entries import BucketEntry
-from gateway.metadata.errors import BucketOwned
+from gateway.metadata.errors import BucketAlreadyOwned
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import (
     AccountDisplay,
@@ -195,7 +195,7 @@ async def _create_bucket(context: Context, params: CreateBucketInput) -> str:
             acl=grants,
             tags=params.tags,
         )
-    except BucketOwned:
+    except BucketAlreadyOwned:
         if context.region != LEGACY_REGION or params.tags:
             raise
         existing = await context.metadata.bucket(params.bucket, params.principal)

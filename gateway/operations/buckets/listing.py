@@ -12,7 +12,7 @@ from gateway.authorization import ANONYMOUS_ACCOUNT_ID
 from gateway.context import Context
 from gateway.domain.listing import (
     KEYS_MAX,
-    Listing,
+    KeyListing,
     ListingPosition,
     ListingQuery,
     StartMode,
@@ -60,7 +60,7 @@ class ListObjectsResult:
     """A page of objects and the input that produced it. `owners` is empty if none are shown."""
 
     params: ListObjectsInput
-    listing: Listing
+    listing: KeyListing
     records: Sequence[ListedObject]
     owners: dict[str, str]
 

@@ -27,9 +27,14 @@ from gateway.domain.multipart import (
 from gateway.domain.notifications import EventCause
 from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata.entries import BucketEntry, ObjectEntry
-from gateway.metadata.errors import CommitPreconditionFailed, Contended, MetadataError, NoSuchBucket
+from gateway.metadata.errors import (
+    CommitPreconditionFailed,
+    MetadataError,
+    NoSuchBucket,
+    TooMuchContention,
+)
 from gateway.metadata.multipart import upload_commits, uploads
-from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, Parts, UploadEntry
+from gateway.metadata.multipart.uploads import COMPLETING, DONE, PartEntry, PartList, UploadEntry
 from gateway.metadata.records import (
     BlobRef,
     Checksum,
@@ -373,7 +378,7 @@ async def _complete(context: Context, params: CompleteUploadInput) -> CompleteUp
         committed = await _finish_or_reopen(context, params, bucket, frozen, previous, assembly)
         if committed is not None:
             return _build_result(params, bucket, committed)
-    raise Contended("the upload was modified concurrently too many times")
+    raise TooMuchContention("the upload was modified concurrently too many times")
 
 
 def _build_result(
@@ -397,7 +402,7 @@ async def _freeze(
     params: CompleteUploadInput,
     bucket: BucketEntry,
     upload: UploadEntry,
-    parts: Parts,
+    parts: PartList,
 ) -> UploadEntry | None:
     now_ms = context.clock.now_ms()
     return await upload_commits.freeze(

@@ -13,7 +13,7 @@ from gateway.domain.multipart_listing import (
     list_uploads,
 )
 from gateway.metadata.multipart import uploads
-from gateway.metadata.multipart.uploads import Parts
+from gateway.metadata.multipart.uploads import PartList
 from gateway.metadata.records import UploadRecord
 from gateway.operation import AnyOperation, Operation, ResourceKind, RouteMatch, get_principal
 from gateway.operations.acl_grants import AccountDisplay, account_element, look_up_accounts
@@ -77,7 +77,7 @@ class ListPartsResult:
 
     params: ListPartsInput
     upload: UploadRecord
-    parts: Parts
+    parts: PartList
     accounts: dict[str, AccountDisplay]
     abort_headers: Headers
 

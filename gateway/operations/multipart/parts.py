@@ -7,7 +7,7 @@ import msgspec
 
 from gateway.context import Context
 from gateway.domain.encryption import require_part_key
-from gateway.domain.quotas import Amount
+from gateway.domain.quotas import UsageAmount
 from gateway.domain.storage_classes import scheme_from_record
 from gateway.metadata import keys
 from gateway.metadata.entries import BucketEntry, ObjectEntry
@@ -210,14 +210,14 @@ async def _check_part_quota(
     """
     quotas = context.metadata.quotas
     try:
-        quotas.require_room(bucket, Amount(size_bytes))
+        quotas.require_room(bucket, UsageAmount(size_bytes))
     except QuotaExceeded:
         key = keys.part(upload.upload_id, number)
         (existing,) = await context.metadata.metastore.get_many((key,))
         if existing is None:
             raise
         replaced = decode(PartRecord, existing.value)
-        quotas.require_room(bucket, Amount(size_bytes - replaced.size_bytes))
+        quotas.require_room(bucket, UsageAmount(size_bytes - replaced.size_bytes))
 
 
 async def store_part(

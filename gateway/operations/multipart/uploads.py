@@ -7,7 +7,7 @@ from gateway.context import Context
 from gateway.domain.multipart import PART_SIZE_BYTES_MAX
 from gateway.domain.object_lock import ObjectLock
 from gateway.domain.tags import Tags
-from gateway.metadata.errors import Contended
+from gateway.metadata.errors import TooMuchContention
 from gateway.metadata.multipart import upload_commits, uploads
 from gateway.metadata.records import UploadRecord
 from gateway.minio_replication import source_version
@@ -284,7 +284,7 @@ async def _abort(context: Context, target: UploadTarget) -> None:
         now_ms = context.clock.now_ms()
         if await upload_commits.abort(context.metadata, bucket, upload, now_ms=now_ms):
             return
-    raise Contended("the upload was modified concurrently too many times")
+    raise TooMuchContention("the upload was modified concurrently too many times")
 
 
 def _encode_abort(_: None) -> S3Response:

@@ -12,7 +12,7 @@ from gateway.domain.notifications import EventCause
 from gateway.domain.versions import VersionIdKind, classify_version_id, version_text
 from gateway.metadata.entries import BucketEntry, CommittedDelete, ObjectEntry
 from gateway.metadata.errors import MetadataError
-from gateway.metadata.objects.commits import Deletion
+from gateway.metadata.objects.commits import DeleteRequest
 from gateway.operation import (
     AnyOperation,
     Operation,
@@ -275,7 +275,7 @@ async def _delete_unversioned(
     """Delete keys from an unversioned bucket, a hundred per transaction."""
     # No version but the null version exists, so deleting any other succeeds trivially.
     present = [(position, each) for position, each in items if not each.version]
-    deletions = [Deletion(entry.object_key(each.key), each.conditions) for _, each in present]
+    deletions = [DeleteRequest(entry.object_key(each.key), each.conditions) for _, each in present]
     results: Sequence[MetadataError | None] = ()
     if deletions:
         results = await context.metadata.commits.delete_many(entry, deletions, cause)

@@ -26,7 +26,7 @@ from gateway.domain.encryption import (
     EncryptionErrorCode,
     EncryptionKind,
     EncryptionSpec,
-    customer_key,
+    parse_customer_key,
     reject_write_only_headers,
     requested_encryption,
     require_matching_key,
@@ -35,7 +35,7 @@ from gateway.domain.encryption import (
     wrong_key_error,
 )
 from gateway.domain.storage.ciphertext import plain_size
-from gateway.domain.storage.ranges import pieces_of
+from gateway.domain.storage.ranges import overlapping_parts
 from gateway.kms.customer import new_customer_data_key, unwrap_customer_data_key
 from gateway.kms.interface import KeyUnusable
 from gateway.kms.ring import STORE_KEY
@@ -267,7 +267,7 @@ def _parse_customer_key(
     if context.encryption is None:
         raise _no_keys_error()
     _require_secure_transport(context.encryption, requested)
-    return customer_key(requested.headers, prefix)
+    return parse_customer_key(requested.headers, prefix)
 
 
 def check_completion_key(
@@ -334,7 +334,9 @@ async def read_decrypted(
         return await read_encrypted(context.objects, pieces)
     parts = await parts_of(record, context.objects)
     pieces = []
-    for number, start, count in pieces_of([part.size_bytes for part in parts], offset, length):
+    for number, start, count in overlapping_parts(
+        [part.size_bytes for part in parts], offset, length
+    ):
         part = parts[number]
         cipher = BlobCipher(data_key, part.salt)
         pieces.append(EncryptedPiece(part.data, cipher, start, count))

@@ -11,7 +11,7 @@ from gateway.domain.conditions import ConditionOutcome, WriteConditions, evaluat
 from gateway.domain.encryption import EncryptionError
 from gateway.domain.notifications import EventCause
 from gateway.domain.object_lock import UNLOCKED, ObjectLock
-from gateway.domain.quotas import NOTHING, Amount
+from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.domain.storage_classes import StorageChoice
 from gateway.domain.tags import Tags
 from gateway.domain.versions import ENABLED
@@ -223,17 +223,17 @@ def check_write_conditions(
 
 def estimate_put_usage(
     entry: BucketEntry, previous: ObjectEntry | None, payload: Payload
-) -> Amount:
+) -> UsageAmount:
     """Estimate the quota usage that a PUT adds to its bucket, before its body is received.
 
     The estimate is zero if the write may replace a null version that has not been read.
     """
-    growth, versioning = Amount(payload.size_bytes, 1), entry.record.versioning
+    growth, versioning = UsageAmount(payload.size_bytes, 1), entry.record.versioning
     if versioning == ENABLED or (previous is None and not versioning):
         return growth
     if previous is None or previous.record.version_id:
-        return NOTHING
-    return growth.minus(Amount(previous.record.size_bytes, 1))
+        return ZERO_USAGE
+    return growth.minus(UsageAmount(previous.record.size_bytes, 1))
 
 
 async def _handle(context: Context, put: PutObjectInput) -> CommittedObject:

@@ -1,7 +1,7 @@
 """Reads ranges of stored objects as plaintext, for responses and copies."""
 
 from gateway.context import Context
-from gateway.domain.storage.ranges import pieces_of
+from gateway.domain.storage.ranges import overlapping_parts
 from gateway.metadata.records import BlobRef, ObjectRecord
 from gateway.objects.manifest import parts_of
 from gateway.objects.reader import BlobStream
@@ -44,7 +44,7 @@ async def _range_pieces(
     sizes = [part.data.size_bytes for part in parts]
     return [
         (parts[number].data, start, count)
-        for number, start, count in pieces_of(sizes, offset, length)
+        for number, start, count in overlapping_parts(sizes, offset, length)
     ]
 
 

@@ -17,8 +17,8 @@ from gateway.metadata.errors import (
     AccountExists,
     AccountInUse,
     AccountInvalid,
-    Contended,
     NoSuchAccount,
+    TooMuchContention,
 )
 from gateway.metadata.records import AccountRecord
 from gateway.metrics import DriveReads, RequestCounts
@@ -421,7 +421,7 @@ class AdminBackend:
             raise AdminError(
                 404, "NoSuchEntity", str(error), "no_such_account", name=account
             ) from error
-        except Contended as error:
+        except TooMuchContention as error:
             raise AdminError(409, "ConcurrentModification", str(error), "contended") from error
         return dict(answer or {})
 

@@ -14,7 +14,7 @@ from gateway.metadata import keys
 from gateway.metadata.limit_records import UsageRecord
 from gateway.metadata.records import BucketRecord, RecordError, decode
 from gateway.metadata.store import Metadata
-from gateway.metadata.watch import Watcher
+from gateway.metadata.watch import PrefixWatcher
 from ops.keeper.buckets.counts import BucketCount, NotCountable
 from ops.keeper.published_counts import Publication, counted_to, publish
 from placement.errors import PlacementError
@@ -72,7 +72,7 @@ class BucketAccounting:
         self._worked_at = 0.0
         self._known: tuple[object, ...] = ()
         self._buckets_changed = True
-        self._watcher = Watcher(
+        self._watcher = PrefixWatcher(
             self._metastore,
             (keys.BUCKETS,),
             clock=clock,

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, Geometry
+from gateway.domain.storage.ranges import CHECKSUM_SIZE_BYTES, StripeGeometry
 from gateway.metadata.records import BlobRef
 from placement.codec import checksum_bytes, codec_for
 from placement.fragment_binding import matches_checksum, shard_seed, stripe_seed
@@ -47,9 +47,9 @@ class Destination:
     envelope: bytes
 
 
-def geometry_of(ref: BlobRef) -> Geometry:
+def geometry_of(ref: BlobRef) -> StripeGeometry:
     """How the blob is cut."""
-    return Geometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
+    return StripeGeometry(ref.k, ref.stripe_size_bytes, ref.size_bytes)
 
 
 async def rebuild_shard(
@@ -80,7 +80,7 @@ async def _put(ref: BlobRef, destination: Destination, body: bytes) -> int:
 
 
 async def _write_file(
-    ref: BlobRef, geometry: Geometry, sources: dict[int, Source], destination: Destination
+    ref: BlobRef, geometry: StripeGeometry, sources: dict[int, Source], destination: Destination
 ) -> int:
     node, shard = destination.node, ShardId(BlobId(ref.blob), destination.index)
     (staged,) = await node.open([(destination.drive, shard)], background=True)
@@ -107,7 +107,7 @@ async def _write_file(
 
 async def _stripes(
     ref: BlobRef,
-    geometry: Geometry,
+    geometry: StripeGeometry,
     sources: dict[int, Source],
     wanted: int,
     first: int,
@@ -155,7 +155,7 @@ async def _stripes(
 
 
 def verified_fragments(
-    geometry: Geometry, body: Buffer, first: int, last: int, shard: ShardId
+    geometry: StripeGeometry, body: Buffer, first: int, last: int, shard: ShardId
 ) -> list[memoryview] | None:
     """The fragments in a run of a shard, or None when one fails its checksum."""
     place, of_many = shard_seed(shard.blob, shard.index, geometry.k), geometry.stripes > 1

@@ -5,7 +5,7 @@
 
 from typing import Any
 
-from gateway.domain.quotas import NOTHING, Amount
+from gateway.domain.quotas import ZERO_USAGE, UsageAmount
 from gateway.metadata.settings.quotas import Quotas
 from ops.keeper.buckets.accounting import BucketAccounting
 from tests.sim.broken.registry import rule
@@ -23,9 +23,9 @@ def own_writes_do_not_count(world: World) -> None:
     """Only what the keeper has published counts."""
 
     def settle(
-        self: Any, bucket_id: bytes, owner: str, under_way: Amount, done: Any, revision: int
+        self: Any, bucket_id: bytes, owner: str, under_way: UsageAmount, done: Any, revision: int
     ) -> None:
-        self._add_usage(bucket_id, owner, NOTHING.minus(under_way))
+        self._add_usage(bucket_id, owner, ZERO_USAGE.minus(under_way))
 
     Quotas._finish_write = settle
 

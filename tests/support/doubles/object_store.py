@@ -8,7 +8,7 @@ from gateway.metadata import keys
 from gateway.metadata.records import MapCurrent, encode
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.errors import (
-    WriteFellShort,
+    WriteQuorumMissed,
 )
 from gateway.objects.store import ObjectStore
 from gateway.objects.topology import Topology
@@ -137,7 +137,7 @@ class Fixture:
         for _ in range(3):
             try:
                 return await self.store.commit(staged, b"o/owner", b"record")
-            except WriteFellShort:
+            except WriteQuorumMissed:
                 staged = await self.store.restage(staged)
         raise AssertionError("restaged too often")
 

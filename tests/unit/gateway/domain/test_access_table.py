@@ -8,16 +8,16 @@ import pytest
 
 from gateway.domain import acl
 from gateway.domain.access import BucketRules, ObjectRules, PublicAccessBlock, is_permitted
-from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, Caller
+from gateway.domain.policy.access_request import ANONYMOUS_CALLER, AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 
 OWNER, OTHER = "111111111111", "222222222222"
 OTHER_CANONICAL = "b" * 64
 
 
-def user(account: str, name: str) -> Caller:
+def user(account: str, name: str) -> PolicyCaller:
     canonical = OTHER_CANONICAL if account == OTHER else "a" * 64
-    return Caller(account, f"arn:aws:iam::{account}:user/{name}", canonical, f"AIDA{name}")
+    return PolicyCaller(account, f"arn:aws:iam::{account}:user/{name}", canonical, f"AIDA{name}")
 
 
 ALL = read_policy(
@@ -30,12 +30,12 @@ NO_DELETE = read_policy(
     b'{"Effect":"Deny","Action":"s3:DeleteObject*","Resource":"arn:aws:s3:::b/*"}]}',
     with_principals=False,
 )
-CALLERS: dict[str, tuple[Caller, tuple[Policy, ...]]] = {
-    "the owner's root": (Caller(OWNER, f"arn:aws:iam::{OWNER}:root", "a" * 64), ()),
+CALLERS: dict[str, tuple[PolicyCaller, tuple[Policy, ...]]] = {
+    "the owner's root": (PolicyCaller(OWNER, f"arn:aws:iam::{OWNER}:root", "a" * 64), ()),
     "a user whom IAM lets": (user(OWNER, "may"), (ALL,)),
     "a user whom IAM lets all but delete": (user(OWNER, "keeps"), (NO_DELETE,)),
     "a user without policies": (user(OWNER, "none"), ()),
-    "another root": (Caller(OTHER, f"arn:aws:iam::{OTHER}:root", OTHER_CANONICAL), ()),
+    "another root": (PolicyCaller(OTHER, f"arn:aws:iam::{OTHER}:root", OTHER_CANONICAL), ()),
     "another's user whom IAM lets": (user(OTHER, "may"), (ALL,)),
     "another's user without policies": (user(OTHER, "none"), ()),
     "nobody": (ANONYMOUS_CALLER, ()),
@@ -46,7 +46,7 @@ CALLERS: dict[str, tuple[Caller, tuple[Policy, ...]]] = {
 class RequestOf:
     """The condition keys of a request from 10.0.0.1 without TLS."""
 
-    def __init__(self, caller: Caller, extra: dict[str, tuple[str, ...]]) -> None:
+    def __init__(self, caller: PolicyCaller, extra: dict[str, tuple[str, ...]]) -> None:
         self.keys: dict[str, tuple[str, ...]] = {
             "aws:sourceip": ("10.0.0.1",),
             "aws:securetransport": ("false",),
@@ -358,7 +358,7 @@ def test_each_caller_may_what_aws_documents(case: Case) -> None:
     assert "".join(answers) == case.answers, list(CALLERS)
 
 
-def may(case: Case, caller: Caller, identity: tuple[Policy, ...]) -> bool:
+def may(case: Case, caller: PolicyCaller, identity: tuple[Policy, ...]) -> bool:
     """Whether that caller is let do it."""
     policy = None
     if case.statements:

@@ -20,7 +20,7 @@ from gateway.domain.encryption import (
     EncryptionErrorCode,
     EncryptionKind,
     EncryptionSpec,
-    customer_key,
+    parse_customer_key,
     parse_default_encryption,
     parse_key_id,
     reject_write_only_headers,
@@ -169,9 +169,9 @@ def test_a_blocked_form_is_refused_and_others_are_not() -> None:
 
 def test_a_copys_source_has_headers_of_its_own() -> None:
     renamed = {name.replace("x-amz-", SOURCE): value for name, value in CUSTOMER.items()}
-    assert customer_key(renamed, SOURCE) == BROUGHT
-    assert customer_key(renamed) is None
-    assert customer_key(CUSTOMER, SOURCE) is None
+    assert parse_customer_key(renamed, SOURCE) == BROUGHT
+    assert parse_customer_key(renamed) is None
+    assert parse_customer_key(CUSTOMER, SOURCE) is None
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.domain.listing import (
+    KeyListing,
     KeyPage,
-    Listing,
     ListingPosition,
     ListingQuery,
     StartMode,
@@ -64,7 +64,7 @@ def model(keys: list[bytes], question: ListingQuery) -> tuple[list[bytes], list[
     )
 
 
-def ask(source: Keys, question: ListingQuery) -> Listing:
+def ask(source: Keys, question: ListingQuery) -> KeyListing:
     return asyncio.run(list_keys(source, question))
 
 

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.quotas import Amount, Quota, exceeded_limit
+from gateway.domain.quotas import Quota, UsageAmount, exceeded_limit
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchAccount, NoSuchBucket, QuotaExceeded, QuotaInvalid
 from gateway.metadata.limit_changes import (
@@ -25,12 +25,12 @@ from ops.keeper.buckets.accounting import BucketAccounting
 from tests.support.doubles.metadata_doubles import OWNER, Rig, stored
 from tests.support.waiting import eventually_async
 
-amounts = st.builds(Amount, st.integers(-100, 100), st.integers(-3, 3))
+amounts = st.builds(UsageAmount, st.integers(-100, 100), st.integers(-3, 3))
 
 
 @given(amounts, amounts, st.integers(0, 100), st.integers(0, 3))
 def test_what_shrinks_fits_always_and_what_fits_keeps_the_quota(
-    held: Amount, growth: Amount, size_bytes_max: int, objects_max: int
+    held: UsageAmount, growth: UsageAmount, size_bytes_max: int, objects_max: int
 ) -> None:
     refused = exceeded_limit(Quota(size_bytes_max, objects_max), held, growth)
     if growth.size_bytes <= 0 and growth.objects <= 0:
@@ -171,8 +171,8 @@ def test_what_is_published_replaces_what_a_process_added_by_itself() -> None:
             await counted(rig, duty)
             entry = await rig.metadata.bucket("bucket", OWNER)
             quotas = rig.metadata.quotas
-            assert quotas.usage[entry.bucket_id].amount == Amount(size_bytes, 1)
-            assert quotas.used_by_account(OWNER.account_id) == Amount(size_bytes, 1)
+            assert quotas.usage[entry.bucket_id].amount == UsageAmount(size_bytes, 1)
+            assert quotas.used_by_account(OWNER.account_id) == UsageAmount(size_bytes, 1)
         await rig.metadata.commits.delete(
             entry,
             entry.object_key("k"),
@@ -198,7 +198,7 @@ def test_an_accounts_quota_is_for_all_its_buckets_together() -> None:
         await counted(rig, duty)
         other = rig.gateway()
         await load(other)
-        assert other.quotas.used_by_account(OWNER.account_id) == Amount(100, 2)
+        assert other.quotas.used_by_account(OWNER.account_id) == UsageAmount(100, 2)
         await set_account_quota(rig.metadata, "root", None)
         await counted(rig, duty)
         assert not rig.metadata.quotas.usage, "nothing is counted any more"
@@ -226,7 +226,7 @@ def test_buckets_that_are_gone_before_they_are_counted_take_no_room() -> None:
             await load(rig.metadata, other)
             await counted(rig, duty)
             await load(other)
-        assert other.quotas.used_by_account(OWNER.account_id) == Amount()
+        assert other.quotas.used_by_account(OWNER.account_id) == UsageAmount()
         await put(rig, other, "k", 10)
         await duty.close()
 

@@ -21,7 +21,7 @@ from gateway.domain.access import (
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import ALL, managed_policy
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import Form, read_form, write_marker
@@ -38,7 +38,9 @@ class NoFacts:
         return None
 
 
-def question(caller: Caller, action: str = "sts:AssumeRole", resource: str = ROLE) -> AccessRequest:
+def question(
+    caller: PolicyCaller, action: str = "sts:AssumeRole", resource: str = ROLE
+) -> AccessRequest:
     return AccessRequest(caller, action, resource, NoFacts())
 
 
@@ -78,13 +80,13 @@ def trust(effect: str, *principals: str) -> Policy:
 def test_a_role_is_assumed_when_both_sides_agree(
     arn: str, trusted: Policy, own: tuple[Policy, ...], expected: bool
 ) -> None:
-    caller = Caller(arn.split(":")[4], arn)
+    caller = PolicyCaller(arn.split(":")[4], arn)
     assert may_assume(question(caller), trusted, HOME, own) is expected
 
 
 def test_a_session_is_bounded_by_its_policy_whoever_grants() -> None:
     arn = iam.session_arn(HOME, "r", "s")
-    caller = Caller(HOME, arn, role_arn=ROLE)
+    caller = PolicyCaller(HOME, arn, role_arn=ROLE)
     asked = question(caller, "s3:GetObject", "arn:aws:s3:::b/k")
     rules, all_of_it = BucketRules(HOME), (identity("Allow"),)
     assert is_permitted(asked, rules, None, all_of_it)
@@ -99,14 +101,14 @@ def test_a_session_is_bounded_by_its_policy_whoever_grants() -> None:
 
 def test_a_policy_means_a_role_or_one_session_of_it() -> None:
     arn = iam.session_arn(HOME, "r", "s")
-    caller = Caller(HOME, arn, role_arn=ROLE)
+    caller = PolicyCaller(HOME, arn, role_arn=ROLE)
     for named, expected in ((ROLE, True), (arn, True), (iam.session_arn(HOME, "r", "t"), False)):
         assert may_assume(question(caller), trust("Allow", named), HOME, ()) is expected
 
 
 def test_an_identity_provider_is_let_in_by_its_arn_only_and_kept_out_with_everybody() -> None:
     provider = f"arn:aws:iam::{HOME}:oidc-provider/idp"
-    caller = Caller(HOME, provider, federated=provider)
+    caller = PolicyCaller(HOME, provider, federated=provider)
     assert not trusts_directly(trust("Allow", "*"), question(caller))
     allowed, denied = (
         {"Effect": effect, "Principal": principal, "Action": "sts:*"}

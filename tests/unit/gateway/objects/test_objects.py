@@ -16,7 +16,7 @@ from gateway.objects.errors import (
     NotEnoughDrives,
     PlacementChanged,
     StoreFull,
-    WriteFellShort,
+    WriteQuorumMissed,
 )
 from gateway.operations.error_map import to_s3_error
 from gateway.s3.checksums import ChecksumAlgorithm, Digests
@@ -320,7 +320,7 @@ def test_two_drives_failing_at_the_commit_make_a_narrower_blob(size: int, tmp_pa
         digests = Digests()
         staged = await f.store.stage(BytesBody(data), size, digests)
         f.fail(*f.all_drives()[:2])
-        with pytest.raises(WriteFellShort):
+        with pytest.raises(WriteQuorumMissed):
             await f.store.commit(staged, b"o/owner", b"record")
         again = await f.store.restage(staged)
         stored = await f.store.commit(again, b"o/owner", b"record")
@@ -497,7 +497,7 @@ def test_a_large_body_that_ends_early_can_be_restaged(tmp_path: Path) -> None:
     async def scenario(f: Fixture) -> None:
         staged = await f.store.stage_to_end(BytesBody(data), 4 * LARGE, Digests())
         f.fail(*f.all_drives()[:2])
-        with pytest.raises(WriteFellShort):
+        with pytest.raises(WriteQuorumMissed):
             await f.store.commit(staged, b"o/owner", b"record")
         again = await f.store.restage(staged)
         stored = await f.store.commit(again, b"o/owner", b"record")

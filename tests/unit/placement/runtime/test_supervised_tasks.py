@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gateway.metadata.watch import Watcher
+from gateway.metadata.watch import PrefixWatcher
 from gateway.metadata.watched_cache import WatchedCache
 from placement.membership.records import node_key
 from placement.membership.registrar import Registrar
@@ -61,7 +61,7 @@ def test_what_follows_the_metadata_outlives_a_fault() -> None:
         metastore = MemoryMetastore(clock)
         told, lost, seen = Faulty(), Faulty(), Faulty()
         mirror = WatchedCache(metastore, b"a/", clock=clock, randomness=randomness, changed=told)
-        watcher = Watcher(
+        watcher = PrefixWatcher(
             metastore, (b"a/",), clock=clock, randomness=randomness, changed=lost, lost=lost
         )
         view = MembershipView(metastore, clock)

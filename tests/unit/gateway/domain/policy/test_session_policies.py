@@ -8,7 +8,7 @@ import json
 import pytest
 
 from gateway.domain.access import BucketRules, is_permitted
-from gateway.domain.policy.access_request import AccessRequest, Caller
+from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy, read_bucket_policy, read_policy
 
 OWNER, OTHER = "111111111111", "222222222222"
@@ -43,7 +43,7 @@ def bucket(owner: str, *principals: str, effect: str = "Allow") -> BucketRules:
 
 
 def may_get(rules: BucketRules, session: Policy | None, *policies: Policy) -> bool:
-    caller = Caller(OWNER, SESSION, "a" * 64, "AROA:today", ROLE)
+    caller = PolicyCaller(OWNER, SESSION, "a" * 64, "AROA:today", ROLE)
     question = AccessRequest(caller, "s3:GetObject", "arn:aws:s3:::b/k", NoFacts())
     return is_permitted(question, rules, None, policies, session)
 

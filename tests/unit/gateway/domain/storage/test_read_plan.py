@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gateway.domain.storage.ranges import Geometry, pieces_of, steps_of
+from gateway.domain.storage.ranges import StripeGeometry, overlapping_parts, split_into_steps
 from gateway.domain.storage.read_plan import ReadPlan, ShardSource
 from placement.cluster_map import MapDrive
 from placement.ids import DriveId, Slot
@@ -123,11 +123,11 @@ def test_steps_cover_a_range_exactly_and_name_the_fragments_that_hold_it(
     shape: tuple[int, int], size: int, data: st.DataObject
 ) -> None:
     k, stripe = shape
-    geometry = Geometry(k, stripe, size)
+    geometry = StripeGeometry(k, stripe, size)
     offset = data.draw(st.integers(0, size - 1))
     length = data.draw(st.integers(1, size - offset))
     at = offset
-    for step in steps_of(geometry, offset, length, 3 * stripe):
+    for step in split_into_steps(geometry, offset, length, 3 * stripe):
         assert step.first * stripe + step.skip == at
         assert step.last * stripe >= at + step.take
         if step.last - step.first == 1:
@@ -144,7 +144,7 @@ def test_steps_cover_a_range_exactly_and_name_the_fragments_that_hold_it(
 def test_shard_offsets_are_the_sum_of_checksums_and_fragments(
     k: int, stripe: int, size: int
 ) -> None:
-    geometry = Geometry(k, stripe, size)
+    geometry = StripeGeometry(k, stripe, size)
     at = 0
     for index in range(geometry.stripes):
         assert geometry.shard_offset(index) == at
@@ -164,4 +164,4 @@ def test_shard_offsets_are_the_sum_of_checksums_and_fragments(
 def test_pieces_skip_empty_parts(
     offset: int, length: int, expected: list[tuple[int, int, int]]
 ) -> None:
-    assert list(pieces_of([3, 0, 4], offset, length)) == expected
+    assert list(overlapping_parts([3, 0, 4], offset, length)) == expected

@@ -11,10 +11,10 @@ from gateway.domain.identity.iam import USER, IamError
 from gateway.domain.listing import ListingQuery, list_keys
 from gateway.metadata import keys
 from gateway.metadata.errors import (
+    BucketAlreadyOwned,
     BucketBusy,
+    BucketNameTaken,
     BucketNotEmpty,
-    BucketOwned,
-    BucketTaken,
     NoSuchBucket,
     NotBucketOwner,
 )
@@ -63,9 +63,9 @@ def test_a_bucket_is_its_owners_alone() -> None:
             await rig.metadata.lookup("bucket", "k", other)
         with pytest.raises(NotBucketOwner):
             await rig.metadata.delete_bucket("bucket", other)
-        with pytest.raises(BucketTaken):
+        with pytest.raises(BucketNameTaken):
             await rig.metadata.create_bucket("bucket", other, REGION)
-        with pytest.raises(BucketOwned):
+        with pytest.raises(BucketAlreadyOwned):
             await rig.metadata.create_bucket("bucket", OWNER, REGION)
         with pytest.raises(NoSuchBucket):
             await rig.metadata.bucket("other", OWNER)
@@ -81,7 +81,7 @@ def test_of_racing_creations_one_gateway_gets_the_bucket(seed: int, lost: float)
     async def attempt() -> bytes | None:
         try:
             return (await rig.gateway().create_bucket("new", OWNER, REGION)).bucket_id
-        except (BucketOwned, OutcomeUnknown):
+        except (BucketAlreadyOwned, OutcomeUnknown):
             return None
 
     async def main() -> None:

@@ -14,7 +14,7 @@ from gateway.domain.identity.policy_versions import (
     VERSIONS_MAX,
     PolicyVersion,
     PolicyVersions,
-    number_of,
+    parse_version_number,
 )
 from gateway.metadata.identities import grants, policy_attachments
 from gateway.metadata.identities.policies import pack_policy
@@ -106,7 +106,7 @@ def test_versions_stay_in_order_whatever_is_done(steps: list[tuple[str, int, boo
     [("v1", 1), ("v20", 20), ("v0", 0), ("v01", 0), ("1", 0), ("v1.a", 0), ("v" + "9" * 40, 0)],
 )
 def test_ids_of_versions(text: str, expected: int) -> None:
-    assert number_of(text) == expected
+    assert parse_version_number(text) == expected
 
 
 def test_a_record_from_before_versions_has_one() -> None:

@@ -20,7 +20,7 @@ from gateway.metadata.errors import (
     NoSuchKey,
     PreconditionFailed,
 )
-from gateway.metadata.objects.commits import Deletion
+from gateway.metadata.objects.commits import DeleteRequest
 from gateway.metadata.records import ObjectRecord, encode
 from gateway.metadata.transactions import blob_groups
 from gateway.metadata.transactions.stored_blob import StoredBlob
@@ -538,7 +538,7 @@ async def deletions(
     rig: Rig, names: list[str]
 ) -> tuple[BucketEntry, tuple[MetadataError | None, ...]]:
     entry = await rig.metadata.bucket("bucket", OWNER)
-    asked = [Deletion(entry.object_key(name)) for name in names]
+    asked = [DeleteRequest(entry.object_key(name)) for name in names]
     return entry, await rig.metadata.commits.delete_many(entry, asked)
 
 
@@ -585,10 +585,10 @@ def test_one_refused_key_fails_no_other() -> None:
             await put(rig, name, rig.record())
         entry = await rig.metadata.bucket("bucket", OWNER)
         asked = [
-            Deletion(entry.object_key("a")),
-            Deletion(entry.object_key("b"), DeleteConditions(if_match=parse_etags("x"))),
-            Deletion(entry.object_key("c")),
-            Deletion(entry.object_key("none"), DeleteConditions(if_match=ANY)),
+            DeleteRequest(entry.object_key("a")),
+            DeleteRequest(entry.object_key("b"), DeleteConditions(if_match=parse_etags("x"))),
+            DeleteRequest(entry.object_key("c")),
+            DeleteRequest(entry.object_key("none"), DeleteConditions(if_match=ANY)),
         ]
         outcomes = await rig.metadata.commits.delete_many(entry, asked)
         assert outcomes[0] is outcomes[2] is None

@@ -11,7 +11,7 @@ from gateway.domain.storage import garbage_backlog
 from gateway.domain.storage.garbage_backlog import DELAY_SECONDS_MAX, delay_seconds
 from gateway.metadata import keys
 from gateway.metadata.errors import GarbageBacklogged
-from gateway.metadata.objects.commits import Deletion
+from gateway.metadata.objects.commits import DeleteRequest
 from gateway.metadata.records import BlobRef
 from gateway.metadata.store import Metadata
 from gateway.metadata.transactions.garbage_backlog import UNPUBLISHED_MAX, count_garbage_entries
@@ -129,7 +129,7 @@ def test_overwrites_and_deletes_are_slowed_then_refused_and_new_objects_never() 
         entry, _ = await scene.metadata.lookup("bucket", "old1", OWNER)
         with pytest.raises(GarbageBacklogged):
             await scene.metadata.commits.delete_many(
-                entry, [Deletion(entry.object_key(f"old{i}")) for i in range(5)]
+                entry, [DeleteRequest(entry.object_key(f"old{i}")) for i in range(5)]
             )
         assert len(scene.rig.faulty.transactions) == before
         answer = to_s3_error(refused.value)

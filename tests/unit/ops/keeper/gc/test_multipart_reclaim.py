@@ -362,7 +362,7 @@ def test_unused_parts_are_queued_in_entries_of_bounded_size() -> None:
             case.rig.metadata,
             case.bucket,
             upload,
-            uploads.Parts((), 10**9),
+            uploads.PartList((), 10**9),
             token=b"t",
             now_ms=1,
         )
