@@ -1,231 +1,182 @@
-"""OpenID Connect tokens: parsing, signature verification and checks of claims.
+"""Verifies OpenID Connect tokens and checks their claims.
 
-Sources: RFC 7515 (JWS compact form), RFC 7517 and 7518 (keys, algorithms), RFC 7519 (claims), OpenID
-Connect Core, "ID Token Validation". Only signatures with a public key are taken: a token that names
-"none" or a shared secret is refused, whatever keys there are.
+PyJWT parses tokens and keys and verifies signatures. It is imported on first use, because most
+processes never see a token. Only public-key algorithms are accepted, so a token that names "none" or
+an HMAC is always rejected. The rules for claims follow OpenID Connect Core, "ID Token Validation".
 """
 
-import binascii
 import json
 import re
-from base64 import b64decode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
-from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 TOKEN_LENGTH_MAX: Final = 20_000
-_OF_SESSIONS: Final = ("https://aws.amazon.com/tags", "https://aws.amazon.com/source_identity")
-_ROLES: Final = "https://aws.amazon.com/roles"
-_GOOGLE: Final = ("https://accounts.google.com", "accounts.google.com")
-_CLIENT_OF_GOOGLE: Final = re.compile(r"\d+|.*\.apps\.googleusercontent\.com", re.ASCII)
-"""The id of a service account, or of a program."""
 SKEW_SECONDS: Final = 60
 KEYS_MAX: Final = 100
-_RSA: Final[dict[str, hashes.HashAlgorithm]] = {
-    "RS256": hashes.SHA256(),
-    "RS384": hashes.SHA384(),
-    "RS512": hashes.SHA512(),
-}
-_EC: Final[dict[str, tuple[str, hashes.HashAlgorithm, int]]] = {
-    "ES256": ("P-256", hashes.SHA256(), 32),
-    "ES384": ("P-384", hashes.SHA384(), 48),
-}
-_CURVES: Final[dict[str, ec.EllipticCurve]] = {"P-256": ec.SECP256R1(), "P-384": ec.SECP384R1()}
+_SESSION_CLAIMS: Final = ("https://aws.amazon.com/tags", "https://aws.amazon.com/source_identity")
+_ROLES_CLAIM: Final = "https://aws.amazon.com/roles"
+_GOOGLE_ISSUERS: Final = ("https://accounts.google.com", "accounts.google.com")
+_GOOGLE_CLIENT_ID: Final = re.compile(r"\d+|.*\.apps\.googleusercontent\.com", re.ASCII)
+"""Matches the client id of a Google service account or application."""
+_RSA_ALGORITHMS: Final = ("RS256", "RS384", "RS512")
+_ALGORITHM_BY_CURVE: Final = {"P-256": "ES256", "P-384": "ES384"}
+_ALGORITHMS: Final = (*_RSA_ALGORITHMS, *_ALGORITHM_BY_CURVE.values())
 _RSA_BITS_MIN, _RSA_BITS_MAX = 2048, 8192
+_PUBLIC_KEY_FIELDS: Final = ("kty", "n", "e", "crv", "x", "y")
+"""The JWK fields that are passed to PyJWT. Private fields would make it build a private key."""
 
 
 class TokenInvalid(Exception):
-    """It is no token, or none of this provider's, or not for this client."""
+    """A token is malformed, has a bad signature, or was issued for another client."""
 
 
 class TokenExpired(Exception):
-    """It was good once."""
-
-
-PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey
+    """A token's expiry time has passed."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProviderKey:
-    """A key of a provider. `key_id` may be empty; `curve` is of an elliptic key."""
+    """An identity provider's public key and the algorithms it can verify. `key_id` may be empty."""
 
     key_id: str
-    key: PublicKey
-    curve: str = ""
+    key: rsa.RSAPublicKey | ec.EllipticCurvePublicKey
+    algorithms: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class WebToken:
-    """A token as it claims to be; nothing is proved before `verify`."""
+    """A parsed JSON Web Token. Its contents cannot be trusted until `verify` has accepted it."""
 
     algorithm: str
     key_id: str
     claims: Mapping[str, Any]
-    signed: bytes
-    signature: bytes
+    encoded: str = field(repr=False)
 
     @property
     def issuer(self) -> str:
-        """The provider's URL."""
-        return _text(self.claims, "iss")
+        """The URL of the identity provider that issued the token."""
+        return self._required_string("iss")
 
     @property
     def subject(self) -> str:
-        """Whom it is about."""
-        return _text(self.claims, "sub")
+        """The provider's id for the user whom the token identifies."""
+        return self._required_string("sub")
 
     @property
     def audiences(self) -> tuple[str, ...]:
-        """Whom it is for."""
-        return self._texts("aud")
+        """The token's intended recipients, from the `aud` claim."""
+        return self._strings("aud")
 
     @property
     def clients(self) -> tuple[str, ...]:
-        """The client that it was given to, if it tells that in `azp`, and whom it is for. AWS takes the
-        first for the audience (IAM User Guide, "Create an OpenID Connect (OIDC) identity provider").
+        """The client ids that the token is valid for: the `azp` claim, then the audiences.
 
-        Google gives every service account tokens for whatever it asks, also for the id of somebody else's
-        program: that is none of the token's clients."""
-        given_to, audiences = self._texts("azp"), self.audiences
-        if self.claims.get("iss") in _GOOGLE and any(map(str.isdecimal, given_to)):
-            audiences = tuple(a for a in audiences if not _CLIENT_OF_GOOGLE.fullmatch(a))
-        return (*given_to, *audiences)
+        AWS also treats `azp` as the audience (IAM User Guide, "Create an OpenID Connect (OIDC)
+        identity provider"). Google lets a service account request a token for any audience, so in
+        such a token, audiences that are Google client ids are ignored.
+        """
+        authorized, audiences = self._strings("azp"), self.audiences
+        if self.claims.get("iss") in _GOOGLE_ISSUERS and any(map(str.isdecimal, authorized)):
+            audiences = tuple(a for a in audiences if not _GOOGLE_CLIENT_ID.fullmatch(a))
+        return (*authorized, *audiences)
 
     def authorizes(self, role_arn: str) -> bool | None:
-        """Whether the provider lets it be exchanged for that role; None: it names none."""
-        return role_arn in self._texts(_ROLES) if _ROLES in self.claims else None
+        """Return whether the token's roles claim lists the role, or None if it has no such claim."""
+        return role_arn in self._strings(_ROLES_CLAIM) if _ROLES_CLAIM in self.claims else None
 
-    def _texts(self, name: str) -> tuple[str, ...]:
-        found = self.claims.get(name)
-        listed = found if isinstance(found, list) else [found]
-        return tuple(each for each in listed if isinstance(each, str))
+    def _strings(self, name: str) -> tuple[str, ...]:
+        claim = self.claims.get(name)
+        values = claim if isinstance(claim, list) else [claim]
+        return tuple(value for value in values if isinstance(value, str))
 
-
-def _text(claims: Mapping[str, Any], name: str) -> str:
-    value = claims.get(name)
-    if not isinstance(value, str) or not value:
-        raise TokenInvalid(f"The token has no {name}.")
-    return value
+    def _required_string(self, name: str) -> str:
+        value = self.claims.get(name)
+        if not isinstance(value, str) or not value:
+            raise TokenInvalid(f"The token has no {name} claim.")
+        return value
 
 
 def read_token(text: str) -> WebToken:
-    """Raises TokenInvalid."""
-    pieces = text.split(".")
-    if len(text) > TOKEN_LENGTH_MAX or len(pieces) != 3:
-        raise TokenInvalid("The token is not a signed JSON Web Token.")
-    header, claims = _object(pieces[0]), _object(pieces[1])
+    """Parse a token without verifying it. Raise TokenInvalid if it is malformed."""
+    import jwt
+
+    if len(text) > TOKEN_LENGTH_MAX:
+        raise TokenInvalid(f"The token is longer than {TOKEN_LENGTH_MAX} characters.")
+    try:
+        decoded = jwt.decode_complete(text, options={"verify_signature": False})
+    except (jwt.PyJWTError, ValueError, RecursionError):
+        raise TokenInvalid("The token is not a signed JSON Web Token.") from None
+    header = decoded["header"]
     if "crit" in header:
-        raise TokenInvalid("The token demands extensions that are not known here.")
-    algorithm, key_id = header.get("alg"), header.get("kid", "")
-    if not isinstance(algorithm, str) or not isinstance(key_id, str):
-        raise TokenInvalid("The token's header does not parse.")
-    signed = f"{pieces[0]}.{pieces[1]}".encode()
-    return WebToken(algorithm, key_id, claims, signed, _bytes(pieces[2]))
-
-
-def _bytes(text: str) -> bytes:
-    try:
-        padded = text.encode("ascii") + b"=" * (-len(text) % 4)
-        return b64decode(padded, b"-_", validate=True)
-    except (ValueError, binascii.Error):
-        raise TokenInvalid("The token is not a signed JSON Web Token.") from None
-
-
-def _object(text: str) -> dict[str, Any]:
-    try:
-        found = json.loads(_bytes(text))
-    except (ValueError, RecursionError):
-        raise TokenInvalid("The token is not a signed JSON Web Token.") from None
-    if not isinstance(found, dict):
-        raise TokenInvalid("The token is not a signed JSON Web Token.")
-    return found
+        raise TokenInvalid("The token requires extensions that are not supported.")
+    if not isinstance(header.get("alg"), str):
+        raise TokenInvalid("The token's header does not name a signing algorithm.")
+    return WebToken(header["alg"], header.get("kid", ""), decoded["payload"], text)
 
 
 def read_keys(document: bytes) -> tuple[ProviderKey, ...]:
-    """The keys of a JWK set; those of kinds that are not taken are left out. Raises TokenInvalid."""
+    """Parse a JWK set, skipping unsupported keys. Raise TokenInvalid if the set is malformed."""
     try:
-        listed = json.loads(document)["keys"]
+        entries = json.loads(document)["keys"]
     except (ValueError, RecursionError, KeyError, TypeError):
-        raise TokenInvalid("The provider's keys do not parse.") from None
-    if not isinstance(listed, list):
-        raise TokenInvalid("The provider's keys do not parse.")
-    found = (_key(each) for each in listed[:KEYS_MAX] if isinstance(each, dict))
-    return tuple(each for each in found if each is not None)
+        entries = None
+    if not isinstance(entries, list):
+        raise TokenInvalid("The provider's key set is malformed.")
+    keys = (_parse_key(entry) for entry in entries[:KEYS_MAX] if isinstance(entry, dict))
+    return tuple(key for key in keys if key is not None)
 
 
-def _key(given: dict[str, Any]) -> ProviderKey | None:
-    if given.get("use", "sig") != "sig":
+def _parse_key(jwk: dict[str, Any]) -> ProviderKey | None:
+    """Return the public key in a JWK, or None if it is malformed or not an accepted signing key."""
+    import jwt
+
+    if jwk.get("use", "sig") != "sig":
         return None
-    key_id = given.get("kid", "")
     try:
-        if given.get("kty") == "RSA":
-            numbers = rsa.RSAPublicNumbers(_number(given["e"]), _number(given["n"]))
-            key = numbers.public_key()
-            if not _RSA_BITS_MIN <= key.key_size <= _RSA_BITS_MAX:
-                return None
-            return ProviderKey(str(key_id), key)
-        curve = given.get("crv")
-        if given.get("kty") == "EC" and curve in _CURVES:
-            point = ec.EllipticCurvePublicNumbers(
-                _number(given["x"]), _number(given["y"]), _CURVES[curve]
-            )
-            return ProviderKey(str(key_id), point.public_key(), curve)
-    except (KeyError, ValueError, TypeError, AttributeError, TokenInvalid):
+        key = jwt.PyJWK({name: jwk[name] for name in _PUBLIC_KEY_FIELDS if name in jwk}).key
+    except (jwt.PyJWTError, KeyError, ValueError, TypeError):
         return None
+    key_id = str(jwk.get("kid", ""))
+    if isinstance(key, rsa.RSAPublicKey) and _RSA_BITS_MIN <= key.key_size <= _RSA_BITS_MAX:
+        return ProviderKey(key_id, key, _RSA_ALGORITHMS)
+    if isinstance(key, ec.EllipticCurvePublicKey) and jwk["crv"] in _ALGORITHM_BY_CURVE:
+        return ProviderKey(key_id, key, (_ALGORITHM_BY_CURVE[jwk["crv"]],))
     return None
 
 
-def _number(text: str) -> int:
-    return int.from_bytes(_bytes(text), "big")
-
-
 def has_key(token: WebToken, keys: Sequence[ProviderKey]) -> bool:
-    """Whether the key that the token names is among these."""
-    return any(not token.key_id or key.key_id == token.key_id for key in keys)
+    """Return whether `keys` has the token's key id. A token without a key id matches any key."""
+    return any(token.key_id in ("", key.key_id) for key in keys)
 
 
 def verify(token: WebToken, keys: Sequence[ProviderKey]) -> None:
-    """Raises TokenInvalid unless one of the provider's keys signed it."""
-    if token.algorithm not in _RSA and token.algorithm not in _EC:
+    """Raise TokenInvalid unless the token was signed with one of the provider's keys."""
+    import jwt
+
+    if token.algorithm not in _ALGORITHMS:
         raise TokenInvalid(
             f"The token's signing algorithm {token.algorithm[:20]!a} is not supported."
-            f" Configure the provider to use one of {', '.join((*_RSA, *_EC))}."
+            f" Configure the provider to use one of {', '.join(_ALGORITHMS)}."
         )
     for key in keys:
-        if token.key_id and key.key_id != token.key_id:
-            continue
-        if _signed_by(token, key):
+        if token.key_id in ("", key.key_id):
+            try:
+                jwt.PyJWS().decode(token.encoded, key.key, algorithms=key.algorithms)
+            except jwt.PyJWTError:
+                continue
             return
-    raise TokenInvalid("The token's signature is not the provider's.")
-
-
-def _signed_by(token: WebToken, key: ProviderKey) -> bool:
-    try:
-        if isinstance(key.key, rsa.RSAPublicKey):
-            digest = _RSA.get(token.algorithm)
-            if digest is None:
-                return False
-            key.key.verify(token.signature, token.signed, padding.PKCS1v15(), digest)
-            return True
-        curve, hashed, size_bytes = _EC.get(token.algorithm, ("", hashes.SHA256(), 0))
-        if curve != key.curve or len(token.signature) != 2 * size_bytes:
-            return False
-        halves = token.signature[:size_bytes], token.signature[size_bytes:]
-        first, second = (int.from_bytes(half, "big") for half in halves)
-        key.key.verify(encode_dss_signature(first, second), token.signed, ec.ECDSA(hashed))
-    except InvalidSignature:
-        return False
-    return True
+    raise TokenInvalid("The token's signature does not match any of the provider's keys.")
 
 
 def check_claims(token: WebToken, clients: Sequence[str], now_seconds: float) -> str:
-    """The client that the token is for. Raises TokenExpired, TokenInvalid."""
-    expires, begins = _seconds(token, "exp"), _seconds(token, "nbf", default=0)
+    """Check a token's validity period and audience, and return the matching entry of `clients`.
+
+    Raise TokenExpired or TokenInvalid if a check fails.
+    """
+    expires, begins = _time_claim(token, "exp"), _time_claim(token, "nbf", default=0)
     if now_seconds > expires + SKEW_SECONDS:
         raise TokenExpired("The token is expired.")
     if now_seconds < begins - SKEW_SECONDS:
@@ -236,32 +187,31 @@ def check_claims(token: WebToken, clients: Sequence[str], now_seconds: float) ->
     raise TokenInvalid("Incorrect token audience")
 
 
-def _seconds(token: WebToken, name: str, default: float | None = None) -> float:
+def _time_claim(token: WebToken, name: str, default: float | None = None) -> float:
     value = token.claims.get(name, default)
     if not isinstance(value, int | float) or isinstance(value, bool):
-        raise TokenInvalid("The token does not say when it is valid.")
+        raise TokenInvalid(f"The token's {name} claim is missing or is not a number.")
     return value
 
 
 def session_claim(token: WebToken) -> str | None:
-    """A claim that gives the session tags or a source identity, whose name AWS has set; None when
-    there is none."""
-    return next((name for name in token.claims if name.startswith(_OF_SESSIONS)), None)
+    """Return the name of an AWS claim for session tags or a source identity, if the token has one."""
+    return next((name for name in token.claims if name.startswith(_SESSION_CLAIMS)), None)
 
 
 def claim_values(token: WebToken) -> dict[str, tuple[str, ...]]:
-    """The claims that conditions may ask about: texts, and lists of texts.
+    """Return the claims that policy conditions can test: strings and lists of strings.
 
-    `aud` is the client that the token was given to (`azp`), if it tells one, and `oaud` whom it is for (IAM
-    User Guide, "AWS OIDC federation condition keys"). Here `aud` tells both: trust policies rely on it.
+    In AWS, `aud` is the `azp` claim if there is one, and `oaud` is the original audience (IAM User
+    Guide, "AWS OIDC federation condition keys"). Here `aud` contains both, because existing trust
+    policies rely on that.
     """
-    found: dict[str, tuple[str, ...]] = {}
-    for name, value in token.claims.items():
-        listed = value if isinstance(value, list) else [value]
-        texts = tuple(each for each in listed if isinstance(each, str))
-        if texts and len(texts) == len(listed):
-            found[name] = texts
-    if "aud" in found:
-        found["oaud"] = found["aud"]
-        found["aud"] = tuple(dict.fromkeys(token.clients))
-    return found
+    claims: dict[str, tuple[str, ...]] = {}
+    for name, claim in token.claims.items():
+        values = claim if isinstance(claim, list) else [claim]
+        if values and all(isinstance(value, str) for value in values):
+            claims[name] = tuple(values)
+    if "aud" in claims:
+        claims["oaud"] = claims["aud"]
+        claims["aud"] = tuple(dict.fromkeys(token.clients))
+    return claims

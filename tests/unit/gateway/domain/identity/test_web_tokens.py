@@ -1,9 +1,12 @@
 """OpenID Connect tokens: signatures and claims."""
 
 import contextlib
+import json
 from typing import Any
 
+import jwt
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -144,3 +147,56 @@ def test_random_keys_are_none(data: bytes) -> None:
     with contextlib.suppress(TokenInvalid):
         assert read_keys(data) == ()
     assert read_keys(b'{"keys": [{"kty": "RSA", "n": 1, "e": []}, {"kty": "EC"}, 3]}') == ()
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "curve"),
+    [("RS384", None), ("RS512", None), ("ES256", ec.SECP256R1()), ("ES384", ec.SECP384R1())],
+)
+def test_each_supported_algorithm_is_verified_with_the_public_part_of_a_key(algorithm, curve):
+    private = ec.generate_private_key(curve) if curve else rsa.generate_private_key(65537, 2048)
+    jwk = jwt.get_algorithm_by_name(algorithm).to_jwk(private, as_dict=True)
+    keys = read_keys(json.dumps({"keys": [jwk]}).encode())
+    verify(read_token(jwt.encode(CLAIMS, private, algorithm)), (*KEYS, *keys))
+
+
+def test_weak_symmetric_and_encryption_keys_are_skipped():
+    def jwk(algorithm, key):
+        return jwt.get_algorithm_by_name(algorithm).to_jwk(key, as_dict=True)
+
+    entries = [
+        jwk("RS256", rsa.generate_private_key(65537, 1024).public_key()),
+        jwk("ES512", ec.generate_private_key(ec.SECP521R1()).public_key()),
+        jwk("HS256", b"s" * 32),
+        {**jwk("RS256", KEYS[0].key), "use": "enc"},
+        {"kty": "RSA", "n": encoded(b"\xff" * 1025), "e": "AQAB"},
+    ]
+    assert read_keys(json.dumps({"keys": entries}).encode()) == ()
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        {"alg": "RS256", "crit": ["exp"], "exp": 1},
+        {"alg": "RS256", "crit": ["b64"], "b64": True},
+        {"alg": "RS256", "kid": 1},
+        {"alg": ["RS256"]},
+        {},
+    ],
+)
+def test_a_token_with_an_unusable_header_is_rejected(header):
+    with pytest.raises(TokenInvalid):
+        read_token(f"{encoded(json.dumps(header).encode())}.e30.AA")
+
+
+@given(
+    st.fixed_dictionaries(
+        {"kty": st.sampled_from(["RSA", "EC", "OKP", "oct"])},
+        optional=dict.fromkeys(
+            ["n", "e", "crv", "x", "y"],
+            st.sampled_from(["P-256", "Ed25519", "AQAB", "", "é", "A" * 43, None, 1, [], {}]),
+        ),
+    )
+)
+def test_malformed_keys_are_skipped(jwk):
+    assert read_keys(json.dumps({"keys": [jwk]}).encode()) == ()
