@@ -7,10 +7,11 @@ import asyncio
 import contextlib
 import ipaddress
 import os
+import re
 import ssl
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from fcntl import ioctl
 from termios import TIOCOUTQ
 from typing import Final, NamedTuple, cast
@@ -18,6 +19,7 @@ from urllib.parse import SplitResult, urlsplit
 
 import httptools
 
+from gateway.s3.headers import is_header_name, is_header_value
 from gateway.s3.message import Buffer
 from placement.runtime.tls import TlsFiles, client_context
 
@@ -27,6 +29,8 @@ one.
 """
 _READ_SIZE_BYTES: Final = 64 << 10
 _HEAD_SIZE_BYTES_MAX: Final = 64 << 10
+_REQUEST_TARGET: Final = re.compile(r"[!-~]+")
+_DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _IDLE_MAX: Final = 64
 _IDLE_SECONDS: Final = 30.0
 """Idle connections expire after this time, because a NAT or firewall may have dropped them
@@ -52,8 +56,14 @@ class Origin(NamedTuple):
     def from_url(cls, url: str) -> "Origin":
         """Return the origin of a URL. Raise ValueError if its port or host is invalid."""
         parts = urlsplit(url)
-        default = 443 if parts.scheme == "https" else 80
+        default = _DEFAULT_PORTS.get(parts.scheme, 80)
         return cls(parts.scheme, parts.hostname or "", parts.port or default)
+
+    @property
+    def authority(self) -> str:
+        """The value of the Host header, which omits the scheme's default port."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return host if self.port == _DEFAULT_PORTS[self.scheme] else f"{host}:{self.port}"
 
 
 class Response:
@@ -170,7 +180,7 @@ class Connection(asyncio.Protocol):
     ) -> None:
         """Wait until `condition` returns true.
 
-        Raise one of FAILURES if the connection fails first, including TimeoutError if no byte is
+        Raise one of REQUEST_ERRORS if the connection fails first, including TimeoutError if no byte is
         sent or received for `stall_seconds`.
         """
         while not condition():
@@ -320,13 +330,97 @@ def is_loopback_http(url: SplitResult) -> bool:
         return url.scheme == "http" and host == "localhost"
 
 
-async def connect(origin: Origin, trusted: str = "") -> Connection:
-    """A new connection; the certificate of a server is held to the system's authorities, or must be the
-    one in the file `trusted`, whatever its name. Raises one of FAILURES."""
-    context = None
-    if origin.scheme == "https":  # Loading the CA certificates blocks.
-        files = TlsFiles(trusted)
-        context = await asyncio.to_thread(client_context, files, pinned=bool(trusted))
+async def connect(
+    origin: Origin, pinned_certificate: str = "", *, tls: ssl.SSLContext | None = None
+) -> Connection:
+    """Open a connection, or raise one of REQUEST_ERRORS.
+
+    An HTTPS server is verified with `tls` if it is given. Otherwise it must present the certificate
+    in the file `pinned_certificate`, whatever its host name, or by default one that the system's CAs
+    have signed.
+    """
+    if origin.scheme != "https":
+        tls = None
+    elif tls is None:  # Loading the CA certificates blocks.
+        files = TlsFiles(pinned_certificate)
+        tls = await asyncio.to_thread(client_context, files, pinned=bool(pinned_certificate))
     loop = asyncio.get_running_loop()
-    _, connection = await loop.create_connection(Connection, origin.host, origin.port, ssl=context)
+    _, connection = await loop.create_connection(Connection, origin.host, origin.port, ssl=tls)
     return connection
+
+
+class HttpClient:
+    """Sends requests with small bodies, reusing idle connections. Redirects are not followed.
+
+    A request is sent again if the server had closed the idle connection, so it must be safe to
+    repeat. `timeout_seconds` limits connecting and each wait for data, not the whole request.
+    """
+
+    def __init__(
+        self,
+        *,
+        timeout_seconds: float,
+        body_size_bytes_max: int,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
+        self._timeout_seconds = timeout_seconds
+        self._body_size_bytes_max = body_size_bytes_max
+        self._tls = tls
+        self._pool = ConnectionPool()
+
+    async def request(
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes = b""
+    ) -> Response:
+        """Send a request and return its response, whose body is truncated at the size limit.
+
+        Raise one of REQUEST_ERRORS if the request is invalid or gets no complete response.
+        """
+        origin = Origin.from_url(url)
+        request = _encode_head(method, url, headers, len(body)) + body
+        if (idle := self._pool.take_idle(origin)) is not None:
+            with contextlib.suppress(*CONNECTION_CLOSED):
+                return await self._exchange(idle, origin, request, method)
+        try:
+            async with asyncio.timeout(self._timeout_seconds):
+                connection = await connect(origin, tls=self._tls)
+        except TimeoutError:
+            raise TimeoutError(f"connecting to {origin.authority} timed out") from None
+        return await self._exchange(connection, origin, request, method)
+
+    def close(self) -> None:
+        """Close the idle connections. Connections in use are closed when their request ends."""
+        self._pool.close()
+
+    async def _exchange(
+        self, connection: Connection, origin: Origin, request: bytes, method: str
+    ) -> Response:
+        response = Response(body_size_bytes_max=self._body_size_bytes_max, is_head=method == "HEAD")
+        try:
+            connection.begin(response)
+            await connection.send(request, self._timeout_seconds)
+            await connection.wait_until(
+                lambda: response.is_complete or response.is_truncated, self._timeout_seconds
+            )
+        finally:
+            self._pool.release(origin, connection, response)
+        return response
+
+
+def _encode_head(method: str, url: str, headers: Mapping[str, str], size_bytes: int) -> bytes:
+    """Encode a request line and headers. Raise ValueError if the URL or a header is invalid."""
+    parts = urlsplit(url)
+    target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    if not (
+        parts.scheme in _DEFAULT_PORTS and parts.hostname and _REQUEST_TARGET.fullmatch(target)
+    ):
+        raise ValueError(f"{url!r} is not a valid http or https URL")
+    origin = Origin.from_url(url)._replace(host=parts.hostname.encode("idna").decode())
+    fields = {"Host": origin.authority, "User-Agent": USER_AGENT, **headers}
+    if size_bytes or method in ("POST", "PUT"):
+        fields["Content-Length"] = str(size_bytes)
+    lines = [f"{method} {target} HTTP/1.1"]
+    for name, value in fields.items():
+        if not is_header_name(name.lower()) or not is_header_value(value):
+            raise ValueError(f"the {name} header contains invalid characters")
+        lines.append(f"{name}: {value}")
+    return "\r\n".join((*lines, "", "")).encode("latin-1")

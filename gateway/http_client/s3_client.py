@@ -58,7 +58,7 @@ def presigned_url(
     """Return a presigned URL that lets anyone GET the object from the store at `url` for
     `seconds`.
     """
-    target, host = _target(bucket, key, query), _authority(Origin.from_url(url))
+    target, host = _target(bucket, key, query), Origin.from_url(url).authority
     return url + presign_target(credentials, "GET", target, host, _timestamp(clock), seconds)
 
 
@@ -148,7 +148,7 @@ class S3Client:
         inline_body = body if isinstance(body, bytes) else None
         signed = {
             **headers,
-            "host": _authority(self._origin),
+            "host": self._origin.authority,
             "x-amz-date": _timestamp(self._clock),
             "x-amz-content-sha256": (
                 UNSIGNED_PAYLOAD if inline_body is None else hashlib.sha256(inline_body).hexdigest()
@@ -305,16 +305,6 @@ def _target(bucket: str, key: str, query: Sequence[tuple[str, str]]) -> str:
         for name, value in query
     ]
     return f"{path}?{'&'.join(parameters)}" if parameters else path
-
-
-def _authority(origin: Origin) -> str:
-    """Return the Host header for an origin, omitting the default port."""
-    host = f"[{origin.host}]" if ":" in origin.host else origin.host
-    return (
-        host
-        if origin.port == {"http": 80, "https": 443}[origin.scheme]
-        else f"{host}:{origin.port}"
-    )
 
 
 def _timestamp(clock: Clock) -> str:

@@ -41,7 +41,7 @@ class WebhookClient:
     """Posts JSON messages to webhooks. A process shares one instance and its connection pool."""
 
     def __init__(self) -> None:
-        self._connections = ConnectionPool()
+        self._pool = ConnectionPool()
 
     async def post(self, webhook: Webhook, message: bytes) -> None:
         """Post a message. Raise DeliveryFailed unless the response has a 2xx status."""
@@ -57,36 +57,36 @@ class WebhookClient:
 
     def close(self) -> None:
         """Close the idle connections."""
-        self._connections.close()
+        self._pool.close()
 
     async def _post(self, webhook: Webhook, message: bytes) -> int:
-        place = Origin.from_url(webhook.url)
-        request = _head(urlsplit(webhook.url), webhook.authorization, len(message)) + message
-        kept = self._connections.take_idle(place)
-        if kept is not None:
+        origin = Origin.from_url(webhook.url)
+        request = _encode_head(urlsplit(webhook.url), webhook.authorization, len(message)) + message
+        idle = self._pool.take_idle(origin)
+        if idle is not None:
             with contextlib.suppress(*CONNECTION_CLOSED):  # the message may arrive twice
-                return await self._over(kept, place, request)
-        return await self._over(await connect(place), place, request)
+                return await self._exchange(idle, origin, request)
+        return await self._exchange(await connect(origin), origin, request)
 
-    async def _over(self, connection: Connection, place: Origin, request: bytes) -> int:
-        answer = Response()
+    async def _exchange(self, connection: Connection, origin: Origin, request: bytes) -> int:
+        response = Response()
         try:
-            connection.begin(answer)
+            connection.begin(response)
             await connection.send(request)
-            await connection.wait_until(lambda: answer.status)
+            await connection.wait_until(lambda: response.status)
             with contextlib.suppress(*REQUEST_ERRORS):
                 async with asyncio.timeout(_BODY_SECONDS):
-                    await connection.wait_until(lambda: _is_over(answer))
+                    await connection.wait_until(lambda: _is_finished(response))
         finally:
-            self._connections.release(place, connection, answer)
-        return answer.status
+            self._pool.release(origin, connection, response)
+        return response.status
 
 
-def _is_over(answer: Response) -> bool:
-    return answer.is_complete or answer.size_bytes > _RESPONSE_SIZE_BYTES_MAX
+def _is_finished(response: Response) -> bool:
+    return response.is_complete or response.size_bytes > _RESPONSE_SIZE_BYTES_MAX
 
 
-def _head(parts: SplitResult, authorization: str, size_bytes: int) -> bytes:
+def _encode_head(parts: SplitResult, authorization: str, size_bytes: int) -> bytes:
     path = f"{parts.path or '/'}?{parts.query}" if parts.query else parts.path or "/"
     lines = [
         f"POST {path} HTTP/1.1",

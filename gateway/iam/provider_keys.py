@@ -1,15 +1,14 @@
 """Fetches and caches the signing keys of OpenID Connect providers.
 
-Only URLs that an account registered are asked, and where their discovery documents point: without https
-only to the provider itself. Redirects are not followed, answers and waiting are bounded.
+Requests go only to URLs that an account has registered, and to the key URL in their discovery
+documents. A key URL without HTTPS must be on the provider's own origin. Redirects are not followed,
+and response sizes and waiting times are limited.
 """
 
 import asyncio
-import http.client
 import json
 import logging
 from collections import OrderedDict
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
@@ -20,18 +19,20 @@ from gateway.domain.identity.web_tokens import (
     has_key,
     read_keys,
 )
-from gateway.http_client.client import USER_AGENT
+from gateway.http_client.client import REQUEST_ERRORS, HttpClient
 from placement.runtime.clock import Clock
-from placement.runtime.tls import client_context
 
-KEPT_SECONDS: Final = 300.0
-ASKED_AGAIN_SECONDS: Final = 10.0
-"""How soon a provider is asked again when a token names a key that it had not."""
+CACHE_SECONDS: Final = 300.0
+REFETCH_SECONDS: Final = 10.0
+"""Minimum time before a provider's keys are fetched again after a failure or for an unknown key id."""
 TIMEOUT_SECONDS: Final = 5.0
 WAIT_SECONDS: Final = 10.0
-"""Nobody waits longer, be it for a thread or for an answer: while a provider hangs, those who come with its
-tokens would hold all requests that a worker may serve."""
+"""How long a request waits for a fetch. Without this limit, tokens of a hung provider would tie up
+all of a worker's requests."""
 DOCUMENT_SIZE_BYTES_MAX: Final = 256 * 1024
+_FETCH_SECONDS_MAX: Final = 60.0
+"""Time limit for a whole fetch, which continues after its callers have stopped waiting."""
+_CONCURRENT_FETCHES_MAX: Final = 2
 _PROVIDERS_MAX: Final = 100
 _DISCOVERY: Final = "/.well-known/openid-configuration"
 
@@ -39,97 +40,87 @@ log = logging.getLogger("ostraka.iam")
 
 
 class ProviderUnreachable(Exception):
-    """The provider did not tell its keys."""
+    """An identity provider's signing keys could not be fetched."""
 
 
-class _Kept(NamedTuple):
+class _CachedKeys(NamedTuple):
     keys: tuple[ProviderKey, ...]
-    read_at: float
+    fetched_at: float
 
 
 class ProviderKeys:
-    """One a process."""
+    """A process's cache of the signing keys of identity providers."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._kept: OrderedDict[str, _Kept] = OrderedDict()
-        self._failed: dict[str, float] = {}
-        self._asking: dict[str, asyncio.Task[tuple[ProviderKey, ...] | None]] = {}
-        self._threads = ThreadPoolExecutor(2, "oidc")
+        self._cache: OrderedDict[str, _CachedKeys] = OrderedDict()
+        self._failed_at: dict[str, float] = {}
+        self._fetches: dict[str, asyncio.Task[tuple[ProviderKey, ...] | None]] = {}
+        self._concurrency = asyncio.Semaphore(_CONCURRENT_FETCHES_MAX)
 
-    async def of(self, url: str, token: WebToken) -> tuple[ProviderKey, ...]:
-        """The keys of the provider, among them the token's where there is one. Raises
-        ProviderUnreachable."""
-        kept = self._kept.get(url)
-        age = 0.0 if kept is None else self._clock.monotonic() - kept.read_at
-        if kept is not None and (
-            age < ASKED_AGAIN_SECONDS or (age < KEPT_SECONDS and has_key(token, kept.keys))
+    async def get(self, url: str, token: WebToken) -> tuple[ProviderKey, ...]:
+        """Return a provider's keys, fetching them if they are stale or lack the token's key.
+
+        Raise ProviderUnreachable if the fetch fails or takes too long.
+        """
+        cached = self._cache.get(url)
+        age = 0.0 if cached is None else self._clock.monotonic() - cached.fetched_at
+        if cached is not None and (
+            age < REFETCH_SECONDS or (age < CACHE_SECONDS and has_key(token, cached.keys))
         ):
-            return kept.keys
-        failed_at = self._failed.get(url)
-        if failed_at is not None and self._clock.monotonic() - failed_at < ASKED_AGAIN_SECONDS:
-            # Nobody signed these requests: they must not make us knock without end.
-            raise ProviderUnreachable("the provider was not reached just now")
-        asking = self._asking.get(url)
-        if asking is None:  # else all who come meanwhile take the same answer
-            asking = self._asking[url] = asyncio.ensure_future(self._ask(url))
-            asking.add_done_callback(lambda _: self._asking.pop(url))
-        await asyncio.wait((asking,), timeout=WAIT_SECONDS)
-        keys = asking.result() if asking.done() else None
+            return cached.keys
+        failed_at = self._failed_at.get(url)
+        if failed_at is not None and self._clock.monotonic() - failed_at < REFETCH_SECONDS:
+            # These requests are unauthenticated, so they must not be able to flood the provider.
+            raise ProviderUnreachable("fetching the provider's keys failed a moment ago")
+        fetch = self._fetches.get(url)
+        if fetch is None:  # Concurrent callers share one fetch.
+            fetch = self._fetches[url] = asyncio.ensure_future(self._refresh(url))
+            fetch.add_done_callback(lambda _: self._fetches.pop(url))
+        await asyncio.wait((fetch,), timeout=WAIT_SECONDS)
+        keys = fetch.result() if fetch.done() else None
         if keys is None:
-            raise ProviderUnreachable("the provider does not tell its keys")
+            raise ProviderUnreachable("the provider's keys could not be fetched")
         return keys
 
-    async def _ask(self, url: str) -> tuple[ProviderKey, ...] | None:
-        """What the provider tells, which is kept; None when it does not."""
-        loop = asyncio.get_running_loop()
+    async def _refresh(self, url: str) -> tuple[ProviderKey, ...] | None:
+        """Fetch, cache and return a provider's keys. On failure, log it and return None."""
         try:
-            keys = await loop.run_in_executor(self._threads, _fetch_keys, url)
-        except (OSError, http.client.HTTPException, ValueError, TokenInvalid) as error:
-            log.warning("the identity provider %s does not tell its keys: %s", url, error)
-            if len(self._failed) >= _PROVIDERS_MAX:
-                self._failed.clear()
-            self._failed[url] = self._clock.monotonic()
+            async with self._concurrency, asyncio.timeout(_FETCH_SECONDS_MAX):
+                keys = await _fetch_keys(url)
+        except (*REQUEST_ERRORS, RecursionError, TokenInvalid) as error:
+            log.warning("cannot fetch the keys of identity provider %s: %r", url, error)
+            if len(self._failed_at) >= _PROVIDERS_MAX:
+                self._failed_at.clear()
+            self._failed_at[url] = self._clock.monotonic()
             return None
-        self._failed.pop(url, None)
-        self._kept[url] = _Kept(keys, self._clock.monotonic())
-        self._kept.move_to_end(url)
-        if len(self._kept) > _PROVIDERS_MAX:
-            self._kept.popitem(last=False)
+        self._failed_at.pop(url, None)
+        self._cache[url] = _CachedKeys(keys, self._clock.monotonic())
+        self._cache.move_to_end(url)
+        if len(self._cache) > _PROVIDERS_MAX:
+            self._cache.popitem(last=False)
         return keys
 
 
-def _fetch_keys(url: str) -> tuple[ProviderKey, ...]:
-    discovery = json.loads(_fetch(url.rstrip("/") + _DISCOVERY))
-    where = str(discovery.get("jwks_uri")) if isinstance(discovery, dict) else ""
-    if not where.startswith("https:") and urlsplit(where)[:2] != urlsplit(url)[:2]:
-        # Whoever registers a provider must not have the store call its neighbours.
-        raise ValueError("the provider's keys are neither served over https nor by itself")
-    return read_keys(_fetch(where))
+async def _fetch_keys(url: str) -> tuple[ProviderKey, ...]:
+    discovery = json.loads(await _fetch(url.rstrip("/") + _DISCOVERY))
+    keys_url = str(discovery.get("jwks_uri")) if isinstance(discovery, dict) else ""
+    if not keys_url.startswith("https:") and urlsplit(keys_url)[:2] != urlsplit(url)[:2]:
+        # Registering a provider must not make the store call other services on its network.
+        raise ValueError("the provider's jwks_uri must use https or be on the provider's own host")
+    return read_keys(await _fetch(keys_url))
 
 
-def _fetch(url: str) -> bytes:
-    parts = urlsplit(url)
-    if parts.scheme not in ("http", "https") or not parts.hostname:
-        raise ValueError(f"not a URL to ask: {url}")
-    connection = (
-        http.client.HTTPSConnection(
-            parts.hostname,
-            parts.port,
-            timeout=TIMEOUT_SECONDS,
-            context=client_context(),
-        )
-        if parts.scheme == "https"
-        else http.client.HTTPConnection(parts.hostname, parts.port, timeout=TIMEOUT_SECONDS)
+async def _fetch(url: str) -> bytes:
+    client = HttpClient(
+        timeout_seconds=TIMEOUT_SECONDS, body_size_bytes_max=DOCUMENT_SIZE_BYTES_MAX
     )
     try:
-        target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-        headers = {"Accept": "application/json", "User-Agent": USER_AGENT}
-        connection.request("GET", target, headers=headers)
-        answer = connection.getresponse()
-        body = answer.read(DOCUMENT_SIZE_BYTES_MAX + 1)
+        response = await client.request("GET", url, {"Accept": "application/json"})
     finally:
-        connection.close()
-    if answer.status != 200 or len(body) > DOCUMENT_SIZE_BYTES_MAX:
-        raise ValueError(f"the provider answered {answer.status} with {len(body)} bytes")
-    return body
+        client.close()
+    if response.status != 200:
+        raise ValueError(f"the provider responded with status {response.status}")
+    if response.is_truncated:
+        raise ValueError(f"the provider's response exceeds {DOCUMENT_SIZE_BYTES_MAX} bytes")
+    return bytes(response.body)

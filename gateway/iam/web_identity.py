@@ -43,7 +43,7 @@ async def _assume(call: Call) -> Answer:
         token = read_token(text)
         provider = await _provider(call, role, token)
         url = provider.record.description
-        verify(token, await call.received.provider_keys.of(url, token))
+        verify(token, await call.received.provider_keys.get(url, token))
         now_seconds = call.received.context.clock.now_ns() / _NANOSECONDS
         client = check_claims(token, provider.record.clients, now_seconds)
         if token.authorizes(arn) is False:

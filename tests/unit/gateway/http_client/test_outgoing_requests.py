@@ -102,7 +102,7 @@ async def call_webhook(server, folder, times=1):
 
 
 async def call_identity_provider(server, folder):
-    await ProviderKeys(SystemClock()).of(server.url, read_token(TokenMaker().token({})))
+    await ProviderKeys(SystemClock()).get(server.url, read_token(TokenMaker().token({})))
 
 
 async def call_admin_port(server, folder):

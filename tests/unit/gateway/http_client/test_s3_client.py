@@ -189,7 +189,7 @@ def test_headers_come_in_lower_case_and_repeated_ones_are_joined() -> None:
         (b"", "without a complete response"),
         (b"\x00\xff all is well\n", "HttpParser"),
         (b"HTTP/1.1 101 Switching\r\nUpgrade: x\r\nConnection: upgrade\r\n\r\n", "protocol"),
-        (b"HTTP/1.1 200 OK\r\nA: " + b"a" * 90_000, "no end"),
+        (b"HTTP/1.1 200 OK\r\nA: " + b"a" * 90_000, "headers are too long"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok", "closed"),
         (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n", "HttpParser"),
         (b"HTTP/1.1 200 OK\r\nContent-Length: 1048577\r\n\r\n" + b"a" * 1048577, "too large"),

@@ -104,7 +104,7 @@ def test_an_answer_of_success_says_that_it_was_taken(pieces: tuple[bytes, ...]) 
         ((b"HTTP/1.1 302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n",), "302"),
         ((b"HTTP/1.1 500 No\r\nContent-Length: 0\r\n\r\n",), "500"),
         ((b"\x00\xff\n2026-12-20 INFO all is well\n",), "HttpParser"),
-        ((b"HTTP/1.1 200 OK\r\nA: ", *(b"a" * 9000 for _ in range(10))), "no end"),
+        ((b"HTTP/1.1 200 OK\r\nA: ", *(b"a" * 9000 for _ in range(10))), "headers are too long"),
         ((), "without a complete response"),
     ],
 )

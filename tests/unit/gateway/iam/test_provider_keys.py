@@ -1,16 +1,16 @@
 """Caching and refetching of identity providers' keys."""
 
 import asyncio
-import threading
-from collections.abc import Callable
+import contextlib
 
 import pytest
 
 from gateway.domain.identity.web_tokens import ProviderKey, TokenInvalid, read_keys, read_token
 from gateway.iam import provider_keys
 from gateway.iam.provider_keys import (
-    ASKED_AGAIN_SECONDS,
-    KEPT_SECONDS,
+    CACHE_SECONDS,
+    DOCUMENT_SIZE_BYTES_MAX,
+    REFETCH_SECONDS,
     ProviderKeys,
     ProviderUnreachable,
 )
@@ -30,7 +30,7 @@ class Fetches:
         self.count = 0
         self.works = True
 
-    def __call__(self, url: str) -> tuple[ProviderKey, ...]:
+    async def __call__(self, url: str) -> tuple[ProviderKey, ...]:
         self.count += 1
         if not self.works:
             raise OSError("no route")
@@ -50,15 +50,15 @@ def test_keys_are_kept_and_a_new_one_is_looked_for_now_and_then(fetches: Fetches
 
     async def main() -> None:
         for token in (KNOWN, KNOWN, UNKNOWN):
-            await keys.of(URL, token)
+            await keys.get(URL, token)
         assert fetches.count == 1
-        clock.seconds = ASKED_AGAIN_SECONDS + 1
-        await keys.of(URL, KNOWN)
+        clock.seconds = REFETCH_SECONDS + 1
+        await keys.get(URL, KNOWN)
         assert fetches.count == 1
-        await keys.of(URL, UNKNOWN)
+        await keys.get(URL, UNKNOWN)
         assert fetches.count == 2
-        clock.seconds += KEPT_SECONDS + 1
-        await keys.of(URL, KNOWN)
+        clock.seconds += CACHE_SECONDS + 1
+        await keys.get(URL, KNOWN)
         assert fetches.count == 3
 
     asyncio.run(main())
@@ -72,11 +72,11 @@ def test_a_provider_that_is_away_is_not_asked_by_each_request(fetches: Fetches) 
     async def main() -> None:
         for _ in range(3):
             with pytest.raises(ProviderUnreachable):
-                await keys.of(URL, KNOWN)
+                await keys.get(URL, KNOWN)
         assert fetches.count == 1
         fetches.works = True
-        clock.seconds = ASKED_AGAIN_SECONDS + 1
-        assert await keys.of(URL, KNOWN)
+        clock.seconds = REFETCH_SECONDS + 1
+        assert await keys.get(URL, KNOWN)
 
     asyncio.run(main())
 
@@ -85,27 +85,24 @@ def test_those_who_come_at_once_ask_once_and_none_waits_for_long(
     fetches: Fetches, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(provider_keys, "WAIT_SECONDS", 0.1)
-    answers = threading.Event()
+    answers = asyncio.Event()
 
-    def slowly(url: str) -> tuple[ProviderKey, ...]:
-        answers.wait()
-        return fetches(url)
+    async def slowly(url: str) -> tuple[ProviderKey, ...]:
+        await answers.wait()
+        return await fetches(url)
 
     monkeypatch.setattr(provider_keys, "_fetch_keys", slowly)
     keys = ProviderKeys(TestClock())
 
     async def main() -> None:
-        asking = [keys.of(URL, KNOWN) for _ in range(20)]
+        asking = [keys.get(URL, KNOWN) for _ in range(20)]
         found = await asyncio.wait_for(asyncio.gather(*asking, return_exceptions=True), 5)
         assert {type(each) for each in found} == {ProviderUnreachable}
         answers.set()
-        assert await keys.of(URL, KNOWN)
+        assert await keys.get(URL, KNOWN)
         assert fetches.count == 1
 
-    try:
-        asyncio.run(main())
-    finally:
-        answers.set()
+    asyncio.run(main())
 
 
 @pytest.mark.parametrize(
@@ -123,11 +120,43 @@ def test_those_who_come_at_once_ask_once_and_none_waits_for_long(
 def test_discovery_that_leads_nowhere_is_refused(
     discovery: bytes, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real: Callable[[str], bytes] = provider_keys._fetch
-
-    def fetch(asked: str) -> bytes:
-        return discovery if asked.endswith("configuration") else real(asked)
+    async def fetch(requested: str) -> bytes:
+        assert requested.endswith("configuration"), f"{requested} must not be fetched"
+        return discovery
 
     monkeypatch.setattr(provider_keys, "_fetch", fetch)
     with pytest.raises((ValueError, TokenInvalid)):
-        provider_keys._fetch_keys(url)
+        asyncio.run(provider_keys._fetch_keys(url))
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        (b"HTTP/1.1 302 Found\r\nLocation: /moved\r\nContent-Length: 0\r\n\r\n", "status 302"),
+        (b"HTTP/1.1 200 OK\r\n\r\n" + b" " * (DOCUMENT_SIZE_BYTES_MAX + 1), "exceeds"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{", "no data was transferred"),
+        (b"not HTTP\r\n\r\n", "HttpParser"),
+    ],
+    ids=["redirect", "oversized", "stalled", "malformed"],
+)
+def test_a_bad_response_makes_the_provider_unreachable(response, message, monkeypatch, caplog):
+    if message.startswith("no data"):
+        monkeypatch.setattr(provider_keys, "TIMEOUT_SECONDS", 0.5)
+    requests = []
+
+    async def respond(reader, writer):
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            requests.append(await reader.readuntil(b"\r\n\r\n"))
+            writer.write(response)
+            await reader.read()
+
+    async def main():
+        async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
+            url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            with pytest.raises(ProviderUnreachable):
+                await ProviderKeys(TestClock()).get(url, KNOWN)
+            await asyncio.sleep(0.05)
+
+    asyncio.run(main())
+    assert len(requests) == 1
+    assert message in caplog.text

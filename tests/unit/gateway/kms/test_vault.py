@@ -2,15 +2,15 @@
 
 import asyncio
 import base64
-import http.client
+import socket
 import threading
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
+from gateway.http_client import client
 from gateway.kms import vault
 from gateway.kms.interface import (
     DataKey,
@@ -98,23 +98,26 @@ def run(double: FakeVault, folder: Path, scenario: Callable[[Bench], Awaitable[N
     asyncio.run(main())
 
 
-class Emptied(deque[http.client.HTTPConnection]):
-    """Connections that another thread takes just now."""
-
-    def __bool__(self) -> bool:
-        return True
-
-
-def test_threads_that_want_the_same_connection_open_another(
-    double: FakeVault, tmp_path: Path
-) -> None:
+def test_concurrent_requests_each_get_their_own_response(double: FakeVault, tmp_path: Path) -> None:
     async def scenario(bench: Bench) -> None:
-        bench.vault._idle = Emptied()
-        made = await bench.vault.new_data_key("team-a", b"")
-        bench.vault._idle = deque(bench.vault._idle)
-        assert made.wrapped.startswith(b"vault:v1:")
+        keys = await asyncio.gather(*(bench.vault.new_data_key("team-a", b"") for _ in range(12)))
+        bench.clock.seconds += 61
+        for key in keys:
+            assert key.wrapped.startswith(b"vault:v1:")
+            assert await bench.vault.unwrap_data_key("team-a", key.wrapped, b"") == key.key
 
     run(double, tmp_path, scenario)
+
+
+def test_a_token_cannot_inject_headers_and_is_not_logged(double, tmp_path, caplog):
+    async def scenario(bench: Bench) -> None:
+        bench.token.write_text(f"{TOKEN}\nX-Vault-Namespace: hidden")
+        with pytest.raises(KeyServiceUnavailable):
+            await bench.vault.new_data_key("team-a", b"")
+
+    run(double, tmp_path, scenario)
+    assert double.requests == []
+    assert "hidden" not in caplog.text
 
 
 def test_a_data_key_is_wrapped_and_opened_by_vault(double: FakeVault, tmp_path: Path) -> None:
@@ -149,9 +152,16 @@ def test_requests_without_a_key_use_one_that_vault_can_have(
     run(double, tmp_path, scenario)
 
 
-def test_a_standby_sends_us_to_the_active_server(double: FakeVault, tmp_path: Path) -> None:
+def test_a_standby_sends_us_to_the_active_server(double, tmp_path, monkeypatch):
     with serving() as standby:
         standby.active = double.url
+        connect = client.connect
+
+        async def connect_to_doubles_only(origin, **options):
+            assert origin in map(client.Origin.from_url, (double.url, standby.url))
+            return await connect(origin, **options)
+
+        monkeypatch.setattr(client, "connect", connect_to_doubles_only)
 
         async def scenario(bench: Bench) -> None:
             made = await bench.vault.new_data_key("team-a", b"")
@@ -255,12 +265,11 @@ def test_nobody_queues_for_long_while_vault_hangs(
     monkeypatch.setattr(vault, "WAIT_SECONDS", 0.1)
 
     async def scenario(bench: Bench) -> None:
-        answers = threading.Event()
-        monkeypatch.setattr(bench.vault, "_call", lambda *_: answers.wait(10))
-        asked = [bench.vault.new_data_key("team-a", b"") for _ in range(3 * vault.THREADS)]
+        monkeypatch.setattr(bench.vault._client, "request", lambda *_: asyncio.sleep(10))
+        count = 3 * vault.CONCURRENT_REQUESTS_MAX
+        asked = [bench.vault.new_data_key("team-a", b"") for _ in range(count)]
         async with asyncio.timeout(5):
             told = await asyncio.gather(*asked, return_exceptions=True)
-        answers.set()
         assert {type(one) for one in told} == {KeyServiceUnavailable}
 
     run(double, tmp_path, scenario)
@@ -270,7 +279,7 @@ def test_a_vault_that_is_away_is_unavailable(tmp_path: Path) -> None:
     async def main() -> None:
         token = tmp_path / "token"
         token.write_text(TOKEN)
-        settings = VaultSettings("http://127.0.0.1:9", str(token))
+        settings = VaultSettings(f"http://127.0.0.1:{closed.getsockname()[1]}", str(token))
         vault = VaultTransit(
             settings, Elsewhere(), clock=HandClock(), randomness=SystemRandomness()
         )
@@ -278,7 +287,9 @@ def test_a_vault_that_is_away_is_unavailable(tmp_path: Path) -> None:
             await vault.new_data_key("team-a", b"")
         await vault.close()
 
-    asyncio.run(main())
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        asyncio.run(main())
     with pytest.raises(ValueError, match="not an http"):
         VaultTransit(
             VaultSettings("ftp://x", ""),
