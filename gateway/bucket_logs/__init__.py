@@ -1,1 +1,1 @@
-"""Server access logs: what a bucket with logging was asked, as objects in another bucket."""
+"""Server access logging, which records the requests to a bucket as objects in another bucket."""

@@ -1,8 +1,8 @@
-"""Collects server access log lines and writes them to their target buckets every few minutes, or
-sooner when there are many.
+"""Buffers server access log lines and writes them to their target buckets.
 
-As at AWS, delivery is a matter of best effort: a process that is killed takes its last lines with it.
-Requests never wait for it, and memory is bounded: lines beyond that are counted and dropped.
+Logs are delivered every few minutes, or sooner if they grow large. As in AWS, delivery is best
+effort: a killed process loses its buffered lines. Requests never wait for delivery, and lines
+beyond the memory limit are counted and dropped.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from placement.ids import BucketId
 
 EVERY_SECONDS: Final = 300.0
 OBJECT_SIZE_BYTES: Final = 4 << 20
-"""A log of that size is delivered at once."""
+"""The buffered size at which a log is delivered immediately."""
 WAITING_BYTES_MAX: Final = 32 << 20
 _DAY_SECONDS: Final = 24 * 3600
 _UNIQUE_SIZE_BYTES: Final = 8
@@ -50,7 +50,7 @@ log = logging.getLogger("ostraka.bucket-logs")
 
 @dataclass(slots=True)
 class _Lines:
-    """What one bucket was asked on one day."""
+    """The buffered log lines of one bucket for one day."""
 
     entry: BucketEntry
     size_bytes: int = 0
@@ -58,22 +58,24 @@ class _Lines:
 
 
 class BucketLogs:
-    """One a worker."""
+    """Buffers and delivers the server access logs of one worker process."""
 
     def __init__(self, context: Context, operations: Sequence[AnyOperation]) -> None:
         self.lost_total = 0
-        """Lines that were dropped, or that could not be stored."""
+        """The number of lines that were dropped or could not be stored."""
         self._context = context
         self._verbs = {operation.name: verb_of(operation) for operation in operations}
         self._waiting: dict[tuple[BucketId, int], _Lines] = {}
-        """By the bucket's id: one that is made anew under a name may be another account's."""
+        """Keyed by bucket ID and day, since a re-created bucket may belong to another account."""
         self._waiting_bytes = 0
         self._deliveries: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
     def write(self, http: HttpRequest) -> None:
-        """Log a finished request, if its bucket is logged, or that of a copy's source; on the event
-        loop."""
+        """Log a finished request if its bucket or its copy source has logging enabled.
+
+        This must be called on the event loop.
+        """
         entry = self._context.metadata.buckets.cached.get(http.bucket)
         if entry is not None and entry.record.logging is not None:
             self._add(entry, http, self._verb(http))
@@ -83,7 +85,7 @@ class BucketLogs:
             self._add_source(http)
 
     def _add_source(self, http: HttpRequest) -> None:
-        """The reading half of a copy. Of refusals only those are told that may be the source's."""
+        """Log the read of a copy's source, unless the request failed for an unrelated reason."""
         verb = _SOURCE_VERBS.get(http.operation)
         if verb is None or not (200 <= http.status < 300 or http.error_code in _OF_SOURCES):
             return
@@ -125,7 +127,7 @@ class BucketLogs:
             self._timer = asyncio.get_running_loop().call_later(EVERY_SECONDS, self._deliver_all)
 
     async def close(self) -> None:
-        """Deliver what is left."""
+        """Deliver all buffered lines and wait for the deliveries to finish."""
         self._deliver_all()
         if self._deliveries:
             await asyncio.wait(self._deliveries)
@@ -135,7 +137,9 @@ class BucketLogs:
         return known or _OTHER_VERBS.get(http.operation, "REST.{}.UNKNOWN").format(http.method)
 
     def _requester(self, access_key: str) -> str:
-        """The canonical id of an account, the ARN of everybody else."""
+        """Return the Requester field: an account root's canonical ID, or a user's or session's
+        ARN.
+        """
         identity = self._context.metadata.cached_identity(access_key) if access_key else None
         if identity is None:
             return ""
@@ -175,13 +179,14 @@ class BucketLogs:
                 raise NoSuchBucket(target.bucket)
             text = "".join(f"{owner.canonical_id} {line}" for line in waiting.lines)
             await put_service_object(self._context, entry, key, text.encode())
-        except NoSuchBucket as error:  # its owner has deleted it, and wants no log
-            log.warning("the log of bucket %s is not delivered: %s", source.name, error)
+        # the owner deleted the target, so this is not counted as loss
+        except NoSuchBucket as error:
+            log.warning("cannot deliver the access log of bucket %s: %s", source.name, error)
         except (
             *(S3Error, MetadataError, PlacementError, ObjectsError),
             *(EncryptionError, KeyServiceError),
         ) as error:
             self.lost_total += len(waiting.lines)
-            log.warning("the log of bucket %s is not delivered: %s", source.name, error)
+            log.warning("cannot deliver the access log of bucket %s: %s", source.name, error)
         finally:
             self._waiting_bytes -= waiting.size_bytes

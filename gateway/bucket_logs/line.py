@@ -1,7 +1,7 @@
-"""The format of a server access log line.
+"""Formats server access log lines.
 
-Source: S3 User Guide, "Amazon S3 server access log format". What is not known here (the size of the object
-that was read, the cipher of TLS) is "-", as there.
+As in S3, unknown fields are "-", such as the TLS cipher and the object size of a partial read.
+Source: S3 User Guide, "Amazon S3 server access log format".
 """
 
 import re
@@ -25,11 +25,11 @@ _KINDS: Final = {
     "delete": "MULTI_OBJECT_DELETE",
     "tagging": {ResourceKind.BUCKET: "TAGGING", ResourceKind.OBJECT: "OBJECT_TAGGING"},
 }
-"""Arguments whose name does not say by itself what is worked on."""
+"""The resource type to log for query parameters whose name differs from it."""
 
 
 def verb_of(operation: AnyOperation) -> str:
-    """How logs call an operation: REST.PUT.OBJECT, REST.GET.VERSIONING."""
+    """Return an operation's name in access logs, such as REST.PUT.OBJECT or REST.GET.VERSIONING."""
     match = operation.match
     if "x-amz-copy-source" in match.headers:
         return "REST.COPY.PART" if match.query else "REST.COPY.OBJECT"
@@ -53,9 +53,11 @@ def log_line(
     at_seconds: float,
     access: ObjectAccess | None = None,
 ) -> str:
-    """The line of a finished request without its first field, the bucket's owner; line feed included.
-    `requester` is as S3 shows it, `at_seconds` is when the request came. With `access` the line is that
-    of a further object that the request worked on: of the exchange it tells nothing."""
+    """Format a request's log line, with its newline but without the leading bucket owner field.
+
+    `at_seconds` is the request's arrival time. With `access`, the line describes an additional
+    object that the request touched, and omits the URI, sizes and timings.
+    """
     headers, query = http.headers, http.target.partition(b"?")[2]
     if access is None:
         key, version, status, error_code = http.key, _version(query), http.status, http.error_code
@@ -90,14 +92,14 @@ def log_line(
         *_signature(headers.get("authorization", ""), query),
         _printed(headers.get("host", "-")).replace(" ", "") or "-",
         f"TLSv{http.tls_version}" if http.tls_version else "-",
-        *("-", "-"),  # access point, whether a list was needed
+        *("-", "-"),  # access point ARN, aclRequired
         region or "-",
     )
     return " ".join(fields) + "\n"
 
 
 def _printed(text: str) -> str:
-    """On one line, and within quotes."""
+    """Escape and truncate text so that it fits on one line between double quotes."""
     return quote(text[:_TEXT_LENGTH_MAX], safe=_PRINTED, errors="replace")
 
 
@@ -111,7 +113,7 @@ def _without_secrets(target: bytes) -> str:
 
 
 def _object_size(http: HttpRequest) -> str:
-    """Of what was written, or read as a whole."""
+    """Return the Object Size field, which is known only for writes and for whole-object reads."""
     if http.method == "PUT":
         size = http.headers.get("x-amz-decoded-content-length") or http.headers.get(
             "content-length", ""
@@ -128,7 +130,7 @@ def _version(query: bytes) -> str:
 
 
 def _signature(authorization: str, query: bytes) -> tuple[str, str, str]:
-    """Version of the signature, cipher suite, and where the signature was."""
+    """Return the Signature Version, Cipher Suite and Authentication Type fields."""
     if authorization:
         return ("SigV2" if authorization.startswith("AWS ") else "SigV4", "-", "AuthHeader")
     if b"X-Amz-Signature=" in query:

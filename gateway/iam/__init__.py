@@ -1,1 +1,1 @@
-"""The query APIs of IAM and STS, on the S3 port."""
+"""The IAM and STS query APIs, served on the S3 port."""

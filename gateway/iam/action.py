@@ -1,4 +1,4 @@
-"""An IAM or STS action as a value: name, resource and handler."""
+"""The description of an IAM or STS action: its name, the resource it acts on and its handler."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -20,7 +20,9 @@ VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
 
 @dataclass(frozen=True, slots=True)
 class Wire:
-    """What a call over the wire has besides."""
+    """The HTTP request and gateway services behind an IAM or STS call that came over the
+    network.
+    """
 
     context: Context
     request: S3Request
@@ -29,8 +31,10 @@ class Wire:
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One request: who asks, and with which parameters. An operator's call of IAM, for the root of
-    an account, has no `wire`: no policy is asked about it."""
+    """One IAM or STS call: the caller and the parameters.
+
+    `wire` is None when an operator acts as an account's root, in which case no policy is evaluated.
+    """
 
     metadata: Metadata
     principal: Principal
@@ -39,22 +43,21 @@ class Call:
 
     @property
     def identities(self) -> Identities:
-        """The repository."""
         return self.metadata.identities
 
     @property
     def account_id(self) -> str:
-        """The account in which everything happens: the caller's."""
+        """The caller's account, in which the action runs."""
         return self.principal.account_id
 
     @property
     def received(self) -> Wire:
-        """What it has besides, for what nobody calls but over the wire."""
+        """The HTTP context, for actions that can only be called over the network."""
         assert self.wire is not None
         return self.wire
 
     async def find(self, kind: EntityKind) -> IamEntity:
-        """The entity that the form names. Raises IamError."""
+        """Look up the user, group or role that the request names. Raises NoSuchEntity."""
         return await self.identities.find(self.account_id, kind, self.form.name(kind))
 
 
@@ -63,8 +66,11 @@ Handle = Callable[[Call], Awaitable[Answer | None]]
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One row of the table. `kind` is what the action is about; `of_caller`: without a name the
-    caller is meant; `listing`: all of the kind are, or nothing in particular when there is none."""
+    """An entry in the registry of IAM and STS actions.
+
+    `kind` is the type of entity that the action applies to. With `of_caller`, the name defaults to
+    the caller's. With `listing`, the action applies to all entities of that type.
+    """
 
     name: str
     handle: Handle
@@ -73,17 +79,18 @@ class Action:
     listing: bool = False
     service: str = "iam"
     free: bool = False
-    """Permitted to whoever signs: it tells or gives nothing that the caller has not, or it decides
-    for itself."""
+    """Skip the standard permission check, because the action grants nothing that the caller lacks,
+    or because its handler does the authorization.
+    """
     unsigned: bool = False
-    """Something else than a signature proves who asks."""
+    """The caller is authenticated by something other than a request signature."""
     tagging: bool = False
-    """It makes something, perhaps with tags, and these need the permission to tag besides."""
+    """The action creates an entity and accepts tags, which also require the Tag permission."""
     renaming: bool = False
-    """It may give another name or path."""
+    """The action can change the entity's name or path."""
 
     def permissions(self, form: Form) -> tuple[str, ...]:
-        """All that it needs, as policies name it."""
+        """Return the policy actions that this request requires."""
         own = f"{self.service}:{self.name}"
         if not self.tagging or not form.has_tags or self.kind is None:
             return (own,)
@@ -97,16 +104,19 @@ _ARN_ARGUMENTS: Final = {
 
 
 class Asked(NamedTuple):
-    """What policies are asked about: an ARN, and the tags of what has it."""
+    """The ARN and tags of a resource against which policies are evaluated."""
 
     arn: str
     tags: Tags = ()
 
 
 async def resources_of(action: Action, call: Call) -> tuple[Asked, ...]:
-    """What the call is about: of who is renamed or moved, also what it becomes (IAM API Reference,
-    "UpdateUser"). Only parameters that the action reads count: with others a caller could name
-    something else than what is changed. Raises IamError (ValidationError)."""
+    """Return the resources on which the caller needs permission for this action.
+
+    A rename or move also needs permission on the new ARN (IAM API Reference, "UpdateUser"). Only
+    parameters that the action uses are considered, so that a caller cannot be authorized for one
+    resource and change another. Raises ValidationError.
+    """
     asked = await _resource_of(action, call)
     kind, form = action.kind, call.form
     if kind is None or not action.renaming:

@@ -11,8 +11,11 @@ from gateway.iam.action import Call
 
 
 class CallFacts:
-    """Implements `gateway.domain.policy.access_request.ConditionKeySource`: what every request has, `further`, and tags:
-    those that the request sets, and those of what it is done to."""
+    """Provides the values of policy condition keys for one IAM or STS request.
+
+    It adds the `extra_keys`, the tags that the request sets and the resource's tags to the keys
+    that every request has.
+    """
 
     def __init__(
         self,
@@ -31,7 +34,7 @@ class CallFacts:
         }
 
     def values(self, key: str) -> Sequence[str] | None:
-        """The values of a condition key; None when the request has no such key."""
+        """Return the values of a condition key, or None if the request does not have the key."""
         found = self._further.get(key)
         if found is not None:
             return found
@@ -55,7 +58,7 @@ def facts_of(
     *,
     resource_tags: Tags = (),
 ) -> CallFacts:
-    """The facts of a call, about a resource of the account `owner` that has these tags."""
+    """Return the condition keys for a call on a resource that belongs to the account `owner`."""
     told: dict[str, Sequence[str]] = {
         key: (value,)
         for key, parameter in _PARAMETERS.items()
@@ -78,6 +81,6 @@ def facts_of(
 def access_request_of(
     call: Call, permission: str, resource: str, owner: str, *, resource_tags: Tags = ()
 ) -> AccessRequest:
-    """Whether the caller may do this to a resource of the account `owner`, as a question."""
+    """Build the policy evaluation input for an action on a resource of the account `owner`."""
     facts = facts_of(call, owner, resource_tags=resource_tags)
     return AccessRequest(to_policy_caller(call.principal), permission, resource, facts)

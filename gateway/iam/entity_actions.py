@@ -1,4 +1,4 @@
-"""Actions that users, groups and roles share: list, rename and delete by name."""
+"""Handlers shared by users, groups and roles: list, rename and delete."""
 
 from gateway.domain.identity.iam import EntityKind
 from gateway.iam.action import Call, Handle
@@ -8,7 +8,7 @@ from gateway.metadata.policy_principals import roles_with_current_arns
 
 
 def listing(kind: EntityKind) -> Handle:
-    """Carries out List<kind>s: a page of those under a path."""
+    """Return the handler for ListUsers, ListGroups or ListRoles."""
 
     async def handle(call: Call) -> Answer:
         form = call.form
@@ -26,7 +26,7 @@ def listing(kind: EntityKind) -> Handle:
 
 
 def renaming(kind: EntityKind) -> Handle:
-    """Carries out Update<kind>: another name, another path, or both."""
+    """Return the handler for UpdateUser or UpdateGroup, which change the name or path."""
     argument = f"New{kind.title}Name"
 
     async def handle(call: Call) -> None:
@@ -44,7 +44,7 @@ def renaming(kind: EntityKind) -> Handle:
 
 
 def deleting(kind: EntityKind) -> Handle:
-    """Carries out Delete<kind>."""
+    """Return the handler for DeleteUser, DeleteGroup or DeleteRole."""
 
     async def handle(call: Call) -> None:
         await call.identities.delete(call.account_id, kind, call.form.name(kind))

@@ -14,11 +14,13 @@ from gateway.metadata.store import Metadata
 async def act(
     metadata: Metadata, account: str, name: str, parameters: Mapping[str, str]
 ) -> Answer | None:
-    """Carry out an action of IAM in the account of that name or id. Raises IamError, TooMuchContention,
-    NoSuchAccount."""
+    """Run an IAM action as the root of the account with this name or ID.
+
+    Raises the action's IAM error, TooMuchContention or NoSuchAccount.
+    """
     action = ACTIONS.get(name)
     if action is None or action.service != "iam":
-        raise IamError(IamErrorCode.INVALID_ACTION, f"There is no action {name[:128]} of IAM.")
+        raise IamError(IamErrorCode.INVALID_ACTION, f"{name[:128]} is not a supported IAM action.")
     record = await metadata.accounts.get_by_name_or_id(account)
     principal = root_principal(record, "")
     return await action.handle(Call(metadata, principal, Form(dict(parameters))))

@@ -1,4 +1,4 @@
-"""Whether a caller may carry out an action of IAM."""
+"""Checks that a caller has permission for an IAM action."""
 
 from itertools import product
 
@@ -10,7 +10,7 @@ from gateway.iam.condition_keys import access_request_of
 
 
 async def authorize(action: Action, call: Call) -> None:
-    """Raises IamError (AccessDenied) for who may not do this."""
+    """Raise AccessDenied unless the caller has every permission that the action requires."""
     if action.free or _is_root(call):
         return
     asked = await resources_of(action, call)
@@ -19,7 +19,7 @@ async def authorize(action: Action, call: Call) -> None:
 
 
 def demand_permission(call: Call, permission: str, resource: str, tags: Tags = ()) -> None:
-    """The same for one permission on a resource that has these tags."""
+    """Raise AccessDenied unless the caller has a permission on a resource with these tags."""
     if _is_root(call):
         return
     principal = call.principal

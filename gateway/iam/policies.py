@@ -33,24 +33,26 @@ _USAGES = ("PermissionsPolicy", "PermissionsBoundary")
 
 
 def policy_arn(call: Call) -> str:
-    """The policy that is meant."""
+    """Return the request's required PolicyArn parameter."""
     return call.form.required("PolicyArn", length_max=_ARN_LENGTH_MAX, length_min=_ARN_LENGTH_MIN)
 
 
 def demand_own(arn: str) -> str:
-    """The ARN, of a policy that can be changed. Raises IamError (UnmodifiableEntity)."""
+    """Return the ARN if it is not that of a built-in policy. Raises UnmodifiableEntity
+    otherwise.
+    """
     if managed_policy(arn) is not None:
-        raise IamError(IamErrorCode.UNMODIFIABLE_ENTITY, f"Policy {arn} comes with the store.")
+        raise IamError(IamErrorCode.UNMODIFIABLE_ENTITY, f"Policy {arn} is built in and cannot be modified.")
     return arn
 
 
 async def own_policy(call: Call) -> IamEntity:
-    """The account's own policy that is meant. Raises IamError."""
+    """Look up the customer managed policy in the request's PolicyArn parameter."""
     return await grants.find_policy(call.identities, call.account_id, demand_own(policy_arn(call)))
 
 
 def managed_document(call: Call) -> str:
-    """What a managed policy is to say. Raises IamError."""
+    """Return the request's PolicyDocument, validated as a managed policy."""
     document = call.form.document("PolicyDocument")
     iam.read_identity_policy(document)
     if iam.policy_size(document) > iam.MANAGED_POLICY_SIZE_MAX:
@@ -59,7 +61,7 @@ def managed_document(call: Call) -> str:
 
 
 def of_boundaries(call: Call) -> bool:
-    """Whether only permissions boundaries are asked for, which nothing here has."""
+    """Return whether the request lists only permissions boundaries, which are not supported."""
     return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
 
 
@@ -93,7 +95,7 @@ async def _get(call: Call) -> Answer:
 
 
 async def _list(call: Call) -> Answer:
-    """The account's own, then those that come with the store; all are few enough to be read."""
+    """List customer managed policies, then built-in ones. There are few enough to read them all."""
     form = call.form
     scope, nothing = form.choice("Scope", _SCOPES) or "All", of_boundaries(call)
     marker, limit, prefix = form.marker(), form.limit(), form.path_prefix()
@@ -171,7 +173,7 @@ def _delete_inline(kind: EntityKind) -> Handle:
     return handle
 
 
-# Managed policies of somebody
+# Attached managed policies
 
 
 def _attach(kind: EntityKind) -> Handle:

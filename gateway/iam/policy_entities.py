@@ -30,7 +30,7 @@ async def _holders(call: Call) -> list[IamEntity]:
 
 
 async def _list(call: Call) -> Answer:
-    """Groups, then roles, then users, each in order of name; a page counts them all."""
+    """List groups, then roles, then users, each sorted by name. All count toward the page size."""
     form = call.form
     wanted, prefix = form.choice("EntityFilter", _FILTERS), form.path_prefix()
     nobody = of_boundaries(call)

@@ -19,9 +19,9 @@ from gateway.metadata.identities.policies import pack_policy, unpack_policy
 
 _VERSION_ID_LENGTH_MAX: Final = 64
 _NUMBERS_END: Final = 10**18
-"""Above all numbers of versions."""
+"""Larger than any version number. Subtracting from it sorts the newest version first."""
 _OF_KNOWN: Final = PolicyVersion(1, 0, b"")
-"""The only one of a policy that comes with the store."""
+"""The only version of a built-in policy."""
 
 
 def _version_id(call: Call) -> str:
@@ -57,7 +57,7 @@ async def _get(call: Call) -> Answer:
 
 
 async def _list(call: Call) -> Answer:
-    """The newest first."""
+    """List a policy's versions, newest first."""
     held = PolicyVersions(_OF_KNOWN)
     if managed_policy(policy_arn(call)) is None:
         held = versions.versions_of((await own_policy(call)).record)

@@ -1,7 +1,8 @@
 """OpenID Connect providers, whose tokens can be exchanged for a role's credentials.
 
-URLs keep their scheme in the answers, and http is taken beside https: providers in one's own network
-often have no certificate. Thumbprints are kept and shown; certificates are verified as TLS does.
+Responses keep the URL's scheme, and http is accepted as well as https, because providers on a
+private network often have no certificate. Thumbprints are stored and returned, but certificates are
+verified in the usual TLS way.
 """
 
 import msgspec
@@ -27,7 +28,7 @@ def _thumbprints(call: Call) -> tuple[str, ...]:
 
 
 async def find_provider(call: Call) -> IamEntity:
-    """The one that is meant. Raises IamError (NoSuchEntity)."""
+    """Look up the provider in the OpenIDConnectProviderArn parameter. Raises NoSuchEntity."""
     arn = call.form.required("OpenIDConnectProviderArn", length_max=2048, length_min=20)
     found = await call.identities.find_by_arn(call.account_id, PROVIDER, arn)
     if found is None:

@@ -1,4 +1,4 @@
-"""Parameters of an IAM or STS request: parsed from the form and validated."""
+"""Parses and validates the form parameters of IAM and STS requests."""
 
 import binascii
 import re
@@ -22,23 +22,22 @@ FIELDS_MAX: Final = 400
 ITEMS_MAX: Final = 1000
 ITEMS_DEFAULT: Final = 100
 DOCUMENT_LENGTH_MAX: Final = 131_072
-"""Of a policy as it is sent; what counts is its size without blanks."""
+"""Maximum length of a policy as sent. The policy size quotas do not count whitespace."""
 _NAME_LENGTH_MAX: Final = 128
-"""Of what is looked for; new names may be shorter."""
+"""Maximum length of a name to look up. The limit for new names may be lower."""
 _MARKER_LENGTH_MAX: Final = 1024
 _TAG: Final = "Tags.member."
 _DOCUMENT: Final = re.compile(r"[\t\n\r\x20-\xff]+")
 
 
 class Form:
-    """The decoded fields; of a name given twice the first counts. Its methods raise IamError
-    (ValidationError)."""
+    """The decoded parameters of an IAM or STS request. The methods raise ValidationError."""
 
     def __init__(self, fields: Mapping[str, str]) -> None:
         self._fields = fields
 
     def get(self, name: str) -> str | None:
-        """A parameter as it came; None when it is not there."""
+        """Return a parameter without validating it, or None if it is absent."""
         return self._fields.get(name)
 
     def text(
@@ -49,7 +48,7 @@ class Form:
         length_min: int = 1,
         pattern: re.Pattern[str] | None = None,
     ) -> str | None:
-        """An optional parameter."""
+        """Validate and return an optional string parameter."""
         value = self._fields.get(name)
         if value is None:
             return None
@@ -69,57 +68,57 @@ class Form:
         length_min: int = 1,
         pattern: re.Pattern[str] | None = None,
     ) -> str:
-        """A parameter that must be there."""
+        """Validate and return a required string parameter."""
         value = self.text(name, length_max=length_max, length_min=length_min, pattern=pattern)
         if value is None:
             raise absent(name)
         return value
 
     def name(self, kind: EntityKind) -> str:
-        """The name of a user, group, role or policy: the parameter UserName and so on."""
+        """Return the required UserName, GroupName, RoleName or PolicyName parameter."""
         return self.required(f"{kind.title}Name", length_max=_NAME_LENGTH_MAX, pattern=iam.NAME)
 
     def new_name(self, kind: EntityKind, argument: str = "") -> str:
-        """The name of one that is made."""
+        """Return the name for a new or renamed entity, checked against its type's length limit."""
         return self.required(
             argument or f"{kind.title}Name", length_max=kind.name_length_max, pattern=iam.NAME
         )
 
     def optional_name(self, kind: EntityKind) -> str | None:
-        """The same where it may be left out."""
+        """Return the entity's name parameter, such as UserName, or None if it is absent."""
         argument = f"{kind.title}Name"
         return self.name(kind) if argument in self._fields else None
 
     def policy_name(self) -> str:
-        """The name of an inline policy."""
+        """Return the required PolicyName parameter of an inline policy."""
         return self.required("PolicyName", length_max=iam.POLICY_NAME_LENGTH_MAX, pattern=iam.NAME)
 
     def path(self, argument: str = "Path") -> str | None:
-        """A path; None when it is not given."""
+        """Validate and return a path parameter, or None if it is absent."""
         return self.text(argument, length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH)
 
     def path_prefix(self) -> str:
-        """What paths must begin with."""
+        """Return the PathPrefix parameter, which defaults to "/"."""
         found = self.text("PathPrefix", length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH_PREFIX)
         return found or "/"
 
     def document(self, name: str) -> str:
-        """A policy."""
+        """Return a required parameter that holds a policy document."""
         return self.required(name, length_max=DOCUMENT_LENGTH_MAX, pattern=_DOCUMENT)
 
     def choice(self, name: str, known: Sequence[str]) -> str | None:
-        """One of a few words."""
+        """Return an optional parameter whose value must be one of `known`."""
         value = self._fields.get(name)
         if value is not None and value not in known:
             raise violated(name, value, f"satisfy enum value set: [{', '.join(known)}]")
         return value
 
     def flag(self, name: str) -> bool:
-        """A boolean; false when it is not given."""
+        """Return a boolean parameter, which defaults to false."""
         return self.choice(name, ("true", "false")) == "true"
 
     def number(self, name: str, lowest: int, highest: int) -> int | None:
-        """An integer within bounds."""
+        """Return an optional integer parameter, which must be within the inclusive bounds."""
         value = self._fields.get(name)
         if value is None:
             return None
@@ -133,7 +132,9 @@ class Form:
         return number
 
     def members(self, name: str, *, count_max: int, length_max: int) -> tuple[str, ...]:
-        """`name`.member.N, in order, without repetition."""
+        """Return the values of the list parameter `name`.member.N, in order and without
+        duplicates.
+        """
         found: list[str] = []
         for number in range(1, count_max + 2):
             value = self.text(f"{name}.member.{number}", length_max=length_max)
@@ -145,7 +146,7 @@ class Form:
         return tuple(dict.fromkeys(found))
 
     def tags(self, kind: EntityKind) -> Tags:
-        """Tags.member.N.Key and .Value, as tags for one of that kind."""
+        """Validate and return the Tags.member.N parameters as tags for this type of entity."""
         found: list[tuple[str, str]] = []
         for number in range(1, TAGS_MAX + 2):
             key = self.text(
@@ -165,7 +166,7 @@ class Form:
         return validate_tags(kind, found)
 
     def told_tags(self) -> Tags:
-        """The same as they were sent, whether they can be taken or not."""
+        """Return the Tags.member.N parameters without validating them."""
         keys = self._told(_TAG + "{}.Key")
         return tuple(
             (key, self._fields.get(f"{_TAG}{number}.Value", ""))
@@ -173,7 +174,7 @@ class Form:
         )
 
     def told_tag_keys(self) -> tuple[str, ...]:
-        """Keys of tags that are set or taken away, as they were sent."""
+        """Return the keys of the tags that the request sets or removes, without validating them."""
         return (*self._told(_TAG + "{}.Key"), *self._told("TagKeys.member.{}"))
 
     def _told(self, name: str) -> list[str]:
@@ -184,15 +185,17 @@ class Form:
 
     @property
     def has_tags(self) -> bool:
-        """Whether there is a tag at all."""
+        """Whether the request includes at least one tag."""
         return f"{_TAG}1.Key" in self._fields
 
     def limit(self) -> int:
-        """How many items a page has."""
+        """Return the page size from the MaxItems parameter."""
         return self.number("MaxItems", 1, ITEMS_MAX) or ITEMS_DEFAULT
 
     def marker(self) -> str:
-        """Where the page begins: after this name. Empty: at the start."""
+        """Decode the Marker parameter into the name after which the page starts, or "" if
+        absent.
+        """
         value = self.text("Marker", length_max=_MARKER_LENGTH_MAX)
         if value is None:
             return ""
@@ -203,12 +206,15 @@ class Form:
 
 
 def write_marker(name: str) -> str:
-    """How a client is told the name after which it is to continue."""
+    """Encode the last name of a page as the Marker for the next page."""
     return urlsafe_b64encode(name.encode()).decode()
 
 
 def read_form(body: bytes) -> Form:
-    """The form of a request's body. Raises IamError (ValidationError)."""
+    """Parse a URL-encoded request body. The first value of a repeated name wins.
+
+    Raises ValidationError.
+    """
     try:
         pairs = parse_qsl(
             body.decode("ascii"),
@@ -218,7 +224,9 @@ def read_form(body: bytes) -> Form:
             max_num_fields=FIELDS_MAX,
         )
     except ValueError:
-        raise IamError(IamErrorCode.VALIDATION, "The request's form does not parse.") from None
+        raise IamError(
+            IamErrorCode.VALIDATION, "The request body is not a valid URL-encoded form."
+        ) from None
     fields: dict[str, str] = {}
     for name, value in pairs:
         fields.setdefault(name, value)
@@ -226,7 +234,7 @@ def read_form(body: bytes) -> Form:
 
 
 def absent(name: str) -> IamError:
-    """ValidationError for a parameter that must be there."""
+    """Return the ValidationError for a missing required parameter."""
     return IamError(
         IamErrorCode.VALIDATION,
         f"1 validation error detected: Value null at '{_lower(name)}' failed to satisfy "
@@ -235,7 +243,7 @@ def absent(name: str) -> IamError:
 
 
 def violated(name: str, value: str, constraint: str) -> IamError:
-    """ValidationError in AWS's words; long values are cut."""
+    """Return AWS's ValidationError for a violated constraint. Long values are truncated."""
     shown = value if len(value) <= 256 else value[:256] + "..."
     return IamError(
         IamErrorCode.VALIDATION,

@@ -17,11 +17,11 @@ from gateway.s3.headers import format_iso8601
 
 Element = Mapping[str, Value | None]
 ONLY_VERSION = "v1"
-"""Managed policies that come with the store have one version."""
+"""The version ID of every built-in managed policy."""
 
 
 def entity_element(entity: IamEntity, *, whole: bool = False) -> Element:
-    """A user, group or role; `whole` with what only asking for one tells."""
+    """Describe a user, group or role. `whole` adds the tags, which listings omit."""
     record, title = entity.record, entity.kind.title
     found: dict[str, Value | None] = {
         "Path": record.path,
@@ -40,12 +40,12 @@ def entity_element(entity: IamEntity, *, whole: bool = False) -> Element:
 
 
 def tag_elements(record: IamRecord) -> list[Element]:
-    """Its tags, as they were given."""
+    """Describe an entity's tags in their stored order."""
     return [{"Key": key, "Value": value} for key, value in record.tags]
 
 
 def policy_element(entity: IamEntity, attachments: int, *, whole: bool = False) -> Element:
-    """One of the account's managed policies."""
+    """Describe a customer managed policy. `whole` adds the tags, which listings omit."""
     record, versions = entity.record, versions_of(entity.record)
     return {
         "PolicyName": record.name,
@@ -64,7 +64,7 @@ def policy_element(entity: IamEntity, attachments: int, *, whole: bool = False) 
 
 
 def known_policy_element(policy: ManagedPolicy, attachments: int) -> Element:
-    """A managed policy that comes with the store."""
+    """Describe a built-in managed policy."""
     return {
         "PolicyName": policy.name,
         "PolicyId": policy.policy_id,
@@ -81,7 +81,7 @@ def known_policy_element(policy: ManagedPolicy, attachments: int) -> Element:
 
 
 def version_element(version: PolicyVersion, *, is_default: bool, document: str = "") -> Element:
-    """A version of a managed policy; with its document only where one is asked for."""
+    """Describe a version of a managed policy, including its document if one is given."""
     return {
         "Document": encoded(document) or None,
         "VersionId": version.version_id,
@@ -91,12 +91,12 @@ def version_element(version: PolicyVersion, *, is_default: bool, document: str =
 
 
 def encoded(document: str) -> str:
-    """A policy as answers carry it: percent-encoded (RFC 3986)."""
+    """Percent-encode a policy document (RFC 3986), as IAM responses require."""
     return quote(document, safe="-_.~")
 
 
 def page_element(name: str, page: EntityPage, shown: Sequence[Element]) -> Element:
-    """A page of a list, and where it continues."""
+    """Describe a page of entities, with the marker for the next page."""
     return {
         name: shown,
         "IsTruncated": page.marker is not None,
@@ -105,7 +105,7 @@ def page_element(name: str, page: EntityPage, shown: Sequence[Element]) -> Eleme
 
 
 def cut(name: str, items: Sequence[tuple[str, str | Element]], marker: str, limit: int) -> Element:
-    """A page of a list that is short enough to be read whole, by its items' names."""
+    """Return one page of an in-memory list of (sort key, item) pairs as the member `name`."""
     shown, page = cut_off(items, marker, limit)
     return {name: shown, **page}
 
@@ -116,7 +116,7 @@ Item = TypeVar("Item")
 def cut_off(
     items: Sequence[tuple[str, Item]], marker: str, limit: int
 ) -> tuple[list[Item], Element]:
-    """The same: what is shown, and where it continues."""
+    """Return one page of (sort key, item) pairs as (items, IsTruncated and Marker members)."""
     left = sorted((item for item in items if item[0] > marker), key=itemgetter(0))
     shown, more = left[:limit], len(left) > limit
     return [value for _, value in shown], {

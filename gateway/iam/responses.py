@@ -1,4 +1,4 @@
-"""IAM and STS responses as XML."""
+"""Renders IAM and STS responses as XML."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, Union
@@ -14,12 +14,14 @@ _HEADERS: Final = (("Content-Type", "text/xml"),)
 
 
 class Entries(dict[str, int]):
-    """A map, which is written as entries of key and value, where a mapping is a structure."""
+    """A map that is rendered as `<entry>` elements. An ordinary mapping is rendered as a
+    structure.
+    """
 
 
 Value = Union[str, int, bool, "Mapping[str, Value | None]", "Sequence[Value]"]
 Answer = Mapping[str, Value | None]
-"""The members of a result; those that are None are left out."""
+"""The members of an action's result. Members that are None are omitted."""
 
 
 def _render(name: str, value: Value | None) -> str:
@@ -44,7 +46,7 @@ def _render(name: str, value: Value | None) -> str:
 
 
 def answer(service: str, action: str, result: Answer | None, request_id: str) -> S3Response:
-    """200 with a result, or with none for an action that has nothing to tell."""
+    """Render the 200 response of an action. `result` is None if the action returns no data."""
     told = "" if result is None else _render(f"{action}Result", result)
     root = f"{action}Response"
     body = (
@@ -55,7 +57,7 @@ def answer(service: str, action: str, result: Answer | None, request_id: str) ->
 
 
 def refusal(service: str, code: str, status: int, message: str, request_id: str) -> S3Response:
-    """An error document."""
+    """Render an IAM or STS error response."""
     who = "Sender" if status < 500 else "Receiver"
     body = (
         f'<ErrorResponse xmlns="{NAMESPACES[service]}"><Error>{element("Type", who)}'

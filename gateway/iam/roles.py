@@ -30,7 +30,7 @@ def _description(call: Call) -> str | None:
 
 
 async def _principals(call: Call, trust: str) -> tuple[PolicyPrincipal, ...]:
-    """Whom a trust policy names. Raises IamError (MalformedPolicyDocument)."""
+    """Resolve the principals in a trust policy. Raises MalformedPolicyDocument."""
     policy = iam.read_trust_policy(trust)
     try:
         return await bind_principals(call.identities, call.metadata.accounts, policy)
@@ -86,7 +86,7 @@ async def _update(call: Call) -> Answer:
 
 
 async def _describe(call: Call) -> Answer:
-    """What UpdateRole does too; it answers with the role."""
+    """Handle UpdateRoleDescription, which unlike UpdateRole returns the role."""
     description = call.form.required(
         "Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0
     )

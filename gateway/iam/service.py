@@ -1,7 +1,7 @@
-"""Handles IAM and STS requests: authenticate, parse, authorize, run, answer.
+"""The IAM and STS request pipeline: authenticate, parse, authorize and execute.
 
-The body is what the signature covers, so it is read before the signature is proved, but not before
-the access key is known; it is small.
+The signature covers the body, so the body must be read before the signature can be verified. The
+body is small, and is read only after the access key has been found.
 """
 
 import hashlib
@@ -44,23 +44,23 @@ _RENAMED: Final = {
     "MaxMessageLengthExceeded": ("ValidationError", 400),
     "InternalError": ("ServiceFailure", 500),
 }
-"""What S3 calls otherwise."""
+"""Maps an S3 error code to the equivalent IAM error code and HTTP status."""
 
 
 def is_query_request(request: S3Request) -> bool:
-    """Whether a POST to the service is one of IAM's or STS's forms."""
+    """Return whether a POST to the service root is a form-encoded IAM or STS request."""
     return request.headers.get("content-type", "").lower().startswith(_FORM)
 
 
 class QueryService:
-    """IAM and STS of one gateway process."""
+    """Serves the IAM and STS requests of one gateway process."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.provider_keys = ProviderKeys(context.clock)
 
     async def __call__(self, request: S3Request, http: HttpRequest) -> S3Response:
-        """Answer one request; errors are answers."""
+        """Handle one request. Errors become error responses."""
         service = _SERVICE.search(request.headers.get("authorization", ""))
         name = "sts" if service is None else service[1]
         try:
@@ -72,9 +72,9 @@ class QueryService:
             raise
         except TooMuchContention:
             code, status = IamErrorCode.CONCURRENT_MODIFICATION.value
-            message = "The request was rejected because others change the same just now."
+            message = "The request conflicts with a concurrent change. Try again."
         except BodyTooLargeError:
-            code, status, message = "ValidationError", 400, "The request is too long."
+            code, status, message = "ValidationError", 400, "The request body is too large."
         except Exception as error:
             known = classify_failure(http, error)
             code, status = _RENAMED.get(known.code.code, (known.code.code, known.code.status))
@@ -120,7 +120,7 @@ class QueryService:
 async def read_signed(
     context: Context, claim: sigv4.SigV4Claim, request: S3Request, http: HttpRequest
 ) -> tuple[Principal, str, bytes]:
-    """Who signed the request, with the secret key, and the body, which the signature proves."""
+    """Read the body, verify the signature over it, and return (principal, secret key, body)."""
     http.access_key = claim.access_key
     principal, secret = await look_up_identity(
         context.metadata, claim.access_key, get_session_token(request)
@@ -132,7 +132,7 @@ async def read_signed(
 
 
 async def _read_body(request: S3Request, http: HttpRequest) -> bytes:
-    """The whole of a body that nothing proves yet. Raises MaxMessageLengthExceeded."""
+    """Read the whole body before it has been authenticated. Raises MaxMessageLengthExceeded."""
     raw = await buffer_unsized_body(http.body)
     payload = make_payload(request.headers, raw, _UNPROVED, body_checksums=False)
     return await payload.read_document(BODY_SIZE_BYTES_MAX)
@@ -141,7 +141,7 @@ async def _read_body(request: S3Request, http: HttpRequest) -> bytes:
 def _action_of(form: Form, service: str) -> Action:
     name, version = form.get("Action"), form.get("Version")
     if name is None:
-        raise IamError(IamErrorCode.INVALID_ACTION, "The request names no Action.")
+        raise IamError(IamErrorCode.INVALID_ACTION, "The request has no Action parameter.")
     action = ACTIONS.get(name)
     if action is None or action.service != service or version not in (None, VERSIONS[service]):
         shown = name[:128]

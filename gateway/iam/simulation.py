@@ -1,7 +1,9 @@
-"""Tries out policies: SimulatePrincipalPolicy and SimulateCustomPolicy.
+"""SimulatePrincipalPolicy and SimulateCustomPolicy.
 
-Source: IAM API Reference, "SimulatePrincipalPolicy", "SimulateCustomPolicy". Condition keys that the
-request does not give are those of who is tried, and of the simulating request itself: its time, its address."""
+Condition keys that the request does not supply come from the simulated principal and from the
+simulation request itself, such as its time and source address. Source: IAM API Reference,
+"SimulatePrincipalPolicy", "SimulateCustomPolicy".
+"""
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -35,7 +37,7 @@ _CONTEXT: Final = "ContextEntries.member."
 
 
 class _Named(NamedTuple):
-    """A policy, with the id and type that AWS tells of it."""
+    """A policy with the SourcePolicyId and SourcePolicyType that simulation results report."""
 
     name: str
     kind: str
@@ -43,7 +45,7 @@ class _Named(NamedTuple):
 
 
 async def _simulate_principal(call: Call) -> Answer:
-    """What a user, group or role may do. Everybody may ask that about themselves."""
+    """Simulate the policies of a user, group or role. Callers may always simulate themselves."""
     arn = call.form.required("PolicySourceArn", length_max=_ARN_LENGTH_MAX, length_min=20)
     if arn != call.principal.arn:
         demand_permission(call, "iam:SimulatePrincipalPolicy", arn)
@@ -57,7 +59,7 @@ async def _simulate_principal(call: Call) -> Answer:
 
 
 def _as_principal(call: Call, entity: IamEntity) -> Principal:
-    """Who is tried, as condition keys tell of it; of a group nobody in particular."""
+    """Build the principal that supplies the condition keys of a simulated user, group or role."""
     record, session = entity.record, None
     if entity.kind is ROLE:
         session = PrincipalSession(
@@ -75,10 +77,10 @@ def _as_principal(call: Call, entity: IamEntity) -> Principal:
 
 
 async def _simulate_custom(call: Call) -> Answer:
-    """What policies permit that nobody has yet."""
+    """Simulate the policies that are supplied in the request."""
     policies = _given_policies(call)
     if not policies:
-        raise IamError(IamErrorCode.VALIDATION, "PolicyInputList must have a member.")
+        raise IamError(IamErrorCode.VALIDATION, "PolicyInputList must not be empty.")
     arn = call.form.text("CallerArn", length_max=_ARN_LENGTH_MAX) or iam.arn(
         call.account_id, USER, "/", "simulated"
     )
@@ -87,7 +89,7 @@ async def _simulate_custom(call: Call) -> Answer:
 
 
 def _named(call: Call, arn: str) -> Principal:
-    """Whoever has that ARN, of whom nothing else is looked up."""
+    """Build a simulated principal from an ARN alone, without looking it up."""
     path, _, name = arn.partition(f":{USER.word}")[2].rpartition("/")
     return msgspec.structs.replace(
         call.principal,
@@ -111,7 +113,7 @@ async def _source(call: Call, arn: str) -> IamEntity:
 
 
 async def _policies_of(call: Call, entity: IamEntity) -> AsyncIterator[_Named]:
-    """Its own and those of its groups, inline and managed."""
+    """Yield the inline and managed policies of an entity and of its groups."""
     groups = await call.identities.by_ids(call.account_id, entity.record.groups)
     for holder in (entity, *(group for group in groups if group is not None)):
         word = holder.kind.word
@@ -141,11 +143,11 @@ def _given_policies(call: Call) -> list[_Named]:
 
 
 def _results(call: Call, caller: PolicyCaller, policies: list[_Named]) -> Answer:
-    """Each action on each resource."""
+    """Evaluate every requested action on every requested resource."""
     form = call.form
     actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)
     if not actions:
-        raise IamError(IamErrorCode.VALIDATION, "ActionNames must have a member.")
+        raise IamError(IamErrorCode.VALIDATION, "ActionNames must not be empty.")
     resources = form.members("ResourceArns", count_max=_NAMES_MAX, length_max=_ARN_LENGTH_MAX)
     bucket = _bucket_rules(call)
     facts = facts_of(call, call.account_id, dict(_context(call)))
@@ -185,7 +187,7 @@ def _matched(policies: Iterable[_Named]) -> list[Value]:
 
 
 def _bucket_rules(call: Call) -> BucketRules:
-    """With the policy of the bucket in question, if it is given."""
+    """Return the rules of the simulated bucket, including the ResourcePolicy parameter if given."""
     text = call.form.text("ResourcePolicy", length_max=iam.MANAGED_POLICY_SIZE_MAX * 8)
     if text is None:
         return BucketRules(call.account_id)
@@ -196,7 +198,7 @@ def _bucket_rules(call: Call) -> BucketRules:
 
 
 def _context(call: Call) -> Iterator[tuple[str, Sequence[str]]]:
-    """The condition keys that are given."""
+    """Yield the condition keys and values in the ContextEntries parameter."""
     for number in range(1, _ENTRIES_MAX + 1):
         entry = f"{_CONTEXT}{number}"
         key = call.form.text(f"{entry}.ContextKeyName", length_max=256)

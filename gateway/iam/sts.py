@@ -22,13 +22,13 @@ _TOKEN_SECONDS_MAX: Final = 129_600
 _TOKEN_SECONDS_DEFAULT: Final = 43_200
 _ROOT_SECONDS_MAX: Final = 3600
 _CHAINED_SECONDS_MAX: Final = 3600
-"""Of a role assumed by who plays a role already."""
+"""Maximum session duration with role chaining, in which one role assumes another."""
 _ROLE_SECONDS_DEFAULT: Final = 3600
 ASSUME_ROLE: Final = "sts:AssumeRole"
 
 
 def credentials_element(session: NewSession) -> Answer:
-    """What a client needs to sign for the session."""
+    """Describe a session's temporary credentials for the response."""
     return {
         "AccessKeyId": session.access_key,
         "SecretAccessKey": session.secret,
@@ -38,14 +38,17 @@ def credentials_element(session: NewSession) -> Answer:
 
 
 def refuse_unoffered(call: Call, *names: str) -> None:
-    """InvalidInput for parameters that would narrow or prove something, and cannot here."""
+    """Raise InvalidInput if any of these unsupported parameters is present.
+
+    They would restrict or authenticate the session, so they must not be ignored.
+    """
     for name in names:
         if call.form.get(name) is not None:
             raise IamError(IamErrorCode.INVALID_INPUT, f"{name} is not implemented by this server.")
 
 
 def session_policy(call: Call) -> bytes:
-    """What the session is to be narrowed to, packed; empty when it is not. Raises IamError."""
+    """Validate and pack the session policy in the Policy parameter. Return b"" if it is absent."""
     if call.form.get("Policy") is None:
         return b""
     document = call.form.document("Policy")
@@ -59,14 +62,17 @@ def session_policy(call: Call) -> bytes:
 
 
 def session_name(call: Call) -> str:
-    """RoleSessionName."""
+    """Validate and return the RoleSessionName parameter."""
     return call.form.required("RoleSessionName", length_max=64, length_min=2, pattern=_SESSION_NAME)
 
 
 def role_session(
     call: Call, role: IamEntity, *, seconds_max: int, name: str, policy: bytes, ends_ms: int = 0
 ) -> Answer:
-    """Credentials to play a role that trusts the caller, and who one is then. `ends_ms` as `_end_of`."""
+    """Issue credentials for a role that the caller may assume, and describe the session.
+
+    A nonzero `ends_ms` caps the expiry of the credentials.
+    """
     allowed_seconds = min(role.record.session_seconds_max, seconds_max)
     seconds = call.form.number(
         "DurationSeconds", iam.SESSION_SECONDS_MIN, iam.ROLE_SESSION_SECONDS_MAX
@@ -96,7 +102,7 @@ def role_session(
 
 
 async def find_role(call: Call, arn: str) -> IamEntity | None:
-    """The role of that ARN, of whichever account; None when there is none."""
+    """Look up a role by ARN in any account. Return None if it does not exist."""
     named = iam.role_in_arn(arn)
     if named is None:
         return None
@@ -108,8 +114,10 @@ async def find_role(call: Call, arn: str) -> IamEntity | None:
 
 
 async def _end_of(call: Call) -> int:
-    """When the access key ends by which the caller came here, be it by way of sessions; 0 for one that has
-    no end. Temporary credentials end then, too."""
+    """Return when the caller's underlying long-term access key expires, or 0 if it never does.
+
+    Temporary credentials obtained with that key, even through other sessions, expire no later.
+    """
     principal = call.principal
     if principal.session is not None:
         return principal.session.ends_ms
@@ -179,4 +187,4 @@ ACTIONS = (
     Action("GetSessionToken", _session_token, USER, service="sts", free=True),
     Action("AssumeRole", _assume_role, ROLE, service="sts", free=True),
 )
-"""AssumeRole asks for itself: the role's account decides too."""
+"""AssumeRole does its own authorization, because the role's trust policy also applies."""

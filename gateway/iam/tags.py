@@ -53,7 +53,9 @@ def _untag(kind: EntityKind) -> Handle:
 
 
 def _demand(call: Call, argument: str, given: tuple[object, ...]) -> None:
-    """A list must be given; an empty one is its name alone."""
+    """Raise ValidationError if a list parameter is absent. An empty list is sent as its bare
+    name.
+    """
     if not given and call.form.get(argument) is None:
         raise absent(argument)
 

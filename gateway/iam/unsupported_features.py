@@ -1,5 +1,7 @@
-"""Features that no user, role or account has here, such as MFA devices and passwords. Their lists
-are empty."""
+"""Actions for unsupported IAM features, such as MFA devices and passwords.
+
+Their list actions return empty lists.
+"""
 
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
 from gateway.iam.action import Action, Call, Handle

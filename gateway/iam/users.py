@@ -20,7 +20,7 @@ _STATES = {"Active": True, "Inactive": False}
 
 
 def refuse_boundary(call: Call) -> None:
-    """Permissions boundaries are not offered, and must not be taken for set."""
+    """Reject a permissions boundary, so that the caller does not assume that it is enforced."""
     if call.form.get("PermissionsBoundary") is not None:
         raise IamError(
             IamErrorCode.INVALID_INPUT, "Permissions boundaries are not implemented by this server."
@@ -91,7 +91,7 @@ async def _summary(call: Call) -> Answer:
 
 
 def holder_name(call: Call) -> str | None:
-    """The user that is meant: the one named, or the caller; None is the account's root."""
+    """Return the UserName parameter, defaulting to the caller. None means the account root."""
     name = call.form.optional_name(USER)
     if name is None and call.principal.role_arn:
         raise IamError(
@@ -107,7 +107,10 @@ def _access_key(call: Call) -> str:
 
 
 def _given_key(call: Call) -> grants.ImportedKey | None:
-    """Operators may bring a key; over the wire these parameters mean nothing, as at AWS."""
+    """Return the access key that an operator wants to import, if any.
+
+    As in AWS, these parameters are ignored in calls over the network.
+    """
     if call.wire is not None:
         return None
     access_key, secret = call.form.get("AccessKeyId"), call.form.get("SecretAccessKey")
@@ -116,19 +119,22 @@ def _given_key(call: Call) -> grants.ImportedKey | None:
     if access_key is None or secret is None:
         raise IamError(
             IamErrorCode.VALIDATION,
-            "AccessKeyId and SecretAccessKey are given together or not at all.",
+            "AccessKeyId and SecretAccessKey must be specified together.",
         )
     if not ACCESS_KEY.fullmatch(access_key):
-        raise IamError(IamErrorCode.VALIDATION, "An access key has 3 to 128 of A-Z a-z 0-9 _.")
+        raise IamError(
+            IamErrorCode.VALIDATION, "The access key must be 3 to 128 letters, digits or underscores."
+        )
     if not SECRET.fullmatch(secret):
         raise IamError(
-            IamErrorCode.VALIDATION, "A secret has 8 to 128 printable ASCII characters, no spaces."
+            IamErrorCode.VALIDATION,
+            "The secret key must be 8 to 128 printable ASCII characters without spaces.",
         )
     return grants.ImportedKey(access_key, secret)
 
 
 def _end(call: Call) -> int:
-    """Of a new key; 0 when it has none. AWS has no such parameter, and its clients do not send it."""
+    """Parse a new key's ExpirationDate, an Ostraka extension, into milliseconds (0 if absent)."""
     text = call.form.get("ExpirationDate")
     if text is None:
         return 0

@@ -57,10 +57,10 @@ async def _assume(call: Call) -> Answer:
         raise IamError(IamErrorCode.INVALID_IDENTITY_TOKEN, str(error)) from error
     except ProviderUnreachable as error:
         raise IamError(
-            IamErrorCode.PROVIDER_UNREACHABLE, "The identity provider does not tell its keys."
+            IamErrorCode.PROVIDER_UNREACHABLE, "Cannot fetch the identity provider's signing keys."
         ) from error
     if further is not None:
-        # Policies may rest on them: a session without them is not what the token is for.
+        # Policies may depend on this claim, so it must not be silently dropped from the session.
         raise IamError(
             IamErrorCode.INVALID_INPUT, f"The claim {further} is not implemented by this server."
         )
@@ -78,7 +78,7 @@ async def _assume(call: Call) -> Answer:
 
 
 async def _provider(call: Call, role: IamEntity | None, token: WebToken) -> IamEntity:
-    """The issuer, as the role's account has registered it, with a slash at the end or without."""
+    """Find the token's issuer among the role account's providers, ignoring a trailing slash."""
     named = iam.provider_name(token.issuer)
     other = named.removesuffix("/") if named.endswith("/") else f"{named}/"
     if role is not None:

@@ -1,1 +1,1 @@
-"""MinIO's admin API for users, groups and policies: `mc admin` against this store's IAM."""
+"""MinIO's admin API for users, groups and policies, so that `mc admin` can manage Ostraka's IAM."""

@@ -1,4 +1,4 @@
-"""Calls of IAM on behalf of who asked MinIO's admin API, each permitted as the same call of IAM is."""
+"""Runs IAM actions for MinIO admin API requests, with the same permission checks as IAM."""
 
 from typing import Any
 
@@ -14,7 +14,7 @@ from gateway.s3.message import Principal
 
 
 class Caller:
-    """Who asked, with the request."""
+    """The authenticated caller of a MinIO admin API request, on whose behalf IAM actions run."""
 
     def __init__(self, wire: Wire, principal: Principal) -> None:
         self._wire = wire
@@ -22,32 +22,31 @@ class Caller:
 
     @property
     def identities(self) -> Identities:
-        """The repository."""
         return self._wire.context.metadata.identities
 
     @property
     def account_id(self) -> str:
-        """The account in which everything happens."""
+        """The caller's account, in which all actions run."""
         return self._principal.account_id
 
     async def demand(self, name: str, **parameters: str) -> None:
-        """The permission for an action of IAM. Raises IamError."""
+        """Raise AccessDenied unless the caller may run the IAM action with these parameters."""
         form = Form(parameters)
         call = Call(self._wire.context.metadata, self._principal, form, self._wire)
         await authorize(ACTIONS[name], call)
 
     async def act(self, name: str, **parameters: str) -> Any:
-        """Carry out an action of IAM, as operators do: access keys may be brought. Raises IamError."""
+        """Authorize and run an IAM action. Like an operator, the caller may import access keys."""
         await self.demand(name, **parameters)
         call = Call(self._wire.context.metadata, self._principal, Form(parameters))
         return await ACTIONS[name].handle(call)
 
     async def find(self, kind: EntityKind, name: str) -> IamEntity:
-        """Raises IamError (NoSuchEntity)."""
+        """Look up an entity in the caller's account. Raises NoSuchEntity."""
         return await self.identities.find(self.account_id, kind, name)
 
     async def found(self, kind: EntityKind, name: str) -> IamEntity | None:
-        """The same; None where there is none."""
+        """Look up an entity in the caller's account, or return None if it does not exist."""
         try:
             return await self.find(kind, name)
         except IamError as refused:
@@ -56,13 +55,17 @@ class Caller:
             return None
 
     async def all_of(self, kind: EntityKind) -> tuple[IamEntity, ...]:
-        """All of the account, in order of name: quotas bound them."""
+        """Return all of the account's entities of one type, sorted by name. Quotas bound the
+        list.
+        """
         page = await self.identities.page(self.account_id, kind, limit=kind.quota)
         return page.entities
 
     async def policy_arn(self, name: str) -> str:
-        """The account's policy of that name, else the one that comes with the store. Raises
-        IamError."""
+        """Return the ARN of the account's policy with this name, or else of the built-in one.
+
+        Raises NoSuchEntity.
+        """
         own = await self.found(iam.POLICY, name)
         if own is not None:
             return own.arn

@@ -1,7 +1,8 @@
-"""The encryption of bodies in MinIO's admin API, by the secret key of who signed the request.
+"""Encrypts and decrypts MinIO admin API bodies with the caller's secret key.
 
-Source: MinIO's client for Go, `EncryptData`: a salt, the cipher's number, a nonce, then pieces of
-16 KiB, each sealed with its number as the end of the nonce. The last is marked in what is authenticated.
+A message consists of a salt, a cipher ID, a nonce and 16 KiB fragments. Each fragment is encrypted
+with its sequence number appended to the nonce, and the associated data marks the last one. Source:
+MinIO's Go client, `EncryptData`.
 """
 
 from typing import Final
@@ -23,11 +24,11 @@ _PBKDF2_ITERATIONS: Final = 8192
 
 
 class Undecipherable(Exception):
-    """It was encrypted by another key, or damaged, or is no such message."""
+    """The message is malformed, damaged, or encrypted with a different key."""
 
 
 def open_message(secret: str, message: bytes) -> bytes:
-    """The plain body; takes some 0.1 s of a core. Raises Undecipherable."""
+    """Decrypt a request body, which takes about 0.1 s of CPU time. Raises `Undecipherable`."""
     salt, rest = message[:SALT_SIZE_BYTES], message[_HEAD_SIZE_BYTES:]
     nonce = message[SALT_SIZE_BYTES + 1 : _HEAD_SIZE_BYTES]
     if len(rest) < _TAG_SIZE_BYTES or message[SALT_SIZE_BYTES] > _PBKDF2_AES:
@@ -48,7 +49,7 @@ def open_message(secret: str, message: bytes) -> bytes:
 
 
 def seal_message(secret: str, plain: bytes, *, salt: bytes, nonce: bytes) -> bytes:
-    """The encrypted body. Salt and nonce are random and used once."""
+    """Encrypt a response body. The salt and nonce must be random and used only once."""
     cipher = _cipher(secret, salt, _ARGON2_AES)
     told = cipher.encrypt(_numbered(nonce, 0), b"", b"")
     sealed = salt + bytes([_ARGON2_AES]) + nonce

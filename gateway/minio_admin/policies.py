@@ -1,4 +1,4 @@
-"""Policies, and whom they are attached to."""
+"""MinIO admin API handlers for policies and their attachments to users and groups."""
 
 import json
 from collections.abc import Sequence
@@ -26,12 +26,14 @@ MINIO_POLICIES: Final = {
     "readwrite": _allowing("s3:*"),
     "writeonly": _allowing("s3:PutObject"),
 }
-"""Those that every MinIO server has, by MinIO's documentation. Here an account gets one when somebody
-attaches it."""
+"""The policies that every MinIO server has, according to MinIO's documentation.
+
+Each is created in an account when it is first attached there.
+"""
 
 
 async def add_policy(caller: Caller, asked: AdminRequest) -> None:
-    """A new policy, or what one says from now on."""
+    """Create a policy, or replace the document of an existing one."""
     await _put(caller, asked.argument("name"), asked.body.decode("utf-8", "replace"))
 
 
@@ -50,14 +52,14 @@ async def _put(caller: Caller, name: str, document: str) -> None:
 
 
 async def remove_policy(caller: Caller, asked: AdminRequest) -> None:
-    """One that is attached to nobody."""
+    """Delete a policy and all its versions. The policy must not be attached."""
     arn = await caller.policy_arn(asked.argument("name"))
     await caller.demand("DeletePolicy", PolicyArn=arn)
     policy = await caller.found(POLICY, asked.argument("name"))
     if policy is not None:
         if await caller.identities.count_attachments(policy):
             raise IamError(
-                IamErrorCode.DELETE_CONFLICT, "The policy is attached to somebody: detach it first."
+                IamErrorCode.DELETE_CONFLICT, "The policy is still attached. Detach it first."
             )
         versions = versions_of(policy.record)
         for each in versions.newest_first:
@@ -67,7 +69,7 @@ async def remove_policy(caller: Caller, asked: AdminRequest) -> None:
 
 
 async def policy_info(caller: Caller, asked: AdminRequest) -> Any:
-    """What a policy says; with its name and dates for who asks for the second form."""
+    """Return a policy's document. With `v=2`, also return its name and dates."""
     name, created_ms = asked.argument("name"), 0
     policy = await caller.found(POLICY, name)
     if policy is not None:
@@ -85,7 +87,7 @@ async def policy_info(caller: Caller, asked: AdminRequest) -> Any:
 
 
 async def list_policies(caller: Caller, asked: AdminRequest) -> Any:
-    """All that can be attached."""
+    """Return the documents of all attachable policies, by name."""
     await caller.demand("ListPolicies")
     told = {each.name: json.loads(each.document) for each in ALL}
     told |= {name: json.loads(document) for name, document in MINIO_POLICIES.items()}
@@ -97,7 +99,7 @@ def _document(policy: IamEntity) -> Any:
 
 
 async def attach(caller: Caller, asked: AdminRequest) -> Any:
-    """Policies to a user or a group."""
+    """Attach policies to a user or group."""
     told = asked.document()
     kind, name = _holder(told.get("user"), told.get("group"))
     names = await change_policies(caller, kind, name, _names(told.get("policies")), attaches=True)
@@ -105,7 +107,7 @@ async def attach(caller: Caller, asked: AdminRequest) -> Any:
 
 
 async def detach(caller: Caller, asked: AdminRequest) -> Any:
-    """The same undone."""
+    """Detach policies from a user or group."""
     told = asked.document()
     kind, name = _holder(told.get("user"), told.get("group"))
     names = await change_policies(caller, kind, name, _names(told.get("policies")), attaches=False)
@@ -113,7 +115,7 @@ async def detach(caller: Caller, asked: AdminRequest) -> Any:
 
 
 async def set_policies(caller: Caller, asked: AdminRequest) -> None:
-    """What a user or group has from now on, as older clients say it: all names in one argument."""
+    """Replace the policies of a user or group with a comma-separated list, as older clients do."""
     is_group = asked.query.get("isGroup") == "true"
     kind, name = GROUP if is_group else USER, asked.argument("userOrGroup")
     wanted = named_policies(asked.query.get("policyName"))
@@ -124,14 +126,14 @@ async def set_policies(caller: Caller, asked: AdminRequest) -> None:
 
 
 def named_policies(text: str | None) -> list[str]:
-    """The names in a text that has commas between them."""
+    """Split a comma-separated list of policy names."""
     return [each for each in (text or "").split(",") if each]
 
 
 async def change_policies(
     caller: Caller, kind: EntityKind, name: str, policies: Sequence[str], *, attaches: bool
 ) -> list[str]:
-    """Attach or detach them, and tell their names. Raises IamError."""
+    """Attach or detach policies for a user or group, and return the policies' names."""
     await caller.find(kind, name)
     for policy in policies:
         if attaches and policy in MINIO_POLICIES and await caller.found(POLICY, policy) is None:
@@ -147,17 +149,17 @@ def _holder(user: object, group: object) -> tuple[EntityKind, str]:
         return USER, user
     if isinstance(group, str) and group and not user:
         return GROUP, group
-    raise IamError(IamErrorCode.INVALID_INPUT, "The request names either a user or a group.")
+    raise IamError(IamErrorCode.INVALID_INPUT, "The request must specify either a user or a group.")
 
 
 def _names(policies: object) -> list[str]:
     if not isinstance(policies, list) or not all(isinstance(each, str) for each in policies):
-        raise IamError(IamErrorCode.INVALID_INPUT, "The request names policies.")
+        raise IamError(IamErrorCode.INVALID_INPUT, "The request must include a list of policy names.")
     return policies
 
 
 async def policy_entities(caller: Caller, asked: AdminRequest) -> Any:
-    """Who has which policies."""
+    """Return the policy attachments by user, by group and by policy."""
     await caller.demand("ListPolicies")
     mappings: dict[EntityKind, list[tuple[str, list[str]]]] = {}
     for kind in (USER, GROUP):

@@ -1,4 +1,4 @@
-"""A request of MinIO's admin API as its handlers see it."""
+"""The decoded form of a MinIO admin API request."""
 
 import json
 from collections.abc import Mapping
@@ -10,25 +10,25 @@ from gateway.domain.identity.iam import IamError, IamErrorCode
 
 @dataclass(frozen=True, slots=True)
 class AdminRequest:
-    """`body` is plain, however it came; `now` is an ISO 8601 date."""
+    """A MinIO admin API request. `body` is decrypted, and `now` is the time in ISO 8601 format."""
 
     query: Mapping[str, str]
     body: bytes
     now: str
 
     def argument(self, name: str) -> str:
-        """One that must be there. Raises IamError."""
+        """Return a required query parameter. Raises InvalidInput if it is missing or empty."""
         value = self.query.get(name)
         if not value:
-            raise IamError(IamErrorCode.INVALID_INPUT, f"The request has no argument {name}.")
+            raise IamError(IamErrorCode.INVALID_INPUT, f"The request has no {name} parameter.")
         return value
 
     def document(self) -> dict[str, Any]:
-        """The body as a JSON object. Raises IamError."""
+        """Parse the body as a JSON object. Raises InvalidInput."""
         try:
             told = json.loads(self.body)
         except (ValueError, RecursionError):
             told = None
         if not isinstance(told, dict):
-            raise IamError(IamErrorCode.INVALID_INPUT, "The body is no JSON object.")
+            raise IamError(IamErrorCode.INVALID_INPUT, "The request body must be a JSON object.")
         return told

@@ -1,7 +1,7 @@
-"""Answers MinIO's admin API: authenticate, open the body, carry out, answer as JSON.
+"""The MinIO admin API pipeline: authenticate, decrypt the body, execute and respond with JSON.
 
-Users, groups and policies are those of IAM. For all else one sentence says what does the same here; mc
-shows it.
+Users, groups and policies map to IAM. Every other request gets an error, which mc displays, that
+names the equivalent Ostraka command.
 """
 
 import asyncio
@@ -35,14 +35,14 @@ from gateway.s3.message import Principal, S3Request, S3Response
 
 MINIO: Final = "minio"
 MINIO_ADMIN: Final = "MinioAdmin"
-"""Label of these requests in logs and metrics."""
+"""The operation label for MinIO admin API requests in logs and metrics."""
 _KEY: Final = re.compile(r"admin/v\d+/(.+)")
 _CLIENTS: Final = re.compile(r"MinIO \([^)]*\) (?!minio-go/)")
 _REGION: Final = re.compile(r"Credential=[^,\s]*/\d{8}/([^/,]*)/s3/aws4_request")
 
 
 class Route(NamedTuple):
-    """A request that is carried out. `opens`: its body is encrypted; `seals`: its answer is."""
+    """A MinIO admin API handler, and whether its request and response bodies are encrypted."""
 
     handle: Callable[[Caller, AdminRequest], Awaitable[Any]]
     opens: bool = False
@@ -68,23 +68,23 @@ _ROUTES: Final = {
     ("GET", "idp/builtin/policy-entities"): Route(policies.policy_entities, seals=True),
 }
 _NAMING: Final = ("accessKey", "group", "name", "policyName", "userOrGroup")
-"""Parameters that name identities."""
+"""Query parameters that identify a user, group or policy."""
 _INSTEAD: Final = {
-    "info": "On a machine of the store, type: ostraka admin status",
-    "storageinfo": "On a machine of the store, type: ostraka admin status",
-    "datausageinfo": "On a machine of the store, type: ostraka admin bucket list",
-    "service": "What runs the store restarts it: systemctl restart ostraka, or kubectl rollout restart",
+    "info": "On one of the store's machines, run: ostraka admin status",
+    "storageinfo": "On one of the store's machines, run: ostraka admin status",
+    "datausageinfo": "On one of the store's machines, run: ostraka admin bucket list",
+    "service": "To restart the store, run: systemctl restart ostraka, or kubectl rollout restart",
     "set-group-status": "Groups cannot be disabled. Detach their policies: mc admin policy detach",
-    "add-service-account": "For a further key of a user, type: ostraka admin access-key create",
-    "list-service-accounts": "For the keys of a user, type: ostraka admin user show",
-    "set-bucket-quota": "On a machine of the store, type: ostraka admin bucket quota",
-    "kms/key/create": "On a machine of the store, type: ostraka admin kms-key create",
+    "add-service-account": "To add an access key to a user, run: ostraka admin access-key create",
+    "list-service-accounts": "To list a user's access keys, run: ostraka admin user show",
+    "set-bucket-quota": "On one of the store's machines, run: ostraka admin bucket quota",
+    "kms/key/create": "On one of the store's machines, run: ostraka admin kms-key create",
 }
-"""By the first words of the path: what to do for requests that are not carried out."""
+"""Maps the path prefix of an unsupported request to advice on what to do instead."""
 
 
 def is_admin_request(request: S3Request) -> bool:
-    """Whether an admin client of MinIO asks, and not somebody who has a bucket of that name."""
+    """Return whether this is a MinIO admin request rather than one for a bucket called "minio"."""
     return (
         request.bucket == MINIO
         and _KEY.fullmatch(request.key or "") is not None
@@ -94,22 +94,22 @@ def is_admin_request(request: S3Request) -> bool:
 
 
 def _identity_of(request: S3Request) -> str:
-    """What is done to whom: `add-user accessKey=alice`."""
+    """Describe the action and its subject for the audit log, as in `add-user accessKey=alice`."""
     named = [f"{name}={request.query[name]}" for name in _NAMING if request.query.get(name)]
     return " ".join([(request.key or "").partition("/v")[2].partition("/")[2], *named])
 
 
 class MinioAdmin:
-    """The API of one gateway process."""
+    """Serves the MinIO admin API requests of one gateway process."""
 
     def __init__(self, context: Context, provider_keys: ProviderKeys) -> None:
         self._context = context
         self._provider_keys = provider_keys
         self._one_at_a_time = asyncio.Lock()
-        """Deriving a key takes 64 MiB."""
+        """Serializes key derivations, each of which takes 64 MiB."""
 
     async def __call__(self, request: S3Request, http: HttpRequest) -> S3Response:
-        """Answer one request; errors are answers."""
+        """Handle one request. Errors become error responses."""
         http.operation = MINIO_ADMIN
         http.identity = _identity_of(request)
         try:
@@ -120,12 +120,16 @@ class MinioAdmin:
             code, status = refused.code.value
             message = refused.message
         except TooMuchContention:
-            code, status, message = "SlowDown", 503, "Others change the same just now."
+            code, status, message = (
+                "SlowDown",
+                503,
+                "The request conflicts with a concurrent change. Try again.",
+            )
         except Undecipherable:
             code, status = "XMinioAdminConfigBadJSON", 400
-            message = "The body was not encrypted by the secret key of who signed the request."
+            message = "The request body was not encrypted with the caller's secret key."
         except BodyTooLargeError:
-            code, status, message = "EntityTooLarge", 400, "The request is too long."
+            code, status, message = "EntityTooLarge", 400, "The request body is too large."
         except Exception as error:
             known = classify_failure(http, error)
             code, status, message = known.code.code, known.code.status, known.message
@@ -167,7 +171,9 @@ class MinioAdmin:
     async def _authenticate(
         self, request: S3Request, http: HttpRequest
     ) -> tuple[Principal, str, bytes]:
-        """Who asks, with the secret key and the body. These clients sign for no region at all."""
+        """Return (principal, secret key, body). Any region is accepted, as MinIO clients send
+        none.
+        """
         region = _REGION.search(request.headers["authorization"])
         claim = sigv4.parse_header(request, self._context.region if region is None else region[1])
         signed = await read_signed(self._context, claim, request, http)
@@ -179,7 +185,7 @@ def _instead_of(path: str) -> str:
     for start, said in _INSTEAD.items():
         if path.startswith(start):
             return f"This is not MinIO. {said}"
-    return "This is not MinIO. On a machine of the store, type: ostraka admin --help"
+    return "This is not MinIO. On one of the store's machines, run: ostraka admin --help"
 
 
 def _json(told: Any, status: int = 200) -> S3Response:

@@ -1,4 +1,7 @@
-"""Users and groups. A user of MinIO is an access key: here a user of that name with a key of that name."""
+"""MinIO admin API handlers for users and groups.
+
+A MinIO user is an access key, so it maps to an IAM user with an access key of the same name.
+"""
 
 from collections.abc import Sequence
 from typing import Any
@@ -20,20 +23,20 @@ _STATES = {"enabled": "Active", "disabled": "Inactive"}
 
 
 async def add_user(caller: Caller, asked: AdminRequest) -> None:
-    """A new user, or another secret for one that is there."""
+    """Create a user, or replace the secret key of an existing one."""
     name, told = asked.argument("accessKey"), asked.document()
     secret, state = told.get("secretKey"), _state(told.get("status") or "enabled")
     if not ACCESS_KEY.fullmatch(name):
-        raise _invalid("An access key has 3 to 128 of A-Z a-z 0-9 _.")
+        raise _invalid("The access key must be 3 to 128 letters, digits or underscores.")
     if not isinstance(secret, str) or not SECRET.fullmatch(secret):
-        raise _invalid("A secret has 8 to 128 printable ASCII characters, no spaces.")
+        raise _invalid("The secret key must be 8 to 128 printable ASCII characters without spaces.")
     user = await caller.found(USER, name)
     if user is None:
         await caller.act("CreateUser", UserName=name)
     elif user.record.name != name:
         raise IamError(
             IamErrorCode.ENTITY_ALREADY_EXISTS,
-            f"There is a user {user.record.name}: names differ in more than case.",
+            f"User {user.record.name} already exists. User names must differ in more than case.",
         )
     elif name in user.record.access_keys:
         await caller.demand("CreateAccessKey", UserName=name)
@@ -50,7 +53,7 @@ async def add_user(caller: Caller, asked: AdminRequest) -> None:
 
 
 async def remove_user(caller: Caller, asked: AdminRequest) -> None:
-    """With its keys, policies and memberships."""
+    """Delete a user together with its access keys, policies and group memberships."""
     name = asked.argument("accessKey")
     await caller.demand("DeleteUser", UserName=name)
     user = await caller.find(USER, name)
@@ -67,7 +70,7 @@ async def remove_user(caller: Caller, asked: AdminRequest) -> None:
 
 
 async def set_user_status(caller: Caller, asked: AdminRequest) -> None:
-    """All keys of the user work, or none."""
+    """Enable or disable all access keys of a user."""
     name, state = asked.argument("accessKey"), _state(asked.argument("status"))
     await caller.demand("UpdateAccessKey", UserName=name)
     for key in (await caller.find(USER, name)).record.access_keys:
@@ -75,7 +78,7 @@ async def set_user_status(caller: Caller, asked: AdminRequest) -> None:
 
 
 async def user_info(caller: Caller, asked: AdminRequest) -> Any:
-    """One user."""
+    """Return a user's policies, status and groups."""
     name = asked.argument("accessKey")
     await caller.demand("GetUser", UserName=name)
     (told,) = (await _told(caller, [await caller.find(USER, name)])).values()
@@ -83,7 +86,7 @@ async def user_info(caller: Caller, asked: AdminRequest) -> Any:
 
 
 async def list_users(caller: Caller, asked: AdminRequest) -> Any:
-    """All users of the account."""
+    """Return the policies, status and groups of every user in the account."""
     await caller.demand("ListUsers")
     return await _told(caller, await caller.all_of(USER))
 
@@ -119,13 +122,17 @@ def _named(names: dict[str, str], ids: Sequence[str]) -> list[str]:
 
 
 async def update_group(caller: Caller, asked: AdminRequest) -> None:
-    """Members come and go; the first ones make the group, and one without members may be removed."""
+    """Add or remove group members.
+
+    Adding members creates the group if necessary. A removal that lists no members deletes the
+    group, which must be empty.
+    """
     told = asked.document()
     name, members = told.get("group"), told.get("members") or []
-    if isinstance(members, str):  # so MinIO's client for Python has it
+    if isinstance(members, str):  # MinIO's Python client sends a single string
         members = [members]
     if not isinstance(name, str) or not all(isinstance(each, str) for each in members):
-        raise _invalid("The request names a group and its members.")
+        raise _invalid("The request must specify a group name and a list of member names.")
     group = await caller.found(GROUP, name)
     if not told.get("isRemove"):
         for each in members:
@@ -154,7 +161,7 @@ async def update_group(caller: Caller, asked: AdminRequest) -> None:
 
 
 async def group_info(caller: Caller, asked: AdminRequest) -> Any:
-    """One group with its members."""
+    """Return a group's members and policies."""
     name = asked.argument("group")
     await caller.demand("GetGroup", GroupName=name)
     group = await caller.find(GROUP, name)
@@ -169,14 +176,13 @@ async def group_info(caller: Caller, asked: AdminRequest) -> Any:
 
 
 async def list_groups(caller: Caller, asked: AdminRequest) -> Any:
-    """The names of all groups."""
     await caller.demand("ListGroups")
     return [each.record.name for each in await caller.all_of(GROUP)]
 
 
 def _state(status: object) -> str:
     if status not in _STATES:
-        raise _invalid("A status is enabled or disabled.")
+        raise _invalid("The status must be enabled or disabled.")
     return _STATES[str(status)]
 
 

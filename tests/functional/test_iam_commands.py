@@ -153,7 +153,7 @@ def test_an_operator_may_bring_a_key_and_bring_it_again(store: StoreProcess, acc
         ("other", pair, "EntityAlreadyExists"),
         ("brought", pair | {"SecretAccessKey": "another-secret"}, "EntityAlreadyExists"),
         ("other", pair | {"AccessKeyId": store.credentials[0]}, "EntityAlreadyExists"),
-        ("other", {"AccessKeyId": "LONELY"}, "given together"),
+        ("other", {"AccessKeyId": "LONELY"}, "specified together"),
         ("other", {"AccessKeyId": "a b", "SecretAccessKey": "long-enough"}, "3 to 128"),
         ("other", {"AccessKeyId": "SHORT", "SecretAccessKey": "short"}, "8 to 128"),
     ):
