@@ -27,7 +27,7 @@ from gateway.iam.service import QueryService, is_query_request
 from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
-from gateway.minio_admin.service import MINIO, MinioAdmin, is_admin_request
+from gateway.minio_admin.service import MINIO_BUCKET, MinioAdmin, is_admin_request
 from gateway.minio_replication import MINIO_REPLICATION_HEADER, is_health_probe, translate_request
 from gateway.operation import AnyOperation, ResourceKind
 from gateway.operations.buckets.cors import PREFLIGHT, cors_response_headers, handle_preflight
@@ -111,7 +111,7 @@ class Gateway:
             return handle_preflight(self._context, request)
         if request.bucket is None and request.method == "POST" and is_query_request(request):
             return self._query_service(request, http)
-        if request.bucket == MINIO and is_admin_request(request):
+        if request.bucket == MINIO_BUCKET and is_admin_request(request):
             return self._minio_admin(request, http)
         verified = self._authenticate(request, http)
         if verified is None and is_health_probe(request):

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from gateway.bucket_logs.line import log_line, verb_of
+from gateway.bucket_logs.line import format_log_line, operation_log_name
 from gateway.context import Context
 from gateway.domain.bucket_logging import EVENT_TIME, log_key
 from gateway.domain.encryption import EncryptionError
@@ -31,10 +31,10 @@ from gateway.website import WEBSITE
 from placement.errors import PlacementError
 from placement.ids import BucketId
 
-EVERY_SECONDS: Final = 300.0
+DELIVERY_INTERVAL_SECONDS: Final = 300.0
 OBJECT_SIZE_BYTES: Final = 4 << 20
 """The buffered size at which a log is delivered immediately."""
-WAITING_BYTES_MAX: Final = 32 << 20
+BUFFERED_BYTES_MAX: Final = 32 << 20
 _DAY_SECONDS: Final = 24 * 3600
 _UNIQUE_SIZE_BYTES: Final = 8
 _OTHER_VERBS: Final = {WEBSITE: "WEBSITE.{}.OBJECT", PREFLIGHT: "REST.{}.PREFLIGHT"}
@@ -43,13 +43,13 @@ _SOURCE_VERBS: Final = {
     "CopyObject": "REST.COPY.OBJECT_GET",
     "UploadPartCopy": "REST.COPY.PART_GET",
 }
-_OF_SOURCES: Final = frozenset({"AccessDenied", "NoSuchKey", "NoSuchVersion"})
+_SOURCE_ERROR_CODES: Final = frozenset({"AccessDenied", "NoSuchKey", "NoSuchVersion"})
 
 log = logging.getLogger("ostraka.bucket-logs")
 
 
 @dataclass(slots=True)
-class _Lines:
+class _LogBuffer:
     """The buffered log lines of one bucket for one day."""
 
     entry: BucketEntry
@@ -64,10 +64,10 @@ class BucketLogs:
         self.lost_total = 0
         """The number of lines that were dropped or could not be stored."""
         self._context = context
-        self._verbs = {operation.name: verb_of(operation) for operation in operations}
-        self._waiting: dict[tuple[BucketId, int], _Lines] = {}
+        self._verbs = {operation.name: operation_log_name(operation) for operation in operations}
+        self._buffers: dict[tuple[BucketId, int], _LogBuffer] = {}
         """Keyed by bucket ID and day, since a re-created bucket may belong to another account."""
-        self._waiting_bytes = 0
+        self._buffered_bytes = 0
         self._deliveries: set[asyncio.Task[None]] = set()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -87,7 +87,7 @@ class BucketLogs:
     def _add_source(self, http: HttpRequest) -> None:
         """Log the read of a copy's source, unless the request failed for an unrelated reason."""
         verb = _SOURCE_VERBS.get(http.operation)
-        if verb is None or not (200 <= http.status < 300 or http.error_code in _OF_SOURCES):
+        if verb is None or not (200 <= http.status < 300 or http.error_code in _SOURCE_ERROR_CODES):
             return
         try:
             source = parse_copy_source(http.headers)
@@ -102,11 +102,11 @@ class BucketLogs:
     def _add(
         self, entry: BucketEntry, http: HttpRequest, verb: str, access: ObjectAccess | None = None
     ) -> None:
-        if self._waiting_bytes >= WAITING_BYTES_MAX:
+        if self._buffered_bytes >= BUFFERED_BYTES_MAX:
             self.lost_total += 1
             return
         at_seconds = self._context.clock.now_ns() / 1e9 - http.total_seconds
-        line = log_line(
+        line = format_log_line(
             http,
             bucket=entry.name,
             region=entry.record.region,
@@ -115,16 +115,18 @@ class BucketLogs:
             at_seconds=at_seconds,
             access=access,
         )
-        place = (entry.bucket_id, int(at_seconds // _DAY_SECONDS))
-        found = self._waiting.setdefault(place, _Lines(entry))
-        found.entry = entry
-        found.lines.append(line)
-        found.size_bytes += len(line)
-        self._waiting_bytes += len(line)
-        if found.size_bytes >= OBJECT_SIZE_BYTES:
-            self._deliver(place)
+        buffer_key = (entry.bucket_id, int(at_seconds // _DAY_SECONDS))
+        buffer = self._buffers.setdefault(buffer_key, _LogBuffer(entry))
+        buffer.entry = entry
+        buffer.lines.append(line)
+        buffer.size_bytes += len(line)
+        self._buffered_bytes += len(line)
+        if buffer.size_bytes >= OBJECT_SIZE_BYTES:
+            self._deliver(buffer_key)
         elif self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(EVERY_SECONDS, self._deliver_all)
+            self._timer = asyncio.get_running_loop().call_later(
+                DELIVERY_INTERVAL_SECONDS, self._deliver_all
+            )
 
     async def close(self) -> None:
         """Deliver all buffered lines and wait for the deliveries to finish."""
@@ -133,8 +135,8 @@ class BucketLogs:
             await asyncio.wait(self._deliveries)
 
     def _verb(self, http: HttpRequest) -> str:
-        known = self._verbs.get(http.operation)
-        return known or _OTHER_VERBS.get(http.operation, "REST.{}.UNKNOWN").format(http.method)
+        verb = self._verbs.get(http.operation)
+        return verb or _OTHER_VERBS.get(http.operation, "REST.{}.UNKNOWN").format(http.method)
 
     def _requester(self, access_key: str) -> str:
         """Return the Requester field: an account root's canonical ID, or a user's or session's
@@ -150,17 +152,19 @@ class BucketLogs:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        for place in tuple(self._waiting):
-            self._deliver(place)
+        for buffer_key in tuple(self._buffers):
+            self._deliver(buffer_key)
 
-    def _deliver(self, place: tuple[BucketId, int]) -> None:
-        _, day = place
-        task = asyncio.get_running_loop().create_task(self._store(self._waiting.pop(place), day))
+    def _deliver(self, buffer_key: tuple[BucketId, int]) -> None:
+        _, day = buffer_key
+        task = asyncio.get_running_loop().create_task(
+            self._store(self._buffers.pop(buffer_key), day)
+        )
         self._deliveries.add(task)
         task.add_done_callback(self._deliveries.discard)
 
-    async def _store(self, waiting: _Lines, day: int) -> None:
-        metadata, source = self._context.metadata, waiting.entry
+    async def _store(self, buffer: _LogBuffer, day: int) -> None:
+        metadata, source = self._context.metadata, buffer.entry
         target = source.record.logging
         assert target is not None
         at_seconds = self._context.clock.now_ns() // 1_000_000_000
@@ -177,7 +181,7 @@ class BucketLogs:
             owner = await metadata.accounts.account(source.record.owner)
             if owner is None or entry.record.owner != owner.account_id:
                 raise NoSuchBucket(target.bucket)
-            text = "".join(f"{owner.canonical_id} {line}" for line in waiting.lines)
+            text = "".join(f"{owner.canonical_id} {line}" for line in buffer.lines)
             await put_service_object(self._context, entry, key, text.encode())
         # the owner deleted the target, so this is not counted as loss
         except NoSuchBucket as error:
@@ -186,7 +190,7 @@ class BucketLogs:
             *(S3Error, MetadataError, PlacementError, ObjectsError),
             *(EncryptionError, KeyServiceError),
         ) as error:
-            self.lost_total += len(waiting.lines)
+            self.lost_total += len(buffer.lines)
             log.warning("cannot deliver the access log of bucket %s: %s", source.name, error)
         finally:
-            self._waiting_bytes -= waiting.size_bytes
+            self._buffered_bytes -= buffer.size_bytes

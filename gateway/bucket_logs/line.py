@@ -15,11 +15,11 @@ from gateway.operation import AnyOperation, ResourceKind
 from gateway.s3.message import ObjectAccess
 
 _TEXT_LENGTH_MAX: Final = 2048
-_PRINTED: Final = "".join(c for c in string.printable if c.isprintable() and c not in '"\\')
+_PRINTABLE: Final = "".join(c for c in string.printable if c.isprintable() and c not in '"\\')
 _SECRETS: Final = frozenset({"x-amz-signature", "signature", "x-amz-security-token"})
 _DIGITS: Final = re.compile(r"[0-9]{1,19}")
 _WORDS: Final = re.compile(r"(?<=[a-z])(?=[A-Z])|-")
-_KINDS: Final = {
+_RESOURCE_TYPES: Final = {
     "uploadId": "UPLOAD",
     "partNumber": "PART",
     "delete": "MULTI_OBJECT_DELETE",
@@ -28,22 +28,22 @@ _KINDS: Final = {
 """The resource type to log for query parameters whose name differs from it."""
 
 
-def verb_of(operation: AnyOperation) -> str:
+def operation_log_name(operation: AnyOperation) -> str:
     """Return an operation's name in access logs, such as REST.PUT.OBJECT or REST.GET.VERSIONING."""
     match = operation.match
     if "x-amz-copy-source" in match.headers:
         return "REST.COPY.PART" if match.query else "REST.COPY.OBJECT"
     names = [argument.partition("=")[0] for argument in match.query]
-    named = next((name for name in names if name not in ("list-type", "x-id")), "")
+    subresource = next((name for name in names if name not in ("list-type", "x-id")), "")
     if "partNumber" in names:
-        named = "partNumber"
-    kind = _KINDS.get(named, _WORDS.sub("_", named).upper())
+        subresource = "partNumber"
+    kind = _RESOURCE_TYPES.get(subresource, _WORDS.sub("_", subresource).upper())
     if isinstance(kind, dict):
         kind = kind[match.resource]
     return f"REST.{match.method}.{kind or match.resource.value.upper()}"
 
 
-def log_line(
+def format_log_line(
     http: HttpRequest,
     *,
     bucket: str,
@@ -61,7 +61,7 @@ def log_line(
     headers, query = http.headers, http.target.partition(b"?")[2]
     if access is None:
         key, version, status, error_code = http.key, _version(query), http.status, http.error_code
-        uri = f'"{http.method} {_printed(_without_secrets(http.target))} HTTP/1.1"'
+        uri = f'"{http.method} {_escape_field(_without_secrets(http.target))} HTTP/1.1"'
         exchange = (
             str(http.bytes_out or "-"),
             _object_size(http),
@@ -85,12 +85,12 @@ def log_line(
         str(status),
         error_code or "-",
         *exchange,
-        f'"{_printed(headers.get("referer", "-"))}"',
-        f'"{_printed(headers.get("user-agent", "-"))}"',
+        f'"{_escape_field(headers.get("referer", "-"))}"',
+        f'"{_escape_field(headers.get("user-agent", "-"))}"',
         version,
         http.host_id or "-",
-        *_signature(headers.get("authorization", ""), query),
-        _printed(headers.get("host", "-")).replace(" ", "") or "-",
+        *_signature_fields(headers.get("authorization", ""), query),
+        _escape_field(headers.get("host", "-")).replace(" ", "") or "-",
         f"TLSv{http.tls_version}" if http.tls_version else "-",
         *("-", "-"),  # access point ARN, aclRequired
         region or "-",
@@ -98,9 +98,9 @@ def log_line(
     return " ".join(fields) + "\n"
 
 
-def _printed(text: str) -> str:
+def _escape_field(text: str) -> str:
     """Escape and truncate text so that it fits on one line between double quotes."""
-    return quote(text[:_TEXT_LENGTH_MAX], safe=_PRINTED, errors="replace")
+    return quote(text[:_TEXT_LENGTH_MAX], safe=_PRINTABLE, errors="replace")
 
 
 def _without_secrets(target: bytes) -> str:
@@ -129,7 +129,7 @@ def _version(query: bytes) -> str:
     return "-"
 
 
-def _signature(authorization: str, query: bytes) -> tuple[str, str, str]:
+def _signature_fields(authorization: str, query: bytes) -> tuple[str, str, str]:
     """Return the Signature Version, Cipher Suite and Authentication Type fields."""
     if authorization:
         return ("SigV2" if authorization.startswith("AWS ") else "SigV4", "-", "AuthHeader")

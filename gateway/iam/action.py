@@ -9,17 +9,17 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError
 from gateway.domain.tags import Tags
 from gateway.iam.provider_keys import ProviderKeys
-from gateway.iam.request_form import Form
-from gateway.iam.responses import Answer
+from gateway.iam.request_form import IamForm
+from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import IamEntity, Identities
 from gateway.metadata.store import Metadata
 from gateway.s3.message import Principal, S3Request
 
-VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
+API_VERSIONS: Final = {"iam": "2010-05-08", "sts": "2011-06-15"}
 
 
 @dataclass(frozen=True, slots=True)
-class Wire:
+class HttpContext:
     """The HTTP request and gateway services behind an IAM or STS call that came over the
     network.
     """
@@ -30,7 +30,7 @@ class Wire:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class IamCall:
     """One IAM or STS call: the caller and the parameters.
 
     `wire` is None when an operator acts as an account's root, in which case no policy is evaluated.
@@ -38,8 +38,8 @@ class Call:
 
     metadata: Metadata
     principal: Principal
-    form: Form
-    wire: Wire | None = None
+    form: IamForm
+    wire: HttpContext | None = None
 
     @property
     def identities(self) -> Identities:
@@ -51,7 +51,7 @@ class Call:
         return self.principal.account_id
 
     @property
-    def received(self) -> Wire:
+    def required_http_context(self) -> HttpContext:
         """The HTTP context, for actions that can only be called over the network."""
         assert self.wire is not None
         return self.wire
@@ -61,92 +61,92 @@ class Call:
         return await self.identities.find(self.account_id, kind, self.form.name(kind))
 
 
-Handle = Callable[[Call], Awaitable[Answer | None]]
+ActionHandler = Callable[[IamCall], Awaitable[ActionResult | None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Action:
+class IamAction:
     """An entry in the registry of IAM and STS actions.
 
-    `kind` is the type of entity that the action applies to. With `of_caller`, the name defaults to
-    the caller's. With `listing`, the action applies to all entities of that type.
+    `kind` is the type of entity that the action applies to. With `defaults_to_caller`, the name defaults to
+    the caller's. With `is_listing`, the action applies to all entities of that type.
     """
 
     name: str
-    handle: Handle
+    handle: ActionHandler
     kind: EntityKind | None = None
-    of_caller: bool = False
-    listing: bool = False
+    defaults_to_caller: bool = False
+    is_listing: bool = False
     service: str = "iam"
-    free: bool = False
+    skips_authorization: bool = False
     """Skip the standard permission check, because the action grants nothing that the caller lacks,
     or because its handler does the authorization.
     """
-    unsigned: bool = False
+    allows_unsigned: bool = False
     """The caller is authenticated by something other than a request signature."""
-    tagging: bool = False
+    accepts_tags: bool = False
     """The action creates an entity and accepts tags, which also require the Tag permission."""
-    renaming: bool = False
+    can_rename: bool = False
     """The action can change the entity's name or path."""
 
-    def permissions(self, form: Form) -> tuple[str, ...]:
+    def permissions(self, form: IamForm) -> tuple[str, ...]:
         """Return the policy actions that this request requires."""
-        own = f"{self.service}:{self.name}"
-        if not self.tagging or not form.has_tags or self.kind is None:
-            return (own,)
-        return own, f"{self.service}:Tag{self.kind.title}"
+        permission = f"{self.service}:{self.name}"
+        if not self.accepts_tags or not form.has_tags or self.kind is None:
+            return (permission,)
+        return permission, f"{self.service}:Tag{self.kind.title}"
 
 
-_ARN_ARGUMENTS: Final = {
+_ARN_PARAMETERS: Final = {
     iam.POLICY.letter: "PolicyArn",
     iam.PROVIDER.letter: "OpenIDConnectProviderArn",
 }
 
 
-class Asked(NamedTuple):
+class IamResource(NamedTuple):
     """The ARN and tags of a resource against which policies are evaluated."""
 
     arn: str
     tags: Tags = ()
 
 
-async def resources_of(action: Action, call: Call) -> tuple[Asked, ...]:
+async def resolve_resources(action: IamAction, call: IamCall) -> tuple[IamResource, ...]:
     """Return the resources on which the caller needs permission for this action.
 
     A rename or move also needs permission on the new ARN (IAM API Reference, "UpdateUser"). Only
     parameters that the action uses are considered, so that a caller cannot be authorized for one
     resource and change another. Raises ValidationError.
     """
-    asked = await _resource_of(action, call)
+    resource = await _resolve_resource(action, call)
     kind, form = action.kind, call.form
-    if kind is None or not action.renaming:
-        return (asked,)
-    path, _, name = asked.arn.partition(f":{kind.word}")[2].rpartition("/")
+    if kind is None or not action.can_rename:
+        return (resource,)
+    path, _, name = resource.arn.partition(f":{kind.word}")[2].rpartition("/")
     path = form.get("NewPath") or f"{path}/"
     name = form.get(f"New{kind.title}Name") or name
-    return asked, Asked(iam.arn(call.account_id, kind, path, name), asked.tags)
+    return resource, IamResource(iam.arn(call.account_id, kind, path, name), resource.tags)
 
 
-async def _resource_of(action: Action, call: Call) -> Asked:
+async def _resolve_resource(action: IamAction, call: IamCall) -> IamResource:
     kind, form, account_id = action.kind, call.form, call.account_id
     if kind is None:
-        return Asked("*")
-    if action.listing:
-        return Asked(iam.arn(account_id, kind, form.path_prefix(), ""))
-    argument = None if action.tagging else _ARN_ARGUMENTS.get(kind.letter)
+        return IamResource("*")
+    if action.is_listing:
+        return IamResource(iam.arn(account_id, kind, form.path_prefix(), ""))
+    argument = None if action.accepts_tags else _ARN_PARAMETERS.get(kind.letter)
     if argument is not None and (arn := form.get(argument)) is not None:
-        named = await call.identities.find_by_arn(account_id, kind, arn)
-        return Asked(arn, () if named is None else named.record.tags)
+        entity = await call.identities.find_by_arn(account_id, kind, arn)
+        return IamResource(arn, () if entity is None else entity.record.tags)
     url = form.get("Url")
     if kind is iam.PROVIDER and url is not None:
-        return Asked(iam.arn(account_id, kind, "/", iam.provider_name(url)))
+        return IamResource(iam.arn(account_id, kind, "/", iam.provider_name(url)))
     name = form.get(f"{kind.title}Name")
     if name is None:
-        if action.of_caller:
-            return Asked(call.principal.arn, call.principal.tags)
-        return Asked(iam.arn(account_id, kind, "/", ""))
+        if action.defaults_to_caller:
+            return IamResource(call.principal.arn, call.principal.tags)
+        return IamResource(iam.arn(account_id, kind, "/", ""))
     try:
         found = await call.find(kind)
     except IamError:
-        return Asked(iam.arn(account_id, kind, form.path() or "/", name))
-    return Asked(found.arn, found.record.tags)
+        return IamResource(iam.arn(account_id, kind, form.path() or "/", name))
+    return IamResource(found.arn, found.record.tags)

@@ -7,10 +7,10 @@ from gateway.condition_keys import RequestConditionKeys
 from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.tags import Tags
-from gateway.iam.action import Call
+from gateway.iam.action import IamCall
 
 
-class CallFacts:
+class IamConditionKeys:
     """Provides the values of policy condition keys for one IAM or STS request.
 
     It adds the `extra_keys`, the tags that the request sets and the resource's tags to the keys
@@ -19,28 +19,28 @@ class CallFacts:
 
     def __init__(
         self,
-        facts: RequestConditionKeys,
-        further: Mapping[str, Sequence[str]],
+        request_keys: RequestConditionKeys,
+        extra_keys: Mapping[str, Sequence[str]],
         *,
-        set_tags: Tags = (),
+        request_tags: Tags = (),
         resource_tags: Tags = (),
     ) -> None:
-        self._facts = facts
-        self._further = further
+        self._request_keys = request_keys
+        self._extra_keys = extra_keys
         self._tags = {
-            "aws:requesttag": set_tags,
+            "aws:requesttag": request_tags,
             "aws:resourcetag": resource_tags,
             "iam:resourcetag": resource_tags,
         }
 
     def values(self, key: str) -> Sequence[str] | None:
         """Return the values of a condition key, or None if the request does not have the key."""
-        found = self._further.get(key)
-        if found is not None:
-            return found
+        values = self._extra_keys.get(key)
+        if values is not None:
+            return values
         name, _, tag = key.partition("/")
         tags = self._tags.get(name)
-        return self._facts.values(key) if tags is None else tag_values(tags, tag)
+        return self._request_keys.values(key) if tags is None else tag_values(tags, tag)
 
 
 _PARAMETERS = {
@@ -51,36 +51,36 @@ _PARAMETERS = {
 }
 
 
-def facts_of(
-    call: Call,
+def call_condition_keys(
+    call: IamCall,
     owner: str,
-    further: Mapping[str, Sequence[str]] | None = None,
+    extra_keys: Mapping[str, Sequence[str]] | None = None,
     *,
     resource_tags: Tags = (),
-) -> CallFacts:
+) -> IamConditionKeys:
     """Return the condition keys for a call on a resource that belongs to the account `owner`."""
-    told: dict[str, Sequence[str]] = {
+    parameter_keys: dict[str, Sequence[str]] = {
         key: (value,)
         for key, parameter in _PARAMETERS.items()
         if (value := call.form.get(parameter)) is not None
     }
-    if keys := call.form.told_tag_keys():
-        told["aws:tagkeys"] = keys
-    context, request = call.received.context, call.received.request
-    facts = RequestConditionKeys(
+    if keys := call.form.raw_tag_keys():
+        parameter_keys["aws:tagkeys"] = keys
+    context, request = call.required_http_context.context, call.required_http_context.request
+    request_keys = RequestConditionKeys(
         request, call.principal, owner, context.region, context.clock.now_ns()
     )
-    return CallFacts(
-        facts,
-        {**told, **(further or {})},
-        set_tags=call.form.told_tags(),
+    return IamConditionKeys(
+        request_keys,
+        {**parameter_keys, **(extra_keys or {})},
+        request_tags=call.form.raw_tags(),
         resource_tags=resource_tags,
     )
 
 
-def access_request_of(
-    call: Call, permission: str, resource: str, owner: str, *, resource_tags: Tags = ()
+def build_access_request(
+    call: IamCall, permission: str, resource: str, owner: str, *, resource_tags: Tags = ()
 ) -> AccessRequest:
     """Build the policy evaluation input for an action on a resource of the account `owner`."""
-    facts = facts_of(call, owner, resource_tags=resource_tags)
-    return AccessRequest(to_policy_caller(call.principal), permission, resource, facts)
+    condition_keys = call_condition_keys(call, owner, resource_tags=resource_tags)
+    return AccessRequest(to_policy_caller(call.principal), permission, resource, condition_keys)

@@ -1,16 +1,16 @@
 """Handlers shared by users, groups and roles: list, rename and delete."""
 
 from gateway.domain.identity.iam import EntityKind
-from gateway.iam.action import Call, Handle
+from gateway.iam.action import ActionHandler, IamCall
 from gateway.iam.response_elements import entity_element, page_element
-from gateway.iam.responses import Answer
+from gateway.iam.responses import ActionResult
 from gateway.metadata.policy_principals import roles_with_current_arns
 
 
-def listing(kind: EntityKind) -> Handle:
+def list_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for ListUsers, ListGroups or ListRoles."""
 
-    async def handle(call: Call) -> Answer:
+    async def handle(call: IamCall) -> ActionResult:
         form = call.form
         page = await call.identities.page(
             call.account_id,
@@ -19,17 +19,17 @@ def listing(kind: EntityKind) -> Handle:
             marker=form.marker(),
             path_prefix=form.path_prefix(),
         )
-        told = await roles_with_current_arns(call.identities, page.entities)
-        return page_element(f"{kind.title}s", page, [entity_element(each) for each in told])
+        entities = await roles_with_current_arns(call.identities, page.entities)
+        return page_element(f"{kind.title}s", page, [entity_element(each) for each in entities])
 
     return handle
 
 
-def renaming(kind: EntityKind) -> Handle:
+def rename_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for UpdateUser or UpdateGroup, which change the name or path."""
     argument = f"New{kind.title}Name"
 
-    async def handle(call: Call) -> None:
+    async def handle(call: IamCall) -> None:
         form = call.form
         new_name = form.get(argument)
         await call.identities.rename(
@@ -43,10 +43,10 @@ def renaming(kind: EntityKind) -> Handle:
     return handle
 
 
-def deleting(kind: EntityKind) -> Handle:
+def delete_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for DeleteUser, DeleteGroup or DeleteRole."""
 
-    async def handle(call: Call) -> None:
+    async def handle(call: IamCall) -> None:
         await call.identities.delete(call.account_id, kind, call.form.name(kind))
 
     return handle

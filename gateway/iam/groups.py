@@ -1,60 +1,60 @@
 """IAM groups and their members."""
 
 from gateway.domain.identity.iam import GROUP, USER
-from gateway.iam.action import Action, Call
-from gateway.iam.entity_actions import deleting, listing, renaming
-from gateway.iam.response_elements import cut, entity_element
-from gateway.iam.responses import Answer
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.entity_actions import delete_handler, list_handler, rename_handler
+from gateway.iam.response_elements import entity_element, paginate
+from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
 
 
-async def _create(call: Call) -> Answer:
+async def _create(call: IamCall) -> ActionResult:
     form = call.form
     record = IamRecord(kind="", unique_id="", name="", path=form.path() or "/", created_ms=0)
-    made = await call.identities.create(call.account_id, GROUP, form.new_name(GROUP), record)
-    return {"Group": entity_element(made)}
+    group = await call.identities.create(call.account_id, GROUP, form.new_name(GROUP), record)
+    return {"Group": entity_element(group)}
 
 
-async def _get(call: Call) -> Answer:
+async def _get(call: IamCall) -> ActionResult:
     group = await call.find(GROUP)
     users = await call.identities.members(group)
-    shown = [(each.record.name.lower(), entity_element(each)) for each in users]
+    items = [(each.record.name.lower(), entity_element(each)) for each in users]
     return {
         "Group": entity_element(group),
-        **cut("Users", shown, call.form.marker(), call.form.limit()),
+        **paginate("Users", items, call.form.marker(), call.form.limit()),
     }
 
 
-async def _list_of_user(call: Call) -> Answer:
+async def _list_for_user(call: IamCall) -> ActionResult:
     user = await call.find(USER)
-    found = await call.identities.by_ids(call.account_id, user.record.groups)
+    entities = await call.identities.by_ids(call.account_id, user.record.groups)
     groups = sorted(
-        (each for each in found if each is not None), key=lambda group: group.record.name.lower()
+        (each for each in entities if each is not None), key=lambda group: group.record.name.lower()
     )
-    shown = [(each.record.name.lower(), entity_element(each)) for each in groups]
-    return cut("Groups", shown, call.form.marker(), call.form.limit())
+    items = [(each.record.name.lower(), entity_element(each)) for each in groups]
+    return paginate("Groups", items, call.form.marker(), call.form.limit())
 
 
-async def _add(call: Call) -> None:
+async def _add_user(call: IamCall) -> None:
     await grants.add_to_group(
         call.identities, call.account_id, call.form.name(GROUP), call.form.name(USER)
     )
 
 
-async def _remove(call: Call) -> None:
+async def _remove_user(call: IamCall) -> None:
     await grants.remove_from_group(
         call.identities, call.account_id, call.form.name(GROUP), call.form.name(USER)
     )
 
 
 ACTIONS = (
-    Action("CreateGroup", _create, GROUP),
-    Action("GetGroup", _get, GROUP),
-    Action("UpdateGroup", renaming(GROUP), GROUP, renaming=True),
-    Action("ListGroups", listing(GROUP), GROUP, listing=True),
-    Action("ListGroupsForUser", _list_of_user, USER),
-    Action("DeleteGroup", deleting(GROUP), GROUP),
-    Action("AddUserToGroup", _add, GROUP),
-    Action("RemoveUserFromGroup", _remove, GROUP),
+    IamAction("CreateGroup", _create, GROUP),
+    IamAction("GetGroup", _get, GROUP),
+    IamAction("UpdateGroup", rename_handler(GROUP), GROUP, can_rename=True),
+    IamAction("ListGroups", list_handler(GROUP), GROUP, is_listing=True),
+    IamAction("ListGroupsForUser", _list_for_user, USER),
+    IamAction("DeleteGroup", delete_handler(GROUP), GROUP),
+    IamAction("AddUserToGroup", _add_user, GROUP),
+    IamAction("RemoveUserFromGroup", _remove_user, GROUP),
 )

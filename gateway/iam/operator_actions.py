@@ -3,17 +3,17 @@
 from collections.abc import Mapping
 
 from gateway.domain.identity.iam import IamError, IamErrorCode
-from gateway.iam.action import Call
+from gateway.iam.action import IamCall
 from gateway.iam.registry import ACTIONS
-from gateway.iam.request_form import Form
-from gateway.iam.responses import Answer
+from gateway.iam.request_form import IamForm
+from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.callers import root_principal
 from gateway.metadata.store import Metadata
 
 
-async def act(
+async def run_operator_action(
     metadata: Metadata, account: str, name: str, parameters: Mapping[str, str]
-) -> Answer | None:
+) -> ActionResult | None:
     """Run an IAM action as the root of the account with this name or ID.
 
     Raises the action's IAM error, TooMuchContention or NoSuchAccount.
@@ -23,4 +23,4 @@ async def act(
         raise IamError(IamErrorCode.INVALID_ACTION, f"{name[:128]} is not a supported IAM action.")
     record = await metadata.accounts.get_by_name_or_id(account)
     principal = root_principal(record, "")
-    return await action.handle(Call(metadata, principal, Form(dict(parameters))))
+    return await action.handle(IamCall(metadata, principal, IamForm(dict(parameters))))

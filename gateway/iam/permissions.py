@@ -5,30 +5,30 @@ from itertools import product
 from gateway.domain.access import is_allowed_by_identity
 from gateway.domain.identity.iam import access_denied_error
 from gateway.domain.tags import Tags
-from gateway.iam.action import Action, Call, resources_of
-from gateway.iam.condition_keys import access_request_of
+from gateway.iam.action import IamAction, IamCall, resolve_resources
+from gateway.iam.condition_keys import build_access_request
 
 
-async def authorize(action: Action, call: Call) -> None:
+async def authorize(action: IamAction, call: IamCall) -> None:
     """Raise AccessDenied unless the caller has every permission that the action requires."""
-    if action.free or _is_root(call):
+    if action.skips_authorization or _is_root(call):
         return
-    asked = await resources_of(action, call)
-    for (resource, tags), permission in product(asked, action.permissions(call.form)):
-        demand_permission(call, permission, resource, tags)
+    resources = await resolve_resources(action, call)
+    for (resource, tags), permission in product(resources, action.permissions(call.form)):
+        require_permission(call, permission, resource, tags)
 
 
-def demand_permission(call: Call, permission: str, resource: str, tags: Tags = ()) -> None:
+def require_permission(call: IamCall, permission: str, resource: str, tags: Tags = ()) -> None:
     """Raise AccessDenied unless the caller has a permission on a resource with these tags."""
     if _is_root(call):
         return
     principal = call.principal
-    question = access_request_of(
+    access_request = build_access_request(
         call, permission, resource, principal.account_id, resource_tags=tags
     )
-    if not is_allowed_by_identity(question, principal.policies, principal.session_policy):
+    if not is_allowed_by_identity(access_request, principal.policies, principal.session_policy):
         raise access_denied_error(principal.arn, permission, resource)
 
 
-def _is_root(call: Call) -> bool:
+def _is_root(call: IamCall) -> bool:
     return call.principal.fast_path_account == call.principal.account_id

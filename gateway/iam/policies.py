@@ -11,15 +11,15 @@ from gateway.domain.identity.iam import (
     IamErrorCode,
 )
 from gateway.domain.identity.managed_policies import ALL, managed_policy
-from gateway.iam.action import Action, Call, Handle
+from gateway.iam.action import ActionHandler, IamAction, IamCall
 from gateway.iam.response_elements import (
     Element,
-    cut,
-    encoded,
-    known_policy_element,
+    built_in_policy_element,
+    encode_policy,
+    paginate,
     policy_element,
 )
-from gateway.iam.responses import Answer
+from gateway.iam.responses import ActionResult
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import pack_policy
@@ -32,12 +32,12 @@ _SCOPES = ("All", "AWS", "Local")
 _USAGES = ("PermissionsPolicy", "PermissionsBoundary")
 
 
-def policy_arn(call: Call) -> str:
+def policy_arn(call: IamCall) -> str:
     """Return the request's required PolicyArn parameter."""
     return call.form.required("PolicyArn", length_max=_ARN_LENGTH_MAX, length_min=_ARN_LENGTH_MIN)
 
 
-def demand_own(arn: str) -> str:
+def require_customer_managed(arn: str) -> str:
     """Return the ARN if it is not that of a built-in policy. Raises UnmodifiableEntity
     otherwise.
     """
@@ -46,12 +46,14 @@ def demand_own(arn: str) -> str:
     return arn
 
 
-async def own_policy(call: Call) -> IamEntity:
+async def find_customer_policy(call: IamCall) -> IamEntity:
     """Look up the customer managed policy in the request's PolicyArn parameter."""
-    return await grants.find_policy(call.identities, call.account_id, demand_own(policy_arn(call)))
+    return await grants.find_policy(
+        call.identities, call.account_id, require_customer_managed(policy_arn(call))
+    )
 
 
-def managed_document(call: Call) -> str:
+def parse_managed_document(call: IamCall) -> str:
     """Return the request's PolicyDocument, validated as a managed policy."""
     document = call.form.document("PolicyDocument")
     iam.read_identity_policy(document)
@@ -60,14 +62,14 @@ def managed_document(call: Call) -> str:
     return document
 
 
-def of_boundaries(call: Call) -> bool:
+def lists_only_boundaries(call: IamCall) -> bool:
     """Return whether the request lists only permissions boundaries, which are not supported."""
     return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
 
 
-async def _create(call: Call) -> Answer:
+async def _create(call: IamCall) -> ActionResult:
     form = call.form
-    name, document = form.new_name(POLICY), managed_document(call)
+    name, document = form.new_name(POLICY), parse_managed_document(call)
     description = form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
     record = IamRecord(
         kind="",
@@ -79,25 +81,25 @@ async def _create(call: Call) -> Answer:
         description=description or "",
         tags=form.tags(POLICY),
     )
-    made = await call.identities.create(call.account_id, POLICY, name, record)
-    return {"Policy": policy_element(made, 0, whole=True)}
+    policy = await call.identities.create(call.account_id, POLICY, name, record)
+    return {"Policy": policy_element(policy, 0, with_tags=True)}
 
 
-async def _get(call: Call) -> Answer:
+async def _get(call: IamCall) -> ActionResult:
     arn = policy_arn(call)
-    known = managed_policy(arn)
-    if known is not None:
+    built_in = managed_policy(arn)
+    if built_in is not None:
         attached = await count_built_in_attachments(call.identities, call.account_id)
-        return {"Policy": known_policy_element(known, attached[arn])}
-    found = await own_policy(call)
-    count = await call.identities.count_attachments(found)
-    return {"Policy": policy_element(found, count, whole=True)}
+        return {"Policy": built_in_policy_element(built_in, attached[arn])}
+    policy = await find_customer_policy(call)
+    count = await call.identities.count_attachments(policy)
+    return {"Policy": policy_element(policy, count, with_tags=True)}
 
 
-async def _list(call: Call) -> Answer:
+async def _list(call: IamCall) -> ActionResult:
     """List customer managed policies, then built-in ones. There are few enough to read them all."""
     form = call.form
-    scope, nothing = form.choice("Scope", _SCOPES) or "All", of_boundaries(call)
+    scope, only_boundaries = form.choice("Scope", _SCOPES) or "All", lists_only_boundaries(call)
     marker, limit, prefix = form.marker(), form.limit(), form.path_prefix()
     attached_only = form.flag("OnlyAttached")
     items: list[tuple[str, Element]] = []
@@ -112,23 +114,23 @@ async def _list(call: Call) -> Answer:
     if scope != "Local" and prefix == "/":
         attached = await count_built_in_attachments(call.identities, call.account_id)
         items += [
-            ("2/" + each.name, known_policy_element(each, attached[each.arn]))
+            ("2/" + each.name, built_in_policy_element(each, attached[each.arn]))
             for each in ALL
             if attached[each.arn] or not attached_only
         ]
-    return cut("Policies", [] if nothing else items, marker, limit)
+    return paginate("Policies", [] if only_boundaries else items, marker, limit)
 
 
-async def _delete(call: Call) -> None:
-    found = await own_policy(call)
-    await call.identities.delete(call.account_id, POLICY, found.record.name)
+async def _delete(call: IamCall) -> None:
+    policy = await find_customer_policy(call)
+    await call.identities.delete(call.account_id, POLICY, policy.record.name)
 
 
 # Inline policies
 
 
-def _put_inline(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> None:
+def _put_inline(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> None:
         form = call.form
         name, policy = form.name(kind), form.policy_name()
         document = form.document("PolicyDocument")
@@ -138,30 +140,30 @@ def _put_inline(kind: EntityKind) -> Handle:
     return handle
 
 
-def _get_inline(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> Answer:
+def _get_inline(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> ActionResult:
         policy = call.form.policy_name()
         entity = await call.find(kind)
         return {
             f"{kind.title}Name": entity.record.name,
             "PolicyName": policy,
-            "PolicyDocument": encoded(grants.inline_document(entity, policy)),
+            "PolicyDocument": encode_policy(grants.inline_document(entity, policy)),
         }
 
     return handle
 
 
-def _list_inline(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> Answer:
+def _list_inline(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> ActionResult:
         entity = await call.find(kind)
         names = [(name, name) for name, _ in entity.record.inline]
-        return cut("PolicyNames", names, call.form.marker(), call.form.limit())
+        return paginate("PolicyNames", names, call.form.marker(), call.form.limit())
 
     return handle
 
 
-def _delete_inline(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> None:
+def _delete_inline(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> None:
         await grants.delete_inline(
             call.identities,
             call.account_id,
@@ -176,50 +178,50 @@ def _delete_inline(kind: EntityKind) -> Handle:
 # Attached managed policies
 
 
-def _attach(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> None:
+def _attach(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> None:
         name = call.form.name(kind)
         await grants.attach(call.identities, call.account_id, kind, name, policy_arn(call))
 
     return handle
 
 
-def _detach(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> None:
+def _detach(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> None:
         name = call.form.name(kind)
         await grants.detach(call.identities, call.account_id, kind, name, policy_arn(call))
 
     return handle
 
 
-def _list_attached(kind: EntityKind) -> Handle:
-    async def handle(call: Call) -> Answer:
-        found = await grants.attached_policies(call.identities, await call.find(kind))
-        shown = [(name, {"PolicyName": name, "PolicyArn": arn}) for name, arn in found]
-        return cut("AttachedPolicies", shown, call.form.marker(), call.form.limit())
+def _list_attached(kind: EntityKind) -> ActionHandler:
+    async def handle(call: IamCall) -> ActionResult:
+        attached = await grants.attached_policies(call.identities, await call.find(kind))
+        items = [(name, {"PolicyName": name, "PolicyArn": arn}) for name, arn in attached]
+        return paginate("AttachedPolicies", items, call.form.marker(), call.form.limit())
 
     return handle
 
 
-def _actions_of(kind: EntityKind) -> tuple[Action, ...]:
+def _build_actions(kind: EntityKind) -> tuple[IamAction, ...]:
     title = kind.title
     return (
-        Action(f"Put{title}Policy", _put_inline(kind), kind),
-        Action(f"Get{title}Policy", _get_inline(kind), kind),
-        Action(f"List{title}Policies", _list_inline(kind), kind),
-        Action(f"Delete{title}Policy", _delete_inline(kind), kind),
-        Action(f"Attach{title}Policy", _attach(kind), kind),
-        Action(f"Detach{title}Policy", _detach(kind), kind),
-        Action(f"ListAttached{title}Policies", _list_attached(kind), kind),
+        IamAction(f"Put{title}Policy", _put_inline(kind), kind),
+        IamAction(f"Get{title}Policy", _get_inline(kind), kind),
+        IamAction(f"List{title}Policies", _list_inline(kind), kind),
+        IamAction(f"Delete{title}Policy", _delete_inline(kind), kind),
+        IamAction(f"Attach{title}Policy", _attach(kind), kind),
+        IamAction(f"Detach{title}Policy", _detach(kind), kind),
+        IamAction(f"ListAttached{title}Policies", _list_attached(kind), kind),
     )
 
 
 ACTIONS = (
-    Action("CreatePolicy", _create, POLICY, tagging=True),
-    Action("GetPolicy", _get, POLICY),
-    Action("ListPolicies", _list, POLICY, listing=True),
-    Action("DeletePolicy", _delete, POLICY),
-    *_actions_of(USER),
-    *_actions_of(GROUP),
-    *_actions_of(ROLE),
+    IamAction("CreatePolicy", _create, POLICY, accepts_tags=True),
+    IamAction("GetPolicy", _get, POLICY),
+    IamAction("ListPolicies", _list, POLICY, is_listing=True),
+    IamAction("DeletePolicy", _delete, POLICY),
+    *_build_actions(USER),
+    *_build_actions(GROUP),
+    *_build_actions(ROLE),
 )

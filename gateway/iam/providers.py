@@ -9,36 +9,36 @@ import msgspec
 
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import PROVIDER, IamError, IamErrorCode
-from gateway.iam.action import Action, Call
-from gateway.iam.request_form import violated
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.request_form import constraint_violation
 from gateway.iam.response_elements import tag_elements
-from gateway.iam.responses import Answer
+from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import ComputeChange, EntityChange, IamEntity
 from gateway.metadata.identities.records import IamRecord
 from gateway.s3.headers import format_iso8601
 
-_PAGE = 1000
+_PAGE_SIZE = 1000
 _THUMBPRINT_LENGTH = 40
 
 
-def _thumbprints(call: Call) -> tuple[str, ...]:
+def _thumbprints(call: IamCall) -> tuple[str, ...]:
     return call.form.members(
         "ThumbprintList", count_max=iam.THUMBPRINTS_MAX, length_max=_THUMBPRINT_LENGTH
     )
 
 
-async def find_provider(call: Call) -> IamEntity:
+async def find_provider(call: IamCall) -> IamEntity:
     """Look up the provider in the OpenIDConnectProviderArn parameter. Raises NoSuchEntity."""
     arn = call.form.required("OpenIDConnectProviderArn", length_max=2048, length_min=20)
-    found = await call.identities.find_by_arn(call.account_id, PROVIDER, arn)
-    if found is None:
+    provider = await call.identities.find_by_arn(call.account_id, PROVIDER, arn)
+    if provider is None:
         raise IamError(
             IamErrorCode.NO_SUCH_ENTITY, f"OpenIDConnect Provider not found for arn {arn}"
         )
-    return found
+    return provider
 
 
-async def _create(call: Call) -> Answer:
+async def _create(call: IamCall) -> ActionResult:
     form = call.form
     url = form.required("Url", length_max=255, pattern=iam.PROVIDER_URL)
     record = IamRecord(
@@ -52,11 +52,13 @@ async def _create(call: Call) -> Answer:
         clients=form.members("ClientIDList", count_max=iam.CLIENTS_MAX, length_max=255),
         thumbprints=_thumbprints(call),
     )
-    made = await call.identities.create(call.account_id, PROVIDER, iam.provider_name(url), record)
-    return {"OpenIDConnectProviderArn": made.arn}
+    provider = await call.identities.create(
+        call.account_id, PROVIDER, iam.provider_name(url), record
+    )
+    return {"OpenIDConnectProviderArn": provider.arn}
 
 
-async def _get(call: Call) -> Answer:
+async def _get(call: IamCall) -> ActionResult:
     record = (await find_provider(call)).record
     return {
         "Url": record.description,
@@ -67,17 +69,17 @@ async def _get(call: Call) -> Answer:
     }
 
 
-async def _list(call: Call) -> Answer:
-    page = await call.identities.page(call.account_id, PROVIDER, limit=_PAGE)
+async def _list(call: IamCall) -> ActionResult:
+    page = await call.identities.page(call.account_id, PROVIDER, limit=_PAGE_SIZE)
     return {"OpenIDConnectProviderList": [{"Arn": each.arn} for each in page.entities]}
 
 
-async def _change(call: Call, decide: ComputeChange) -> None:
-    found = await find_provider(call)
-    await call.identities.change(call.account_id, PROVIDER, found.record.name, decide)
+async def _change(call: IamCall, decide: ComputeChange) -> None:
+    provider = await find_provider(call)
+    await call.identities.change(call.account_id, PROVIDER, provider.record.name, decide)
 
 
-async def _add_client(call: Call) -> None:
+async def _add_client(call: IamCall) -> None:
     client = call.form.required("ClientID", length_max=255)
 
     async def decide(entity: IamEntity) -> EntityChange | None:
@@ -91,20 +93,20 @@ async def _add_client(call: Call) -> None:
     await _change(call, decide)
 
 
-async def _remove_client(call: Call) -> None:
+async def _remove_client(call: IamCall) -> None:
     client = call.form.required("ClientID", length_max=255)
 
     async def decide(entity: IamEntity) -> EntityChange:
-        left = tuple(each for each in entity.record.clients if each != client)
-        return EntityChange(msgspec.structs.replace(entity.record, clients=left))
+        remaining = tuple(each for each in entity.record.clients if each != client)
+        return EntityChange(msgspec.structs.replace(entity.record, clients=remaining))
 
     await _change(call, decide)
 
 
-async def _update_thumbprints(call: Call) -> None:
+async def _update_thumbprints(call: IamCall) -> None:
     thumbprints = _thumbprints(call)
     if not thumbprints:
-        raise violated("thumbprintList", "[]", "have length greater than or equal to 1")
+        raise constraint_violation("thumbprintList", "[]", "have length greater than or equal to 1")
 
     async def decide(entity: IamEntity) -> EntityChange:
         return EntityChange(msgspec.structs.replace(entity.record, thumbprints=thumbprints))
@@ -112,17 +114,17 @@ async def _update_thumbprints(call: Call) -> None:
     await _change(call, decide)
 
 
-async def _delete(call: Call) -> None:
-    found = await find_provider(call)
-    await call.identities.delete(call.account_id, PROVIDER, found.record.name)
+async def _delete(call: IamCall) -> None:
+    provider = await find_provider(call)
+    await call.identities.delete(call.account_id, PROVIDER, provider.record.name)
 
 
 ACTIONS = (
-    Action("CreateOpenIDConnectProvider", _create, PROVIDER, tagging=True),
-    Action("GetOpenIDConnectProvider", _get, PROVIDER),
-    Action("ListOpenIDConnectProviders", _list, PROVIDER, listing=True),
-    Action("AddClientIDToOpenIDConnectProvider", _add_client, PROVIDER),
-    Action("RemoveClientIDFromOpenIDConnectProvider", _remove_client, PROVIDER),
-    Action("UpdateOpenIDConnectProviderThumbprint", _update_thumbprints, PROVIDER),
-    Action("DeleteOpenIDConnectProvider", _delete, PROVIDER),
+    IamAction("CreateOpenIDConnectProvider", _create, PROVIDER, accepts_tags=True),
+    IamAction("GetOpenIDConnectProvider", _get, PROVIDER),
+    IamAction("ListOpenIDConnectProviders", _list, PROVIDER, is_listing=True),
+    IamAction("AddClientIDToOpenIDConnectProvider", _add_client, PROVIDER),
+    IamAction("RemoveClientIDFromOpenIDConnectProvider", _remove_client, PROVIDER),
+    IamAction("UpdateOpenIDConnectProviderThumbprint", _update_thumbprints, PROVIDER),
+    IamAction("DeleteOpenIDConnectProvider", _delete, PROVIDER),
 )

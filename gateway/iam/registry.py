@@ -16,9 +16,9 @@ from gateway.iam import (
     users,
     web_identity,
 )
-from gateway.iam.action import Action
+from gateway.iam.action import IamAction
 
-ACTIONS: Final[dict[str, Action]] = {
+ACTIONS: Final[dict[str, IamAction]] = {
     action.name: action
     for action in (
         *users.ACTIONS,

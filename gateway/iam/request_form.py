@@ -30,7 +30,7 @@ _TAG: Final = "Tags.member."
 _DOCUMENT: Final = re.compile(r"[\t\n\r\x20-\xff]+")
 
 
-class Form:
+class IamForm:
     """The decoded parameters of an IAM or STS request. The methods raise ValidationError."""
 
     def __init__(self, fields: Mapping[str, str]) -> None:
@@ -53,11 +53,17 @@ class Form:
         if value is None:
             return None
         if len(value) > length_max:
-            raise violated(name, value, f"have length less than or equal to {length_max}")
+            raise constraint_violation(
+                name, value, f"have length less than or equal to {length_max}"
+            )
         if len(value) < length_min:
-            raise violated(name, value, f"have length greater than or equal to {length_min}")
+            raise constraint_violation(
+                name, value, f"have length greater than or equal to {length_min}"
+            )
         if pattern is not None and pattern.fullmatch(value) is None:
-            raise violated(name, value, f"satisfy regular expression pattern: {pattern.pattern}")
+            raise constraint_violation(
+                name, value, f"satisfy regular expression pattern: {pattern.pattern}"
+            )
         return value
 
     def required(
@@ -71,7 +77,7 @@ class Form:
         """Validate and return a required string parameter."""
         value = self.text(name, length_max=length_max, length_min=length_min, pattern=pattern)
         if value is None:
-            raise absent(name)
+            raise missing_parameter(name)
         return value
 
     def name(self, kind: EntityKind) -> str:
@@ -99,8 +105,8 @@ class Form:
 
     def path_prefix(self) -> str:
         """Return the PathPrefix parameter, which defaults to "/"."""
-        found = self.text("PathPrefix", length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH_PREFIX)
-        return found or "/"
+        prefix = self.text("PathPrefix", length_max=iam.PATH_LENGTH_MAX, pattern=iam.PATH_PREFIX)
+        return prefix or "/"
 
     def document(self, name: str) -> str:
         """Return a required parameter that holds a policy document."""
@@ -110,7 +116,7 @@ class Form:
         """Return an optional parameter whose value must be one of `known`."""
         value = self._fields.get(name)
         if value is not None and value not in known:
-            raise violated(name, value, f"satisfy enum value set: [{', '.join(known)}]")
+            raise constraint_violation(name, value, f"satisfy enum value set: [{', '.join(known)}]")
         return value
 
     def flag(self, name: str) -> bool:
@@ -126,28 +132,28 @@ class Form:
             raise IamError(IamErrorCode.VALIDATION, f"{name} must be an integer.")
         number = int(value)
         if number < lowest:
-            raise violated(name, value, f"have value greater than or equal to {lowest}")
+            raise constraint_violation(name, value, f"have value greater than or equal to {lowest}")
         if number > highest:
-            raise violated(name, value, f"have value less than or equal to {highest}")
+            raise constraint_violation(name, value, f"have value less than or equal to {highest}")
         return number
 
     def members(self, name: str, *, count_max: int, length_max: int) -> tuple[str, ...]:
         """Return the values of the list parameter `name`.member.N, in order and without
         duplicates.
         """
-        found: list[str] = []
+        values: list[str] = []
         for number in range(1, count_max + 2):
             value = self.text(f"{name}.member.{number}", length_max=length_max)
             if value is None:
                 break
             if number > count_max:
                 raise iam.limit_exceeded_error(name, count_max)
-            found.append(value)
-        return tuple(dict.fromkeys(found))
+            values.append(value)
+        return tuple(dict.fromkeys(values))
 
     def tags(self, kind: EntityKind) -> Tags:
         """Validate and return the Tags.member.N parameters as tags for this type of entity."""
-        found: list[tuple[str, str]] = []
+        values: list[tuple[str, str]] = []
         for number in range(1, TAGS_MAX + 2):
             key = self.text(
                 f"{_TAG}{number}.Key", length_max=TAG_KEY_LENGTH_MAX, pattern=TAG_PATTERN
@@ -162,26 +168,26 @@ class Form:
                 length_min=0,
                 pattern=TAG_PATTERN,
             )
-            found.append((key, value or ""))
-        return validate_tags(kind, found)
+            values.append((key, value or ""))
+        return validate_tags(kind, values)
 
-    def told_tags(self) -> Tags:
+    def raw_tags(self) -> Tags:
         """Return the Tags.member.N parameters without validating them."""
-        keys = self._told(_TAG + "{}.Key")
+        keys = self._raw_members(_TAG + "{}.Key")
         return tuple(
             (key, self._fields.get(f"{_TAG}{number}.Value", ""))
             for number, key in enumerate(keys, 1)
         )
 
-    def told_tag_keys(self) -> tuple[str, ...]:
+    def raw_tag_keys(self) -> tuple[str, ...]:
         """Return the keys of the tags that the request sets or removes, without validating them."""
-        return (*self._told(_TAG + "{}.Key"), *self._told("TagKeys.member.{}"))
+        return (*self._raw_members(_TAG + "{}.Key"), *self._raw_members("TagKeys.member.{}"))
 
-    def _told(self, name: str) -> list[str]:
-        found: list[str] = []
-        while (value := self._fields.get(name.format(len(found) + 1))) is not None:
-            found.append(value)
-        return found
+    def _raw_members(self, name: str) -> list[str]:
+        values: list[str] = []
+        while (value := self._fields.get(name.format(len(values) + 1))) is not None:
+            values.append(value)
+        return values
 
     @property
     def has_tags(self) -> bool:
@@ -205,12 +211,12 @@ class Form:
             raise IamError(IamErrorCode.VALIDATION, "Invalid Marker.") from None
 
 
-def write_marker(name: str) -> str:
+def encode_marker(name: str) -> str:
     """Encode the last name of a page as the Marker for the next page."""
     return urlsafe_b64encode(name.encode()).decode()
 
 
-def read_form(body: bytes) -> Form:
+def parse_form(body: bytes) -> IamForm:
     """Parse a URL-encoded request body. The first value of a repeated name wins.
 
     Raises ValidationError.
@@ -230,27 +236,27 @@ def read_form(body: bytes) -> Form:
     fields: dict[str, str] = {}
     for name, value in pairs:
         fields.setdefault(name, value)
-    return Form(fields)
+    return IamForm(fields)
 
 
-def absent(name: str) -> IamError:
+def missing_parameter(name: str) -> IamError:
     """Return the ValidationError for a missing required parameter."""
     return IamError(
         IamErrorCode.VALIDATION,
-        f"1 validation error detected: Value null at '{_lower(name)}' failed to satisfy "
+        f"1 validation error detected: Value null at '{_lower_first(name)}' failed to satisfy "
         "constraint: Member must not be null",
     )
 
 
-def violated(name: str, value: str, constraint: str) -> IamError:
+def constraint_violation(name: str, value: str, constraint: str) -> IamError:
     """Return AWS's ValidationError for a violated constraint. Long values are truncated."""
-    shown = value if len(value) <= 256 else value[:256] + "..."
+    truncated = value if len(value) <= 256 else value[:256] + "..."
     return IamError(
         IamErrorCode.VALIDATION,
-        f"1 validation error detected: Value '{shown}' at '{_lower(name)}' failed to satisfy "
+        f"1 validation error detected: Value '{truncated}' at '{_lower_first(name)}' failed to satisfy "
         f"constraint: Member must {constraint}",
     )
 
 
-def _lower(name: str) -> str:
+def _lower_first(name: str) -> str:
     return name[:1].lower() + name[1:]

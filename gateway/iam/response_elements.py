@@ -7,23 +7,23 @@ from urllib.parse import quote
 
 from gateway.domain.identity.managed_policies import ManagedPolicy
 from gateway.domain.identity.policy_versions import PolicyVersion
-from gateway.iam.request_form import write_marker
-from gateway.iam.responses import Value
+from gateway.iam.request_form import encode_marker
+from gateway.iam.responses import ResultValue
 from gateway.metadata.identities.identities import EntityPage, IamEntity
 from gateway.metadata.identities.policies import unpack_policy
 from gateway.metadata.identities.policy_versions import versions_of
 from gateway.metadata.identities.records import IamRecord
 from gateway.s3.headers import format_iso8601
 
-Element = Mapping[str, Value | None]
-ONLY_VERSION = "v1"
+Element = Mapping[str, ResultValue | None]
+BUILT_IN_VERSION_ID = "v1"
 """The version ID of every built-in managed policy."""
 
 
-def entity_element(entity: IamEntity, *, whole: bool = False) -> Element:
-    """Describe a user, group or role. `whole` adds the tags, which listings omit."""
+def entity_element(entity: IamEntity, *, with_tags: bool = False) -> Element:
+    """Describe a user, group or role. `with_tags` adds the tags, which listings omit."""
     record, title = entity.record, entity.kind.title
-    found: dict[str, Value | None] = {
+    members: dict[str, ResultValue | None] = {
         "Path": record.path,
         f"{title}Name": record.name,
         f"{title}Id": record.unique_id,
@@ -31,12 +31,12 @@ def entity_element(entity: IamEntity, *, whole: bool = False) -> Element:
         "CreateDate": format_iso8601(record.created_ms),
     }
     if record.document:
-        found["AssumeRolePolicyDocument"] = encoded(unpack_policy(record.document).decode())
-        found["MaxSessionDuration"] = record.session_seconds_max
-        found["Description"] = record.description or None
-    if whole and record.tags:
-        found["Tags"] = tag_elements(record)
-    return found
+        members["AssumeRolePolicyDocument"] = encode_policy(unpack_policy(record.document).decode())
+        members["MaxSessionDuration"] = record.session_seconds_max
+        members["Description"] = record.description or None
+    if with_tags and record.tags:
+        members["Tags"] = tag_elements(record)
+    return members
 
 
 def tag_elements(record: IamRecord) -> list[Element]:
@@ -44,8 +44,8 @@ def tag_elements(record: IamRecord) -> list[Element]:
     return [{"Key": key, "Value": value} for key, value in record.tags]
 
 
-def policy_element(entity: IamEntity, attachments: int, *, whole: bool = False) -> Element:
-    """Describe a customer managed policy. `whole` adds the tags, which listings omit."""
+def policy_element(entity: IamEntity, attachments: int, *, with_tags: bool = False) -> Element:
+    """Describe a customer managed policy. `with_tags` adds the tags, which listings omit."""
     record, versions = entity.record, versions_of(entity.record)
     return {
         "PolicyName": record.name,
@@ -59,18 +59,18 @@ def policy_element(entity: IamEntity, attachments: int, *, whole: bool = False) 
         "Description": record.description or None,
         "CreateDate": format_iso8601(record.created_ms),
         "UpdateDate": format_iso8601(versions.newest_first[0].created_ms),
-        "Tags": tag_elements(record) if whole and record.tags else None,
+        "Tags": tag_elements(record) if with_tags and record.tags else None,
     }
 
 
-def known_policy_element(policy: ManagedPolicy, attachments: int) -> Element:
+def built_in_policy_element(policy: ManagedPolicy, attachments: int) -> Element:
     """Describe a built-in managed policy."""
     return {
         "PolicyName": policy.name,
         "PolicyId": policy.policy_id,
         "Arn": policy.arn,
         "Path": "/",
-        "DefaultVersionId": ONLY_VERSION,
+        "DefaultVersionId": BUILT_IN_VERSION_ID,
         "AttachmentCount": attachments,
         "PermissionsBoundaryUsageCount": 0,
         "IsAttachable": True,
@@ -83,43 +83,45 @@ def known_policy_element(policy: ManagedPolicy, attachments: int) -> Element:
 def version_element(version: PolicyVersion, *, is_default: bool, document: str = "") -> Element:
     """Describe a version of a managed policy, including its document if one is given."""
     return {
-        "Document": encoded(document) or None,
+        "Document": encode_policy(document) or None,
         "VersionId": version.version_id,
         "IsDefaultVersion": is_default,
         "CreateDate": format_iso8601(version.created_ms),
     }
 
 
-def encoded(document: str) -> str:
+def encode_policy(document: str) -> str:
     """Percent-encode a policy document (RFC 3986), as IAM responses require."""
     return quote(document, safe="-_.~")
 
 
-def page_element(name: str, page: EntityPage, shown: Sequence[Element]) -> Element:
+def page_element(name: str, page: EntityPage, page_items: Sequence[Element]) -> Element:
     """Describe a page of entities, with the marker for the next page."""
     return {
-        name: shown,
+        name: page_items,
         "IsTruncated": page.marker is not None,
-        "Marker": None if page.marker is None else write_marker(page.marker),
+        "Marker": None if page.marker is None else encode_marker(page.marker),
     }
 
 
-def cut(name: str, items: Sequence[tuple[str, str | Element]], marker: str, limit: int) -> Element:
+def paginate(
+    name: str, items: Sequence[tuple[str, str | Element]], marker: str, limit: int
+) -> Element:
     """Return one page of an in-memory list of (sort key, item) pairs as the member `name`."""
-    shown, page = cut_off(items, marker, limit)
-    return {name: shown, **page}
+    page_items, page = split_page(items, marker, limit)
+    return {name: page_items, **page}
 
 
 Item = TypeVar("Item")
 
 
-def cut_off(
+def split_page(
     items: Sequence[tuple[str, Item]], marker: str, limit: int
 ) -> tuple[list[Item], Element]:
     """Return one page of (sort key, item) pairs as (items, IsTruncated and Marker members)."""
-    left = sorted((item for item in items if item[0] > marker), key=itemgetter(0))
-    shown, more = left[:limit], len(left) > limit
-    return [value for _, value in shown], {
+    remaining = sorted((item for item in items if item[0] > marker), key=itemgetter(0))
+    page_items, more = remaining[:limit], len(remaining) > limit
+    return [value for _, value in page_items], {
         "IsTruncated": more,
-        "Marker": write_marker(shown[-1][0]) if more else None,
+        "Marker": encode_marker(page_items[-1][0]) if more else None,
     }

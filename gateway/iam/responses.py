@@ -13,18 +13,18 @@ NAMESPACES: Final = {
 _HEADERS: Final = (("Content-Type", "text/xml"),)
 
 
-class Entries(dict[str, int]):
+class EntryMap(dict[str, int]):
     """A map that is rendered as `<entry>` elements. An ordinary mapping is rendered as a
     structure.
     """
 
 
-Value = Union[str, int, bool, "Mapping[str, Value | None]", "Sequence[Value]"]
-Answer = Mapping[str, Value | None]
+ResultValue = Union[str, int, bool, "Mapping[str, ResultValue | None]", "Sequence[ResultValue]"]
+ActionResult = Mapping[str, ResultValue | None]
 """The members of an action's result. Members that are None are omitted."""
 
 
-def _render(name: str, value: Value | None) -> str:
+def _render(name: str, value: ResultValue | None) -> str:
     if value is None:
         return ""
     if isinstance(value, str):
@@ -33,34 +33,38 @@ def _render(name: str, value: Value | None) -> str:
         return element(name, "true" if value else "false")
     if isinstance(value, int):
         return element(name, str(value))
-    if isinstance(value, Entries):
+    if isinstance(value, EntryMap):
         inside = "".join(
             f"<entry>{element('key', key)}{element('value', str(count))}</entry>"
             for key, count in value.items()
         )
     elif isinstance(value, Mapping):
-        inside = "".join(_render(each, below) for each, below in value.items())
+        inside = "".join(_render(each, child) for each, child in value.items())
     else:
         inside = "".join(_render("member", each) for each in value)
     return f"<{name}>{inside}</{name}>"
 
 
-def answer(service: str, action: str, result: Answer | None, request_id: str) -> S3Response:
+def success_response(
+    service: str, action: str, result: ActionResult | None, request_id: str
+) -> S3Response:
     """Render the 200 response of an action. `result` is None if the action returns no data."""
-    told = "" if result is None else _render(f"{action}Result", result)
+    result_xml = "" if result is None else _render(f"{action}Result", result)
     root = f"{action}Response"
     body = (
-        f'<{root} xmlns="{NAMESPACES[service]}">{told}<ResponseMetadata>'
+        f'<{root} xmlns="{NAMESPACES[service]}">{result_xml}<ResponseMetadata>'
         f"{element('RequestId', request_id)}</ResponseMetadata></{root}>\n"
     )
     return S3Response(200, list(_HEADERS), body.encode())
 
 
-def refusal(service: str, code: str, status: int, message: str, request_id: str) -> S3Response:
+def error_response(
+    service: str, code: str, status: int, message: str, request_id: str
+) -> S3Response:
     """Render an IAM or STS error response."""
-    who = "Sender" if status < 500 else "Receiver"
+    fault_type = "Sender" if status < 500 else "Receiver"
     body = (
-        f'<ErrorResponse xmlns="{NAMESPACES[service]}"><Error>{element("Type", who)}'
+        f'<ErrorResponse xmlns="{NAMESPACES[service]}"><Error>{element("Type", fault_type)}'
         f"{element('Code', code)}{element('Message', message)}</Error>"
         f"{element('RequestId', request_id)}</ErrorResponse>\n"
     )

@@ -5,11 +5,11 @@ import msgspec
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, IamError, IamErrorCode
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.iam.action import Action, Call
-from gateway.iam.entity_actions import deleting, listing
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.entity_actions import delete_handler, list_handler
 from gateway.iam.response_elements import entity_element
-from gateway.iam.responses import Answer
-from gateway.iam.users import refuse_boundary
+from gateway.iam.responses import ActionResult
+from gateway.iam.users import reject_permissions_boundary
 from gateway.metadata.identities.identities import EntityChange, IamEntity
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.identities.records import IamRecord
@@ -19,17 +19,17 @@ from gateway.metadata.records import PolicyPrincipal
 _DESCRIPTION_LENGTH_MAX = 1000
 
 
-def _session_seconds(call: Call) -> int | None:
+def _session_seconds(call: IamCall) -> int | None:
     return call.form.number(
         "MaxSessionDuration", iam.ROLE_SESSION_SECONDS_MIN, iam.ROLE_SESSION_SECONDS_MAX
     )
 
 
-def _description(call: Call) -> str | None:
+def _description(call: IamCall) -> str | None:
     return call.form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
 
 
-async def _principals(call: Call, trust: str) -> tuple[PolicyPrincipal, ...]:
+async def _resolve_trusted_principals(call: IamCall, trust: str) -> tuple[PolicyPrincipal, ...]:
     """Resolve the principals in a trust policy. Raises MalformedPolicyDocument."""
     policy = iam.read_trust_policy(trust)
     try:
@@ -38,16 +38,16 @@ async def _principals(call: Call, trust: str) -> tuple[PolicyPrincipal, ...]:
         raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
 
 
-async def _answer(call: Call, role: IamEntity) -> Answer:
-    (told,) = await roles_with_current_arns(call.identities, [role])
-    return {"Role": entity_element(told, whole=True)}
+async def _role_result(call: IamCall, role: IamEntity) -> ActionResult:
+    (current,) = await roles_with_current_arns(call.identities, [role])
+    return {"Role": entity_element(current, with_tags=True)}
 
 
-async def _create(call: Call) -> Answer:
+async def _create(call: IamCall) -> ActionResult:
     form = call.form
-    refuse_boundary(call)
+    reject_permissions_boundary(call)
     name, trust = form.new_name(ROLE), form.document("AssumeRolePolicyDocument")
-    principals = await _principals(call, trust)
+    principals = await _resolve_trusted_principals(call, trust)
     record = IamRecord(
         kind="",
         unique_id="",
@@ -60,15 +60,15 @@ async def _create(call: Call) -> Answer:
         session_seconds_max=_session_seconds(call) or iam.ROLE_SESSION_SECONDS_MIN,
         tags=form.tags(ROLE),
     )
-    made = await call.identities.create(call.account_id, ROLE, name, record)
-    return await _answer(call, made)
+    role = await call.identities.create(call.account_id, ROLE, name, record)
+    return await _role_result(call, role)
 
 
-async def _get(call: Call) -> Answer:
-    return await _answer(call, await call.find(ROLE))
+async def _get(call: IamCall) -> ActionResult:
+    return await _role_result(call, await call.find(ROLE))
 
 
-async def _update(call: Call) -> Answer:
+async def _update(call: IamCall) -> ActionResult:
     seconds, description = _session_seconds(call), _description(call)
 
     async def decide(entity: IamEntity) -> EntityChange:
@@ -85,7 +85,7 @@ async def _update(call: Call) -> Answer:
     return {}
 
 
-async def _describe(call: Call) -> Answer:
+async def _update_description(call: IamCall) -> ActionResult:
     """Handle UpdateRoleDescription, which unlike UpdateRole returns the role."""
     description = call.form.required(
         "Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0
@@ -95,12 +95,12 @@ async def _describe(call: Call) -> Answer:
         return EntityChange(msgspec.structs.replace(entity.record, description=description))
 
     changed = await call.identities.change(call.account_id, ROLE, call.form.name(ROLE), decide)
-    return await _answer(call, changed)
+    return await _role_result(call, changed)
 
 
-async def _update_trust(call: Call) -> None:
+async def _update_trust(call: IamCall) -> None:
     trust = call.form.document("PolicyDocument")
-    principals = await _principals(call, trust)
+    principals = await _resolve_trusted_principals(call, trust)
     packed = pack_policy(trust.encode())
 
     async def decide(entity: IamEntity) -> EntityChange:
@@ -112,11 +112,11 @@ async def _update_trust(call: Call) -> None:
 
 
 ACTIONS = (
-    Action("CreateRole", _create, ROLE, tagging=True),
-    Action("GetRole", _get, ROLE),
-    Action("ListRoles", listing(ROLE), ROLE, listing=True),
-    Action("UpdateRole", _update, ROLE),
-    Action("UpdateRoleDescription", _describe, ROLE),
-    Action("UpdateAssumeRolePolicy", _update_trust, ROLE),
-    Action("DeleteRole", deleting(ROLE), ROLE),
+    IamAction("CreateRole", _create, ROLE, accepts_tags=True),
+    IamAction("GetRole", _get, ROLE),
+    IamAction("ListRoles", list_handler(ROLE), ROLE, is_listing=True),
+    IamAction("UpdateRole", _update, ROLE),
+    IamAction("UpdateRoleDescription", _update_description, ROLE),
+    IamAction("UpdateAssumeRolePolicy", _update_trust, ROLE),
+    IamAction("DeleteRole", delete_handler(ROLE), ROLE),
 )

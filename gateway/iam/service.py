@@ -17,12 +17,12 @@ from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.failures import classify_failure
 from gateway.http.audit_log import subject_of
 from gateway.http.message import BodyTooLargeError, HttpRequest
-from gateway.iam.action import VERSIONS, Action, Call, Wire
+from gateway.iam.action import API_VERSIONS, HttpContext, IamAction, IamCall
 from gateway.iam.permissions import authorize
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.registry import ACTIONS
-from gateway.iam.request_form import Form, read_form
-from gateway.iam.responses import answer, refusal
+from gateway.iam.request_form import IamForm, parse_form
+from gateway.iam.responses import error_response, success_response
 from gateway.metadata.errors import TooMuchContention
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
@@ -34,8 +34,8 @@ BODY_SIZE_BYTES_MAX: Final = 256 * 1024
 _FORM: Final = "application/x-www-form-urlencoded"
 _SERVICE: Final = re.compile(r"/(iam|sts)/aws4_request\b")
 _NANOSECONDS: Final = 1_000_000_000
-_UNPROVED: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
-_RENAMED: Final = {
+_UNVERIFIED_BODY: Final = VerifiedSignature(UNSIGNED_PAYLOAD)
+_IAM_ERROR_CODES: Final = {
     "InvalidAccessKeyId": ("InvalidClientTokenId", 403),
     "InvalidToken": ("InvalidClientTokenId", 403),
     "ExpiredToken": ("ExpiredToken", 403),
@@ -64,10 +64,10 @@ class QueryService:
         service = _SERVICE.search(request.headers.get("authorization", ""))
         name = "sts" if service is None else service[1]
         try:
-            return await self._answer(request, http, None if service is None else name)
-        except IamError as refused:
-            code, status = refused.code.value
-            message = refused.message
+            return await self._dispatch(request, http, None if service is None else name)
+        except IamError as iam_error:
+            code, status = iam_error.code.value
+            message = iam_error.message
         except ClientDisconnected:
             raise
         except TooMuchContention:
@@ -76,13 +76,15 @@ class QueryService:
         except BodyTooLargeError:
             code, status, message = "ValidationError", 400, "The request body is too large."
         except Exception as error:
-            known = classify_failure(http, error)
-            code, status = _RENAMED.get(known.code.code, (known.code.code, known.code.status))
-            message = known.message
+            s3_error = classify_failure(http, error)
+            code, status = _IAM_ERROR_CODES.get(
+                s3_error.code.code, (s3_error.code.code, s3_error.code.status)
+            )
+            message = s3_error.message
         http.error_code = code
-        return refusal(name, code, status, message, http.request_id)
+        return error_response(name, code, status, message, http.request_id)
 
-    async def _answer(
+    async def _dispatch(
         self, request: S3Request, http: HttpRequest, service: str | None
     ) -> S3Response:
         if service is None:
@@ -90,34 +92,34 @@ class QueryService:
         else:
             principal, form = await self._signed_form(request, http, service)
         request.principal = principal
-        action = _action_of(form, service or "sts")
-        if service is None and not action.unsigned:
+        action = _find_action(form, service or "sts")
+        if service is None and not action.allows_unsigned:
             raise IamError(IamErrorCode.MISSING_TOKEN, "Request is missing Authentication Token")
         http.operation = action.name
         http.identity = subject_of(form)
-        wire = Wire(self._context, request, self.provider_keys)
-        call = Call(self._context.metadata, principal, form, wire)
+        http_context = HttpContext(self._context, request, self.provider_keys)
+        call = IamCall(self._context.metadata, principal, form, http_context)
         await authorize(action, call)
         result = await action.handle(call)
-        return answer(action.service, action.name, result, http.request_id)
+        return success_response(action.service, action.name, result, http.request_id)
 
-    async def _unsigned_form(self, request: S3Request, http: HttpRequest) -> Form:
+    async def _unsigned_form(self, request: S3Request, http: HttpRequest) -> IamForm:
         if "authorization" in request.headers:
             raise S3Error(
                 ErrorCode.SIGNATURE_DOES_NOT_MATCH,
                 "Credential should be scoped to the service iam or sts.",
             )
-        return read_form(await _read_body(request, http))
+        return parse_form(await _read_body(request, http))
 
     async def _signed_form(
         self, request: S3Request, http: HttpRequest, service: str
-    ) -> tuple[Principal, Form]:
+    ) -> tuple[Principal, IamForm]:
         claim = sigv4.parse_header(request, self._context.region, service=service)
-        principal, _, body = await read_signed(self._context, claim, request, http)
-        return principal, read_form(body)
+        principal, _, body = await read_signed_body(self._context, claim, request, http)
+        return principal, parse_form(body)
 
 
-async def read_signed(
+async def read_signed_body(
     context: Context, claim: sigv4.SigV4Claim, request: S3Request, http: HttpRequest
 ) -> tuple[Principal, str, bytes]:
     """Read the body, verify the signature over it, and return (principal, secret key, body)."""
@@ -134,20 +136,20 @@ async def read_signed(
 async def _read_body(request: S3Request, http: HttpRequest) -> bytes:
     """Read the whole body before it has been authenticated. Raises MaxMessageLengthExceeded."""
     raw = await buffer_unsized_body(http.body)
-    payload = make_payload(request.headers, raw, _UNPROVED, body_checksums=False)
+    payload = make_payload(request.headers, raw, _UNVERIFIED_BODY, body_checksums=False)
     return await payload.read_document(BODY_SIZE_BYTES_MAX)
 
 
-def _action_of(form: Form, service: str) -> Action:
+def _find_action(form: IamForm, service: str) -> IamAction:
     name, version = form.get("Action"), form.get("Version")
     if name is None:
         raise IamError(IamErrorCode.INVALID_ACTION, "The request has no Action parameter.")
     action = ACTIONS.get(name)
-    if action is None or action.service != service or version not in (None, VERSIONS[service]):
-        shown = name[:128]
+    if action is None or action.service != service or version not in (None, API_VERSIONS[service]):
+        truncated = name[:128]
         raise IamError(
             IamErrorCode.INVALID_ACTION,
-            f"Could not find operation {shown} for version {(version or 'NO_VERSION')[:32]}; it is "
+            f"Could not find operation {truncated} for version {(version or 'NO_VERSION')[:32]}; it is "
             "not implemented by this server.",
         )
     return action

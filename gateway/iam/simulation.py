@@ -21,10 +21,10 @@ from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
 from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.wildcards import normalize_condition_key
-from gateway.iam.action import Action, Call
-from gateway.iam.condition_keys import facts_of
-from gateway.iam.permissions import demand_permission
-from gateway.iam.responses import Answer, Value
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.condition_keys import call_condition_keys
+from gateway.iam.permissions import require_permission
+from gateway.iam.responses import ActionResult, ResultValue
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_identity_policy
 from gateway.s3.message import Principal, PrincipalSession
@@ -36,7 +36,7 @@ _POLICIES_MAX: Final = 20
 _CONTEXT: Final = "ContextEntries.member."
 
 
-class _Named(NamedTuple):
+class _SourcePolicy(NamedTuple):
     """A policy with the SourcePolicyId and SourcePolicyType that simulation results report."""
 
     name: str
@@ -44,21 +44,21 @@ class _Named(NamedTuple):
     policy: Policy
 
 
-async def _simulate_principal(call: Call) -> Answer:
+async def _simulate_principal(call: IamCall) -> ActionResult:
     """Simulate the policies of a user, group or role. Callers may always simulate themselves."""
     arn = call.form.required("PolicySourceArn", length_max=_ARN_LENGTH_MAX, length_min=20)
     if arn != call.principal.arn:
-        demand_permission(call, "iam:SimulatePrincipalPolicy", arn)
-    entity = await _source(call, arn)
-    policies = [policy async for policy in _policies_of(call, entity)]
+        require_permission(call, "iam:SimulatePrincipalPolicy", arn)
+    entity = await _find_source(call, arn)
+    policies = [policy async for policy in _entity_policies(call, entity)]
     caller = PolicyCaller(
         call.account_id, arn, call.principal.canonical_id, entity.record.unique_id
     )
-    tried = replace(call, principal=_as_principal(call, entity))
-    return _results(tried, caller, [*policies, *_given_policies(call)])
+    simulated = replace(call, principal=_as_principal(call, entity))
+    return _evaluate_all(simulated, caller, [*policies, *_input_policies(call)])
 
 
-def _as_principal(call: Call, entity: IamEntity) -> Principal:
+def _as_principal(call: IamCall, entity: IamEntity) -> Principal:
     """Build the principal that supplies the condition keys of a simulated user, group or role."""
     record, session = entity.record, None
     if entity.kind is ROLE:
@@ -76,19 +76,19 @@ def _as_principal(call: Call, entity: IamEntity) -> Principal:
     )
 
 
-async def _simulate_custom(call: Call) -> Answer:
+async def _simulate_custom(call: IamCall) -> ActionResult:
     """Simulate the policies that are supplied in the request."""
-    policies = _given_policies(call)
+    policies = _input_policies(call)
     if not policies:
         raise IamError(IamErrorCode.VALIDATION, "PolicyInputList must not be empty.")
     arn = call.form.text("CallerArn", length_max=_ARN_LENGTH_MAX) or iam.arn(
         call.account_id, USER, "/", "simulated"
     )
-    tried = replace(call, principal=_named(call, arn))
-    return _results(tried, PolicyCaller(call.account_id, arn), policies)
+    simulated = replace(call, principal=_principal_from_arn(call, arn))
+    return _evaluate_all(simulated, PolicyCaller(call.account_id, arn), policies)
 
 
-def _named(call: Call, arn: str) -> Principal:
+def _principal_from_arn(call: IamCall, arn: str) -> Principal:
     """Build a simulated principal from an ARN alone, without looking it up."""
     path, _, name = arn.partition(f":{USER.word}")[2].rpartition("/")
     return msgspec.structs.replace(
@@ -104,45 +104,45 @@ def _named(call: Call, arn: str) -> Principal:
     )
 
 
-async def _source(call: Call, arn: str) -> IamEntity:
+async def _find_source(call: IamCall, arn: str) -> IamEntity:
     for kind in (USER, GROUP, ROLE):
-        found = await call.identities.find_by_arn(call.account_id, kind, arn)
-        if found is not None:
-            return found
+        source = await call.identities.find_by_arn(call.account_id, kind, arn)
+        if source is not None:
+            return source
     raise IamError(IamErrorCode.NO_SUCH_ENTITY, f"The entity {arn} cannot be found.")
 
 
-async def _policies_of(call: Call, entity: IamEntity) -> AsyncIterator[_Named]:
+async def _entity_policies(call: IamCall, entity: IamEntity) -> AsyncIterator[_SourcePolicy]:
     """Yield the inline and managed policies of an entity and of its groups."""
     groups = await call.identities.by_ids(call.account_id, entity.record.groups)
     for holder in (entity, *(group for group in groups if group is not None)):
         word = holder.kind.word
         for name, packed in holder.record.inline:
             label = f"{word}_{holder.record.name}_{name}"
-            yield _Named(label, word, load_identity_policy(packed))
-        own = []
+            yield _SourcePolicy(label, word, load_identity_policy(packed))
+        customer_ids = []
         for attached in holder.record.attached:
-            if known := managed_policy(attached):
-                yield _Named(known.name, "aws-managed", known.policy)
+            if built_in := managed_policy(attached):
+                yield _SourcePolicy(built_in.name, "aws-managed", built_in.policy)
             else:
-                own.append(attached)
-        for found in await call.identities.by_ids(call.account_id, own):
-            if found is not None:
-                policy = load_identity_policy(found.record.document)
-                yield _Named(found.record.name, "user-managed", policy)
+                customer_ids.append(attached)
+        for source in await call.identities.by_ids(call.account_id, customer_ids):
+            if source is not None:
+                policy = load_identity_policy(source.record.document)
+                yield _SourcePolicy(source.record.name, "user-managed", policy)
 
 
-def _given_policies(call: Call) -> list[_Named]:
+def _input_policies(call: IamCall) -> list[_SourcePolicy]:
     documents = call.form.members(
         "PolicyInputList", count_max=_POLICIES_MAX, length_max=iam.MANAGED_POLICY_SIZE_MAX * 8
     )
     return [
-        _Named(f"PolicyInputList.{number}", "none", iam.read_identity_policy(document))
+        _SourcePolicy(f"PolicyInputList.{number}", "none", iam.read_identity_policy(document))
         for number, document in enumerate(documents, 1)
     ]
 
 
-def _results(call: Call, caller: PolicyCaller, policies: list[_Named]) -> Answer:
+def _evaluate_all(call: IamCall, caller: PolicyCaller, policies: list[_SourcePolicy]) -> ActionResult:
     """Evaluate every requested action on every requested resource."""
     form = call.form
     actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)
@@ -150,43 +150,47 @@ def _results(call: Call, caller: PolicyCaller, policies: list[_Named]) -> Answer
         raise IamError(IamErrorCode.VALIDATION, "ActionNames must not be empty.")
     resources = form.members("ResourceArns", count_max=_NAMES_MAX, length_max=_ARN_LENGTH_MAX)
     bucket = _bucket_rules(call)
-    facts = facts_of(call, call.account_id, dict(_context(call)))
-    results: list[Value] = []
+    condition_keys = call_condition_keys(call, call.account_id, dict(_context_entries(call)))
+    results: list[ResultValue] = []
     for action in actions:
         for resource in resources or ("*",):
-            question = AccessRequest(caller, action, resource, facts)
-            results.append(_result(question, policies, bucket))
+            access_request = AccessRequest(caller, action, resource, condition_keys)
+            results.append(_evaluate_request(access_request, policies, bucket))
     return {"EvaluationResults": results, "IsTruncated": False}
 
 
-def _result(question: AccessRequest, policies: list[_Named], bucket: BucketRules) -> Value:
+def _evaluate_request(
+    access_request: AccessRequest, policies: list[_SourcePolicy], bucket: BucketRules
+) -> ResultValue:
     identity = [each.policy for each in policies]
-    of_bucket = (
-        [] if bucket.policy is None else [_Named("ResourcePolicy", "resource", bucket.policy)]
+    bucket_policies = (
+        []
+        if bucket.policy is None
+        else [_SourcePolicy("ResourcePolicy", "resource", bucket.policy)]
     )
-    everything = [*policies, *of_bucket]
-    denying = [each for each in everything if evaluate((each.policy,), question).denied]
+    all_policies = [*policies, *bucket_policies]
+    denying = [each for each in all_policies if evaluate((each.policy,), access_request).denied]
     allowing = [
         each
-        for each in everything
-        if evaluate((each.policy,), question).allowed is not PrincipalMatch.NONE
+        for each in all_policies
+        if evaluate((each.policy,), access_request).allowed is not PrincipalMatch.NONE
     ]
-    is_allowed = not denying and is_permitted(question, bucket, None, identity)
+    is_allowed = not denying and is_permitted(access_request, bucket, None, identity)
     decision = "allowed" if is_allowed else "explicitDeny" if denying else "implicitDeny"
     return {
-        "EvalActionName": question.action,
-        "EvalResourceName": question.resource,
+        "EvalActionName": access_request.action,
+        "EvalResourceName": access_request.resource,
         "EvalDecision": decision,
-        "MatchedStatements": _matched(denying or (allowing if is_allowed else ())),
+        "MatchedStatements": _matched_statements(denying or (allowing if is_allowed else ())),
         "MissingContextValues": [],
     }
 
 
-def _matched(policies: Iterable[_Named]) -> list[Value]:
+def _matched_statements(policies: Iterable[_SourcePolicy]) -> list[ResultValue]:
     return [{"SourcePolicyId": each.name, "SourcePolicyType": each.kind} for each in policies]
 
 
-def _bucket_rules(call: Call) -> BucketRules:
+def _bucket_rules(call: IamCall) -> BucketRules:
     """Return the rules of the simulated bucket, including the ResourcePolicy parameter if given."""
     text = call.form.text("ResourcePolicy", length_max=iam.MANAGED_POLICY_SIZE_MAX * 8)
     if text is None:
@@ -197,7 +201,7 @@ def _bucket_rules(call: Call) -> BucketRules:
         raise IamError(IamErrorCode.MALFORMED_POLICY, error.identity_message) from error
 
 
-def _context(call: Call) -> Iterator[tuple[str, Sequence[str]]]:
+def _context_entries(call: IamCall) -> Iterator[tuple[str, Sequence[str]]]:
     """Yield the condition keys and values in the ContextEntries parameter."""
     for number in range(1, _ENTRIES_MAX + 1):
         entry = f"{_CONTEXT}{number}"
@@ -211,6 +215,6 @@ def _context(call: Call) -> Iterator[tuple[str, Sequence[str]]]:
 
 
 ACTIONS = (
-    Action("SimulatePrincipalPolicy", _simulate_principal, free=True),
-    Action("SimulateCustomPolicy", _simulate_custom),
+    IamAction("SimulatePrincipalPolicy", _simulate_principal, skips_authorization=True),
+    IamAction("SimulateCustomPolicy", _simulate_custom),
 )

@@ -9,9 +9,9 @@ from typing import Final
 from gateway.domain.access import is_allowed_by_identity, may_assume
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
-from gateway.iam.action import Action, Call
-from gateway.iam.condition_keys import access_request_of
-from gateway.iam.responses import Answer
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.condition_keys import build_access_request
+from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy, pack_policy
 from gateway.metadata.identities.sessions import NewSession
@@ -27,7 +27,7 @@ _ROLE_SECONDS_DEFAULT: Final = 3600
 ASSUME_ROLE: Final = "sts:AssumeRole"
 
 
-def credentials_element(session: NewSession) -> Answer:
+def credentials_element(session: NewSession) -> ActionResult:
     """Describe a session's temporary credentials for the response."""
     return {
         "AccessKeyId": session.access_key,
@@ -37,7 +37,7 @@ def credentials_element(session: NewSession) -> Answer:
     }
 
 
-def refuse_unoffered(call: Call, *names: str) -> None:
+def reject_unsupported_parameters(call: IamCall, *names: str) -> None:
     """Raise InvalidInput if any of these unsupported parameters is present.
 
     They would restrict or authenticate the session, so they must not be ignored.
@@ -47,7 +47,7 @@ def refuse_unoffered(call: Call, *names: str) -> None:
             raise IamError(IamErrorCode.INVALID_INPUT, f"{name} is not implemented by this server.")
 
 
-def session_policy(call: Call) -> bytes:
+def session_policy(call: IamCall) -> bytes:
     """Validate and pack the session policy in the Policy parameter. Return b"" if it is absent."""
     if call.form.get("Policy") is None:
         return b""
@@ -61,14 +61,14 @@ def session_policy(call: Call) -> bytes:
     return pack_policy(document.encode())
 
 
-def session_name(call: Call) -> str:
+def session_name(call: IamCall) -> str:
     """Validate and return the RoleSessionName parameter."""
     return call.form.required("RoleSessionName", length_max=64, length_min=2, pattern=_SESSION_NAME)
 
 
-def role_session(
-    call: Call, role: IamEntity, *, seconds_max: int, name: str, policy: bytes, ends_ms: int = 0
-) -> Answer:
+def issue_role_session(
+    call: IamCall, role: IamEntity, *, seconds_max: int, name: str, policy: bytes, ends_ms: int = 0
+) -> ActionResult:
     """Issue credentials for a role that the caller may assume, and describe the session.
 
     A nonzero `ends_ms` caps the expiry of the credentials.
@@ -101,19 +101,19 @@ def role_session(
     }
 
 
-async def find_role(call: Call, arn: str) -> IamEntity | None:
+async def find_role(call: IamCall, arn: str) -> IamEntity | None:
     """Look up a role by ARN in any account. Return None if it does not exist."""
-    named = iam.role_in_arn(arn)
-    if named is None:
+    account_and_name = iam.role_in_arn(arn)
+    if account_and_name is None:
         return None
     try:
-        found = await call.identities.find(named[0], ROLE, named[1])
+        role = await call.identities.find(account_and_name[0], ROLE, account_and_name[1])
     except IamError:
         return None
-    return found if found.arn == arn else None
+    return role if role.arn == arn else None
 
 
-async def _end_of(call: Call) -> int:
+async def _caller_key_expiry_ms(call: IamCall) -> int:
     """Return when the caller's underlying long-term access key expires, or 0 if it never does.
 
     Temporary credentials obtained with that key, even through other sessions, expire no later.
@@ -124,7 +124,7 @@ async def _end_of(call: Call) -> int:
     return await call.metadata.accounts.key_expiry_ms(principal.access_key)
 
 
-async def _caller_identity(call: Call) -> Answer:
+async def _caller_identity(call: IamCall) -> ActionResult:
     principal = call.principal
     return {
         "UserId": principal.user_id or principal.account_id,
@@ -133,8 +133,8 @@ async def _caller_identity(call: Call) -> Answer:
     }
 
 
-async def _session_token(call: Call) -> Answer:
-    refuse_unoffered(call, "SerialNumber", "TokenCode")
+async def _session_token(call: IamCall) -> ActionResult:
+    reject_unsupported_parameters(call, "SerialNumber", "TokenCode")
     principal = call.principal
     if principal.session is not None:
         raise IamError(
@@ -145,14 +145,14 @@ async def _session_token(call: Call) -> Answer:
     if not principal.user:
         seconds = min(seconds, _ROOT_SECONDS_MAX)
     session = call.metadata.accounts.sessions.issue(
-        principal.account_id, principal.user_id, seconds, ends_ms=await _end_of(call)
+        principal.account_id, principal.user_id, seconds, ends_ms=await _caller_key_expiry_ms(call)
     )
     return {"Credentials": credentials_element(session)}
 
 
-async def _assume_role(call: Call) -> Answer:
+async def _assume_role(call: IamCall) -> ActionResult:
     form, principal = call.form, call.principal
-    refuse_unoffered(
+    reject_unsupported_parameters(
         call,
         *("PolicyArns.member.1.arn", "Tags.member.1.Key", "TransitiveTagKeys.member.1"),
         *("SerialNumber", "TokenCode", "SourceIdentity", "ProvidedContexts.member.1.ProviderArn"),
@@ -162,29 +162,31 @@ async def _assume_role(call: Call) -> Answer:
     role = await find_role(call, arn)
     if role is None:
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
-    question = access_request_of(
+    access_request = build_access_request(
         call, ASSUME_ROLE, arn, role.account_id, resource_tags=role.record.tags
     )
     trust = load_trust_policy(role.record.document, role.record.principals)
-    narrowed = principal.session_policy is None or is_allowed_by_identity(
-        question, principal.policies, principal.session_policy
+    session_allows = principal.session_policy is None or is_allowed_by_identity(
+        access_request, principal.policies, principal.session_policy
     )
-    if not narrowed or not may_assume(question, trust, role.account_id, principal.policies):
+    if not session_allows or not may_assume(
+        access_request, trust, role.account_id, principal.policies
+    ):
         raise iam.access_denied_error(principal.arn, ASSUME_ROLE, arn)
     seconds_max = _CHAINED_SECONDS_MAX if principal.role_arn else iam.ROLE_SESSION_SECONDS_MAX
-    return role_session(
+    return issue_role_session(
         call,
         role,
         seconds_max=seconds_max,
         name=name,
         policy=policy,
-        ends_ms=await _end_of(call),
+        ends_ms=await _caller_key_expiry_ms(call),
     )
 
 
 ACTIONS = (
-    Action("GetCallerIdentity", _caller_identity, service="sts", free=True),
-    Action("GetSessionToken", _session_token, USER, service="sts", free=True),
-    Action("AssumeRole", _assume_role, ROLE, service="sts", free=True),
+    IamAction("GetCallerIdentity", _caller_identity, service="sts", skips_authorization=True),
+    IamAction("GetSessionToken", _session_token, USER, service="sts", skips_authorization=True),
+    IamAction("AssumeRole", _assume_role, ROLE, service="sts", skips_authorization=True),
 )
 """AssumeRole does its own authorization, because the role's trust policy also applies."""

@@ -4,73 +4,79 @@ Their list actions return empty lists.
 """
 
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
-from gateway.iam.action import Action, Call, Handle
-from gateway.iam.responses import Answer
-from gateway.iam.users import holder_name
+from gateway.iam.action import ActionHandler, IamAction, IamCall
+from gateway.iam.responses import ActionResult
+from gateway.iam.users import target_user_name
 from gateway.metadata.identities import grants
 
 _ASSIGNMENTS = ("Assigned", "Unassigned", "Any")
 
 
-def _empty(member: str, call: Call) -> Answer:
+def _empty_list(member: str, call: IamCall) -> ActionResult:
     call.form.marker()
     call.form.limit()
     return {member: [], "IsTruncated": False}
 
 
-def _of_user(member: str) -> Handle:
-    async def handle(call: Call) -> Answer:
-        await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
-        return _empty(member, call)
+def _empty_user_list(member: str) -> ActionHandler:
+    async def handle(call: IamCall) -> ActionResult:
+        await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+        return _empty_list(member, call)
 
     return handle
 
 
-def _of_account(member: str) -> Handle:
-    async def handle(call: Call) -> Answer:
+def _empty_account_list(member: str) -> ActionHandler:
+    async def handle(call: IamCall) -> ActionResult:
         call.form.path_prefix()
-        return _empty(member, call)
+        return _empty_list(member, call)
 
     return handle
 
 
-async def _saml_providers(_: Call) -> Answer:
+async def _saml_providers(_: IamCall) -> ActionResult:
     return {"SAMLProviderList": []}
 
 
-async def _instance_profiles(call: Call) -> Answer:
+async def _instance_profiles(call: IamCall) -> ActionResult:
     await call.find(ROLE)
-    return _empty("InstanceProfiles", call)
+    return _empty_list("InstanceProfiles", call)
 
 
-async def _service_credentials(call: Call) -> Answer:
+async def _service_credentials(call: IamCall) -> ActionResult:
     if not call.form.flag("AllUsers"):
-        await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
-    return _empty("ServiceSpecificCredentials", call)
+        await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+    return _empty_list("ServiceSpecificCredentials", call)
 
 
-async def _virtual_devices(call: Call) -> Answer:
+async def _virtual_devices(call: IamCall) -> ActionResult:
     call.form.choice("AssignmentStatus", _ASSIGNMENTS)
-    return _empty("VirtualMFADevices", call)
+    return _empty_list("VirtualMFADevices", call)
 
 
-async def _no_login(call: Call) -> None:
-    found = await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
+async def _no_login_profile(call: IamCall) -> None:
+    holder = await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
     raise IamError(
-        IamErrorCode.NO_SUCH_ENTITY, f"Login Profile for User {found.name} cannot be found."
+        IamErrorCode.NO_SUCH_ENTITY, f"Login Profile for User {holder.name} cannot be found."
     )
 
 
 ACTIONS = (
-    Action("ListInstanceProfilesForRole", _instance_profiles, ROLE),
-    Action("ListMFADevices", _of_user("MFADevices"), USER, of_caller=True),
-    Action("ListSSHPublicKeys", _of_user("SSHPublicKeys"), USER, of_caller=True),
-    Action("ListSigningCertificates", _of_user("Certificates"), USER, of_caller=True),
-    Action("ListServiceSpecificCredentials", _service_credentials, USER, of_caller=True),
-    Action("ListVirtualMFADevices", _virtual_devices),
-    Action("ListInstanceProfiles", _of_account("InstanceProfiles")),
-    Action("ListServerCertificates", _of_account("ServerCertificateMetadataList")),
-    Action("ListSAMLProviders", _saml_providers),
-    Action("GetLoginProfile", _no_login, USER, of_caller=True),
-    Action("DeleteLoginProfile", _no_login, USER, of_caller=True),
+    IamAction("ListInstanceProfilesForRole", _instance_profiles, ROLE),
+    IamAction("ListMFADevices", _empty_user_list("MFADevices"), USER, defaults_to_caller=True),
+    IamAction(
+        "ListSSHPublicKeys", _empty_user_list("SSHPublicKeys"), USER, defaults_to_caller=True
+    ),
+    IamAction(
+        "ListSigningCertificates", _empty_user_list("Certificates"), USER, defaults_to_caller=True
+    ),
+    IamAction(
+        "ListServiceSpecificCredentials", _service_credentials, USER, defaults_to_caller=True
+    ),
+    IamAction("ListVirtualMFADevices", _virtual_devices),
+    IamAction("ListInstanceProfiles", _empty_account_list("InstanceProfiles")),
+    IamAction("ListServerCertificates", _empty_account_list("ServerCertificateMetadataList")),
+    IamAction("ListSAMLProviders", _saml_providers),
+    IamAction("GetLoginProfile", _no_login_profile, USER, defaults_to_caller=True),
+    IamAction("DeleteLoginProfile", _no_login_profile, USER, defaults_to_caller=True),
 )

@@ -4,11 +4,11 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
-from gateway.iam.action import Action, Call
-from gateway.iam.entity_actions import deleting, listing, renaming
-from gateway.iam.request_form import absent
-from gateway.iam.response_elements import cut, entity_element
-from gateway.iam.responses import Answer, Entries
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.entity_actions import delete_handler, list_handler, rename_handler
+from gateway.iam.request_form import missing_parameter
+from gateway.iam.response_elements import entity_element, paginate
+from gateway.iam.responses import ActionResult, EntryMap
 from gateway.metadata.identities import grants
 from gateway.metadata.identities.credentials import ACCESS_KEY, SECRET
 from gateway.metadata.identities.records import IamRecord
@@ -19,7 +19,7 @@ _ACCESS_KEY_LENGTH_MAX = 128
 _STATES = {"Active": True, "Inactive": False}
 
 
-def refuse_boundary(call: Call) -> None:
+def reject_permissions_boundary(call: IamCall) -> None:
     """Reject a permissions boundary, so that the caller does not assume that it is enforced."""
     if call.form.get("PermissionsBoundary") is not None:
         raise IamError(
@@ -27,22 +27,22 @@ def refuse_boundary(call: Call) -> None:
         )
 
 
-async def _create(call: Call) -> Answer:
+async def _create(call: IamCall) -> ActionResult:
     form = call.form
-    refuse_boundary(call)
+    reject_permissions_boundary(call)
     name = form.new_name(USER)
     record = IamRecord(
         kind="", unique_id="", name="", path=form.path() or "/", created_ms=0, tags=form.tags(USER)
     )
-    made = await call.identities.create(call.account_id, USER, name, record)
-    return {"User": entity_element(made, whole=True)}
+    user = await call.identities.create(call.account_id, USER, name, record)
+    return {"User": entity_element(user, with_tags=True)}
 
 
-async def _get(call: Call) -> Answer:
+async def _get(call: IamCall) -> ActionResult:
     name = call.form.optional_name(USER) or call.principal.user
     if name:
-        found = await call.identities.find(call.account_id, USER, name)
-        return {"User": entity_element(found, whole=True)}
+        user = await call.identities.find(call.account_id, USER, name)
+        return {"User": entity_element(user, with_tags=True)}
     principal = call.principal
     if principal.role_arn:
         raise IamError(
@@ -60,10 +60,10 @@ async def _get(call: Call) -> Answer:
     }
 
 
-async def _summary(call: Call) -> Answer:
+async def _summary(call: IamCall) -> ActionResult:
     counts = await call.identities.counts(call.account_id)
     return {
-        "SummaryMap": Entries(
+        "SummaryMap": EntryMap(
             {
                 "Users": counts[iam.USER.letter],
                 "UsersQuota": iam.USER.quota,
@@ -90,7 +90,7 @@ async def _summary(call: Call) -> Answer:
 # Access keys
 
 
-def holder_name(call: Call) -> str | None:
+def target_user_name(call: IamCall) -> str | None:
     """Return the UserName parameter, defaulting to the caller. None means the account root."""
     name = call.form.optional_name(USER)
     if name is None and call.principal.role_arn:
@@ -100,13 +100,13 @@ def holder_name(call: Call) -> str | None:
     return name or call.principal.user or None
 
 
-def _access_key(call: Call) -> str:
+def _access_key(call: IamCall) -> str:
     return call.form.required(
         "AccessKeyId", length_max=_ACCESS_KEY_LENGTH_MAX, length_min=3, pattern=iam.NAME
     )
 
 
-def _given_key(call: Call) -> grants.ImportedKey | None:
+def _imported_key(call: IamCall) -> grants.ImportedKey | None:
     """Return the access key that an operator wants to import, if any.
 
     As in AWS, these parameters are ignored in calls over the network.
@@ -133,7 +133,7 @@ def _given_key(call: Call) -> grants.ImportedKey | None:
     return grants.ImportedKey(access_key, secret)
 
 
-def _end(call: Call) -> int:
+def _parse_expiration_ms(call: IamCall) -> int:
     """Parse a new key's ExpirationDate, an Ostraka extension, into milliseconds (0 if absent)."""
     text = call.form.get("ExpirationDate")
     if text is None:
@@ -149,64 +149,73 @@ def _end(call: Call) -> int:
     return expires_ms
 
 
-async def _create_key(call: Call) -> Answer:
-    made = await grants.create_access_key(
-        call.identities, call.account_id, holder_name(call), _given_key(call), _end(call)
+async def _create_key(call: IamCall) -> ActionResult:
+    created = await grants.create_access_key(
+        call.identities,
+        call.account_id,
+        target_user_name(call),
+        _imported_key(call),
+        _parse_expiration_ms(call),
     )
-    return {"AccessKey": {**_key_element(made.name, made.record), "SecretAccessKey": made.secret}}
+    return {
+        "AccessKey": {
+            **_key_element(created.name, created.record),
+            "SecretAccessKey": created.secret,
+        }
+    }
 
 
 def _key_element(user: str, key: AccessKeyRecord) -> dict[str, str]:
-    ends = {"ExpirationDate": format_iso8601(key.expires_ms)} if key.expires_ms else {}
+    expiration = {"ExpirationDate": format_iso8601(key.expires_ms)} if key.expires_ms else {}
     return {
         "UserName": user,
         "AccessKeyId": key.access_key,
         "Status": "Active" if key.active else "Inactive",
         "CreateDate": format_iso8601(key.created_ms),
-        **ends,
+        **expiration,
     }
 
 
-async def _list_keys(call: Call) -> Answer:
-    of = await grants.find_key_holder(call.identities, call.account_id, holder_name(call))
-    found = await grants.list_access_keys(call.identities, of)
-    shown = [
-        (each.access_key, _key_element(of.name, each))
-        for each in sorted(found, key=lambda record: record.access_key)
+async def _list_keys(call: IamCall) -> ActionResult:
+    holder = await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
+    records = await grants.list_access_keys(call.identities, holder)
+    items = [
+        (each.access_key, _key_element(holder.name, each))
+        for each in sorted(records, key=lambda record: record.access_key)
     ]
     return {
-        "UserName": of.name,
-        **cut("AccessKeyMetadata", shown, call.form.marker(), call.form.limit()),
+        "UserName": holder.name,
+        **paginate("AccessKeyMetadata", items, call.form.marker(), call.form.limit()),
     }
 
 
-async def _update_key(call: Call) -> None:
+async def _update_key(call: IamCall) -> None:
     status = call.form.get("Status")
     if status is None:
-        raise absent("Status")
+        raise missing_parameter("Status")
     active = _STATES.get(status)
     if active is None:
         raise IamError(IamErrorCode.VALIDATION, "Status must be Active or Inactive.")
     await grants.set_access_key_active(
-        call.identities, call.account_id, holder_name(call), _access_key(call), active
+        call.identities, call.account_id, target_user_name(call), _access_key(call), active
     )
 
 
-async def _delete_key(call: Call) -> None:
+async def _delete_key(call: IamCall) -> None:
     await grants.delete_access_key(
-        call.identities, call.account_id, holder_name(call), _access_key(call)
+        call.identities, call.account_id, target_user_name(call), _access_key(call)
     )
 
 
 ACTIONS = (
-    Action("CreateUser", _create, USER, tagging=True),
-    Action("GetUser", _get, USER, of_caller=True),
-    Action("UpdateUser", renaming(USER), USER, renaming=True),
-    Action("ListUsers", listing(USER), USER, listing=True),
-    Action("DeleteUser", deleting(USER), USER),
-    Action("GetAccountSummary", _summary),
-    Action("CreateAccessKey", _create_key, USER, of_caller=True),
-    Action("ListAccessKeys", _list_keys, USER, of_caller=True),
-    Action("UpdateAccessKey", _update_key, USER, of_caller=True),
-    Action("DeleteAccessKey", _delete_key, USER, of_caller=True),
+    IamAction("CreateUser", _create, USER, accepts_tags=True),
+    IamAction("GetUser", _get, USER, defaults_to_caller=True),
+    IamAction("UpdateUser", rename_handler(USER), USER, can_rename=True),
+    IamAction("ListUsers", list_handler(USER), USER, is_listing=True),
+    IamAction("DeleteUser", delete_handler(USER), USER),
+    IamAction("GetAccountSummary", _summary),
+    IamAction("CreateAccessKey", _create_key, USER, defaults_to_caller=True),
+    IamAction("ListAccessKeys", _list_keys, USER, defaults_to_caller=True),
+    IamAction("UpdateAccessKey", _update_key, USER, defaults_to_caller=True),
+    IamAction("DeleteAccessKey", _delete_key, USER, defaults_to_caller=True),
 )

@@ -20,11 +20,17 @@ from gateway.domain.identity.web_tokens import (
 )
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.conditions import condition_key
-from gateway.iam.action import Action, Call
-from gateway.iam.condition_keys import facts_of
+from gateway.iam.action import IamAction, IamCall
+from gateway.iam.condition_keys import call_condition_keys
 from gateway.iam.provider_keys import ProviderUnreachable
-from gateway.iam.responses import Answer
-from gateway.iam.sts import find_role, refuse_unoffered, role_session, session_name, session_policy
+from gateway.iam.responses import ActionResult
+from gateway.iam.sts import (
+    find_role,
+    issue_role_session,
+    reject_unsupported_parameters,
+    session_name,
+    session_policy,
+)
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import load_trust_policy
 
@@ -32,25 +38,25 @@ _PERMISSION = "sts:AssumeRoleWithWebIdentity"
 _NANOSECONDS = 1_000_000_000
 
 
-async def _assume(call: Call) -> Answer:
+async def _assume(call: IamCall) -> ActionResult:
     form = call.form
-    refuse_unoffered(call, "PolicyArns.member.1.arn", "ProviderId")
+    reject_unsupported_parameters(call, "PolicyArns.member.1.arn", "ProviderId")
     arn = form.required("RoleArn", length_max=2048, length_min=20)
     name, policy = session_name(call), session_policy(call)
     text = form.required("WebIdentityToken", length_max=TOKEN_LENGTH_MAX, length_min=4)
     role = await find_role(call, arn)
     try:
         token = read_token(text)
-        provider = await _provider(call, role, token)
+        provider = await _find_issuer(call, role, token)
         url = provider.record.description
-        verify(token, await call.received.provider_keys.get(url, token))
-        now_seconds = call.received.context.clock.now_ns() / _NANOSECONDS
+        verify(token, await call.required_http_context.provider_keys.get(url, token))
+        now_seconds = call.required_http_context.context.clock.now_ns() / _NANOSECONDS
         client = check_claims(token, provider.record.clients, now_seconds)
         if token.authorizes(arn) is False:
             raise TokenInvalid(
                 "The target role ARN is not present in the roles claim of the identity token"
             )
-        subject, further = token.subject, session_claim(token)
+        subject, unsupported_claim = token.subject, session_claim(token)
     except TokenExpired as error:
         raise IamError(IamErrorCode.EXPIRED_TOKEN, str(error)) from error
     except TokenInvalid as error:
@@ -59,14 +65,15 @@ async def _assume(call: Call) -> Answer:
         raise IamError(
             IamErrorCode.PROVIDER_UNREACHABLE, "Cannot fetch the identity provider's signing keys."
         ) from error
-    if further is not None:
+    if unsupported_claim is not None:
         # Policies may depend on this claim, so it must not be silently dropped from the session.
         raise IamError(
-            IamErrorCode.INVALID_INPUT, f"The claim {further} is not implemented by this server."
+            IamErrorCode.INVALID_INPUT,
+            f"The claim {unsupported_claim} is not implemented by this server.",
         )
     if role is None or not _is_trusted(call, role, provider, token):
         raise IamError(IamErrorCode.ACCESS_DENIED, f"Not authorized to perform {_PERMISSION}")
-    session = role_session(
+    session = issue_role_session(
         call, role, seconds_max=iam.ROLE_SESSION_SECONDS_MAX, name=name, policy=policy
     )
     return {
@@ -77,35 +84,45 @@ async def _assume(call: Call) -> Answer:
     }
 
 
-async def _provider(call: Call, role: IamEntity | None, token: WebToken) -> IamEntity:
+async def _find_issuer(call: IamCall, role: IamEntity | None, token: WebToken) -> IamEntity:
     """Find the token's issuer among the role account's providers, ignoring a trailing slash."""
-    named = iam.provider_name(token.issuer)
-    other = named.removesuffix("/") if named.endswith("/") else f"{named}/"
+    issuer_name = iam.provider_name(token.issuer)
+    other = issuer_name.removesuffix("/") if issuer_name.endswith("/") else f"{issuer_name}/"
     if role is not None:
-        for name in (named, other):
+        for name in (issuer_name, other):
             try:
-                found = await call.identities.find(role.account_id, PROVIDER, name)
+                provider = await call.identities.find(role.account_id, PROVIDER, name)
             except IamError:
                 continue
-            if found.record.description.rstrip("/") == token.issuer.rstrip("/"):
-                return found
+            if provider.record.description.rstrip("/") == token.issuer.rstrip("/"):
+                return provider
     raise TokenInvalid("No OpenIDConnect provider found in your account for the token's issuer.")
 
 
-def _is_trusted(call: Call, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
+def _is_trusted(call: IamCall, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
     name, claims = provider.record.name.rstrip("/"), claim_values(token)
-    further = {
+    extra_keys = {
         condition_key(f"{prefix}:{each}"): claims[each]
         for each in claims
         for prefix in (name, f"{name}/")
         if each
     }
-    further["sts:roleauthorizedbyidp"] = ("true" if token.authorizes(role.arn) else "false",)
+    extra_keys["sts:roleauthorizedbyidp"] = ("true" if token.authorizes(role.arn) else "false",)
     caller = PolicyCaller(role.account_id, provider.arn, federated=provider.arn)
-    facts = facts_of(call, role.account_id, further, resource_tags=role.record.tags)
-    question = AccessRequest(caller, _PERMISSION, role.arn, facts)
+    condition_keys = call_condition_keys(
+        call, role.account_id, extra_keys, resource_tags=role.record.tags
+    )
+    access_request = AccessRequest(caller, _PERMISSION, role.arn, condition_keys)
     trust = load_trust_policy(role.record.document, role.record.principals)
-    return trusts_directly(trust, question)
+    return trusts_directly(trust, access_request)
 
 
-ACTIONS = (Action("AssumeRoleWithWebIdentity", _assume, service="sts", free=True, unsigned=True),)
+ACTIONS = (
+    IamAction(
+        "AssumeRoleWithWebIdentity",
+        _assume,
+        service="sts",
+        skips_authorization=True,
+        allows_unsigned=True,
+    ),
+)

@@ -5,56 +5,58 @@ from typing import Any
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import PREFIX, managed_policy
-from gateway.iam.action import Call, Wire
+from gateway.iam.action import HttpContext, IamCall
 from gateway.iam.permissions import authorize
 from gateway.iam.registry import ACTIONS
-from gateway.iam.request_form import Form
+from gateway.iam.request_form import IamForm
 from gateway.metadata.identities.identities import IamEntity, Identities
 from gateway.s3.message import Principal
 
 
-class Caller:
+class MinioCaller:
     """The authenticated caller of a MinIO admin API request, on whose behalf IAM actions run."""
 
-    def __init__(self, wire: Wire, principal: Principal) -> None:
-        self._wire = wire
+    def __init__(self, http_context: HttpContext, principal: Principal) -> None:
+        self._http_context = http_context
         self._principal = principal
 
     @property
     def identities(self) -> Identities:
-        return self._wire.context.metadata.identities
+        return self._http_context.context.metadata.identities
 
     @property
     def account_id(self) -> str:
         """The caller's account, in which all actions run."""
         return self._principal.account_id
 
-    async def demand(self, name: str, **parameters: str) -> None:
+    async def require_permission(self, name: str, **parameters: str) -> None:
         """Raise AccessDenied unless the caller may run the IAM action with these parameters."""
-        form = Form(parameters)
-        call = Call(self._wire.context.metadata, self._principal, form, self._wire)
+        form = IamForm(parameters)
+        call = IamCall(
+            self._http_context.context.metadata, self._principal, form, self._http_context
+        )
         await authorize(ACTIONS[name], call)
 
-    async def act(self, name: str, **parameters: str) -> Any:
+    async def run_action(self, name: str, **parameters: str) -> Any:
         """Authorize and run an IAM action. Like an operator, the caller may import access keys."""
-        await self.demand(name, **parameters)
-        call = Call(self._wire.context.metadata, self._principal, Form(parameters))
+        await self.require_permission(name, **parameters)
+        call = IamCall(self._http_context.context.metadata, self._principal, IamForm(parameters))
         return await ACTIONS[name].handle(call)
 
     async def find(self, kind: EntityKind, name: str) -> IamEntity:
         """Look up an entity in the caller's account. Raises NoSuchEntity."""
         return await self.identities.find(self.account_id, kind, name)
 
-    async def found(self, kind: EntityKind, name: str) -> IamEntity | None:
+    async def try_find(self, kind: EntityKind, name: str) -> IamEntity | None:
         """Look up an entity in the caller's account, or return None if it does not exist."""
         try:
             return await self.find(kind, name)
-        except IamError as refused:
-            if refused.code is not IamErrorCode.NO_SUCH_ENTITY:
+        except IamError as error:
+            if error.code is not IamErrorCode.NO_SUCH_ENTITY:
                 raise
             return None
 
-    async def all_of(self, kind: EntityKind) -> tuple[IamEntity, ...]:
+    async def list_all(self, kind: EntityKind) -> tuple[IamEntity, ...]:
         """Return all of the account's entities of one type, sorted by name. Quotas bound the
         list.
         """
@@ -66,9 +68,9 @@ class Caller:
 
         Raises NoSuchEntity.
         """
-        own = await self.found(iam.POLICY, name)
-        if own is not None:
-            return own.arn
+        policy = await self.try_find(iam.POLICY, name)
+        if policy is not None:
+            return policy.arn
         if managed_policy(PREFIX + name) is not None:
             return PREFIX + name
         raise iam.no_such_entity_error(iam.POLICY, name)

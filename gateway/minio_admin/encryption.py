@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 from cryptography.hazmat.primitives.kdf.pbkdf2 import PBKDF2HMAC
 
-_PIECE_SIZE_BYTES: Final = 16 << 10
+_FRAGMENT_SIZE_BYTES: Final = 16 << 10
 _TAG_SIZE_BYTES: Final = 16
 SALT_SIZE_BYTES: Final = 32
 NONCE_SIZE_BYTES: Final = 8
@@ -23,48 +23,50 @@ _ARGON2_MEMORY_KIB: Final = 64 << 10
 _PBKDF2_ITERATIONS: Final = 8192
 
 
-class Undecipherable(Exception):
+class DecryptionError(Exception):
     """The message is malformed, damaged, or encrypted with a different key."""
 
 
-def open_message(secret: str, message: bytes) -> bytes:
-    """Decrypt a request body, which takes about 0.1 s of CPU time. Raises `Undecipherable`."""
-    salt, rest = message[:SALT_SIZE_BYTES], message[_HEAD_SIZE_BYTES:]
+def decrypt_message(secret: str, message: bytes) -> bytes:
+    """Decrypt a request body, which takes about 0.1 s of CPU time. Raises `DecryptionError`."""
+    salt, ciphertext = message[:SALT_SIZE_BYTES], message[_HEAD_SIZE_BYTES:]
     nonce = message[SALT_SIZE_BYTES + 1 : _HEAD_SIZE_BYTES]
-    if len(rest) < _TAG_SIZE_BYTES or message[SALT_SIZE_BYTES] > _PBKDF2_AES:
-        raise Undecipherable
-    cipher = _cipher(secret, salt, message[SALT_SIZE_BYTES])
-    told = cipher.encrypt(_numbered(nonce, 0), b"", b"")
-    plain = b""
-    size = _PIECE_SIZE_BYTES + _TAG_SIZE_BYTES
-    for number, start in enumerate(range(0, len(rest), size), 1):
-        mark = b"\x80" if start + size >= len(rest) else b"\x00"
+    if len(ciphertext) < _TAG_SIZE_BYTES or message[SALT_SIZE_BYTES] > _PBKDF2_AES:
+        raise DecryptionError
+    cipher = _derive_cipher(secret, salt, message[SALT_SIZE_BYTES])
+    header_tag = cipher.encrypt(_fragment_nonce(nonce, 0), b"", b"")
+    plaintext = b""
+    size = _FRAGMENT_SIZE_BYTES + _TAG_SIZE_BYTES
+    for number, start in enumerate(range(0, len(ciphertext), size), 1):
+        mark = b"\x80" if start + size >= len(ciphertext) else b"\x00"
         try:
-            plain += cipher.decrypt(
-                _numbered(nonce, number), rest[start : start + size], mark + told
+            plaintext += cipher.decrypt(
+                _fragment_nonce(nonce, number), ciphertext[start : start + size], mark + header_tag
             )
         except InvalidTag:
-            raise Undecipherable from None
-    return plain
+            raise DecryptionError from None
+    return plaintext
 
 
-def seal_message(secret: str, plain: bytes, *, salt: bytes, nonce: bytes) -> bytes:
+def encrypt_message(secret: str, plaintext: bytes, *, salt: bytes, nonce: bytes) -> bytes:
     """Encrypt a response body. The salt and nonce must be random and used only once."""
-    cipher = _cipher(secret, salt, _ARGON2_AES)
-    told = cipher.encrypt(_numbered(nonce, 0), b"", b"")
-    sealed = salt + bytes([_ARGON2_AES]) + nonce
-    for number, start in enumerate(range(0, len(plain) or 1, _PIECE_SIZE_BYTES), 1):
-        end = start + _PIECE_SIZE_BYTES
-        mark = b"\x80" if end >= len(plain) else b"\x00"
-        sealed += cipher.encrypt(_numbered(nonce, number), plain[start:end], mark + told)
-    return sealed
+    cipher = _derive_cipher(secret, salt, _ARGON2_AES)
+    header_tag = cipher.encrypt(_fragment_nonce(nonce, 0), b"", b"")
+    ciphertext = salt + bytes([_ARGON2_AES]) + nonce
+    for number, start in enumerate(range(0, len(plaintext) or 1, _FRAGMENT_SIZE_BYTES), 1):
+        end = start + _FRAGMENT_SIZE_BYTES
+        mark = b"\x80" if end >= len(plaintext) else b"\x00"
+        ciphertext += cipher.encrypt(
+            _fragment_nonce(nonce, number), plaintext[start:end], mark + header_tag
+        )
+    return ciphertext
 
 
-def _numbered(nonce: bytes, number: int) -> bytes:
+def _fragment_nonce(nonce: bytes, number: int) -> bytes:
     return nonce + number.to_bytes(4, "little")
 
 
-def _cipher(secret: str, salt: bytes, kind: int) -> AESGCM | ChaCha20Poly1305:
+def _derive_cipher(secret: str, salt: bytes, kind: int) -> AESGCM | ChaCha20Poly1305:
     if kind == _PBKDF2_AES:
         derivation = PBKDF2HMAC(hashes.SHA256(), 32, salt, _PBKDF2_ITERATIONS)
         return AESGCM(derivation.derive(secret.encode()))

@@ -11,20 +11,20 @@ from gateway.metadata.identities import grants
 from gateway.metadata.identities.identities import IamEntity
 from gateway.metadata.identities.policies import unpack_policy
 from gateway.metadata.identities.policy_versions import versions_of
-from gateway.minio_admin.caller import Caller
-from gateway.minio_admin.request import AdminRequest
+from gateway.minio_admin.caller import MinioCaller
+from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3.headers import format_iso8601
 
 
-def _allowing(*actions: str) -> str:
+def _allow_policy(*actions: str) -> str:
     statement = {"Effect": "Allow", "Action": list(actions), "Resource": ["arn:aws:s3:::*"]}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
 
 MINIO_POLICIES: Final = {
-    "readonly": _allowing("s3:GetBucketLocation", "s3:GetObject"),
-    "readwrite": _allowing("s3:*"),
-    "writeonly": _allowing("s3:PutObject"),
+    "readonly": _allow_policy("s3:GetBucketLocation", "s3:GetObject"),
+    "readwrite": _allow_policy("s3:*"),
+    "writeonly": _allow_policy("s3:PutObject"),
 }
 """The policies that every MinIO server has, according to MinIO's documentation.
 
@@ -32,30 +32,32 @@ Each is created in an account when it is first attached there.
 """
 
 
-async def add_policy(caller: Caller, asked: AdminRequest) -> None:
+async def add_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Create a policy, or replace the document of an existing one."""
-    await _put(caller, asked.argument("name"), asked.body.decode("utf-8", "replace"))
+    await _put(caller, request.required_parameter("name"), request.body.decode("utf-8", "replace"))
 
 
-async def _put(caller: Caller, name: str, document: str) -> None:
-    policy = await caller.found(POLICY, name)
+async def _put(caller: MinioCaller, name: str, document: str) -> None:
+    policy = await caller.try_find(POLICY, name)
     if policy is None:
-        await caller.act("CreatePolicy", PolicyName=name, PolicyDocument=document)
+        await caller.run_action("CreatePolicy", PolicyName=name, PolicyDocument=document)
         return
     versions = versions_of(policy.record)
     if len(versions.newest_first) >= VERSIONS_MAX:
         oldest = next(v for v in reversed(versions.newest_first) if v != versions.default)
-        await caller.act("DeletePolicyVersion", PolicyArn=policy.arn, VersionId=oldest.version_id)
-    await caller.act(
+        await caller.run_action(
+            "DeletePolicyVersion", PolicyArn=policy.arn, VersionId=oldest.version_id
+        )
+    await caller.run_action(
         "CreatePolicyVersion", PolicyArn=policy.arn, PolicyDocument=document, SetAsDefault="true"
     )
 
 
-async def remove_policy(caller: Caller, asked: AdminRequest) -> None:
+async def remove_policy(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Delete a policy and all its versions. The policy must not be attached."""
-    arn = await caller.policy_arn(asked.argument("name"))
-    await caller.demand("DeletePolicy", PolicyArn=arn)
-    policy = await caller.found(POLICY, asked.argument("name"))
+    arn = await caller.policy_arn(request.required_parameter("name"))
+    await caller.require_permission("DeletePolicy", PolicyArn=arn)
+    policy = await caller.try_find(POLICY, request.required_parameter("name"))
     if policy is not None:
         if await caller.identities.count_attachments(policy):
             raise IamError(
@@ -64,87 +66,93 @@ async def remove_policy(caller: Caller, asked: AdminRequest) -> None:
         versions = versions_of(policy.record)
         for each in versions.newest_first:
             if each != versions.default:
-                await caller.act("DeletePolicyVersion", PolicyArn=arn, VersionId=each.version_id)
-    await caller.act("DeletePolicy", PolicyArn=arn)
+                await caller.run_action(
+                    "DeletePolicyVersion", PolicyArn=arn, VersionId=each.version_id
+                )
+    await caller.run_action("DeletePolicy", PolicyArn=arn)
 
 
-async def policy_info(caller: Caller, asked: AdminRequest) -> Any:
+async def policy_info(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Return a policy's document. With `v=2`, also return its name and dates."""
-    name, created_ms = asked.argument("name"), 0
-    policy = await caller.found(POLICY, name)
+    name, created_ms = request.required_parameter("name"), 0
+    policy = await caller.try_find(POLICY, name)
     if policy is not None:
-        await caller.demand("GetPolicy", PolicyArn=policy.arn)
+        await caller.require_permission("GetPolicy", PolicyArn=policy.arn)
         document, created_ms = _document(policy), policy.record.created_ms
     elif name in MINIO_POLICIES:
         document = json.loads(MINIO_POLICIES[name])
     else:
         arn = await caller.policy_arn(name)
         document = json.loads(next(each.document for each in ALL if each.arn == arn))
-    if asked.query.get("v") != "2":
+    if request.query.get("v") != "2":
         return document
     date = format_iso8601(created_ms)
     return {"PolicyName": name, "Policy": document, "CreateDate": date, "UpdateDate": date}
 
 
-async def list_policies(caller: Caller, asked: AdminRequest) -> Any:
+async def list_policies(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Return the documents of all attachable policies, by name."""
-    await caller.demand("ListPolicies")
-    told = {each.name: json.loads(each.document) for each in ALL}
-    told |= {name: json.loads(document) for name, document in MINIO_POLICIES.items()}
-    return told | {each.record.name: _document(each) for each in await caller.all_of(POLICY)}
+    await caller.require_permission("ListPolicies")
+    documents = {each.name: json.loads(each.document) for each in ALL}
+    documents |= {name: json.loads(document) for name, document in MINIO_POLICIES.items()}
+    return documents | {each.record.name: _document(each) for each in await caller.list_all(POLICY)}
 
 
 def _document(policy: IamEntity) -> Any:
     return json.loads(unpack_policy(policy.record.document))
 
 
-async def attach(caller: Caller, asked: AdminRequest) -> Any:
+async def attach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Attach policies to a user or group."""
-    told = asked.document()
-    kind, name = _holder(told.get("user"), told.get("group"))
-    names = await change_policies(caller, kind, name, _names(told.get("policies")), attaches=True)
-    return {"policiesAttached": names, "updatedAt": asked.now}
+    body = request.document()
+    kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
+    names = await change_policies(
+        caller, kind, name, _parse_policy_names(body.get("policies")), attaches=True
+    )
+    return {"policiesAttached": names, "updatedAt": request.now}
 
 
-async def detach(caller: Caller, asked: AdminRequest) -> Any:
+async def detach(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Detach policies from a user or group."""
-    told = asked.document()
-    kind, name = _holder(told.get("user"), told.get("group"))
-    names = await change_policies(caller, kind, name, _names(told.get("policies")), attaches=False)
-    return {"policiesDetached": names, "updatedAt": asked.now}
+    body = request.document()
+    kind, name = _parse_user_or_group(body.get("user"), body.get("group"))
+    names = await change_policies(
+        caller, kind, name, _parse_policy_names(body.get("policies")), attaches=False
+    )
+    return {"policiesDetached": names, "updatedAt": request.now}
 
 
-async def set_policies(caller: Caller, asked: AdminRequest) -> None:
+async def set_policies(caller: MinioCaller, request: MinioAdminRequest) -> None:
     """Replace the policies of a user or group with a comma-separated list, as older clients do."""
-    is_group = asked.query.get("isGroup") == "true"
-    kind, name = GROUP if is_group else USER, asked.argument("userOrGroup")
-    wanted = named_policies(asked.query.get("policyName"))
-    held = await grants.attached_policies(caller.identities, await caller.find(kind, name))
-    await change_policies(caller, kind, name, wanted, attaches=True)
-    gone = [each for each, _ in held if each not in wanted]
-    await change_policies(caller, kind, name, gone, attaches=False)
+    is_group = request.query.get("isGroup") == "true"
+    kind, name = GROUP if is_group else USER, request.required_parameter("userOrGroup")
+    requested = split_policy_names(request.query.get("policyName"))
+    attached = await grants.attached_policies(caller.identities, await caller.find(kind, name))
+    await change_policies(caller, kind, name, requested, attaches=True)
+    removed = [each for each, _ in attached if each not in requested]
+    await change_policies(caller, kind, name, removed, attaches=False)
 
 
-def named_policies(text: str | None) -> list[str]:
+def split_policy_names(text: str | None) -> list[str]:
     """Split a comma-separated list of policy names."""
     return [each for each in (text or "").split(",") if each]
 
 
 async def change_policies(
-    caller: Caller, kind: EntityKind, name: str, policies: Sequence[str], *, attaches: bool
+    caller: MinioCaller, kind: EntityKind, name: str, policies: Sequence[str], *, attaches: bool
 ) -> list[str]:
     """Attach or detach policies for a user or group, and return the policies' names."""
     await caller.find(kind, name)
     for policy in policies:
-        if attaches and policy in MINIO_POLICIES and await caller.found(POLICY, policy) is None:
+        if attaches and policy in MINIO_POLICIES and await caller.try_find(POLICY, policy) is None:
             await _put(caller, policy, MINIO_POLICIES[policy])
         arn = await caller.policy_arn(policy)
         action = f"{'Attach' if attaches else 'Detach'}{kind.title}Policy"
-        await caller.act(action, **{f"{kind.title}Name": name, "PolicyArn": arn})
+        await caller.run_action(action, **{f"{kind.title}Name": name, "PolicyArn": arn})
     return list(policies)
 
 
-def _holder(user: object, group: object) -> tuple[EntityKind, str]:
+def _parse_user_or_group(user: object, group: object) -> tuple[EntityKind, str]:
     if isinstance(user, str) and user and not group:
         return USER, user
     if isinstance(group, str) and group and not user:
@@ -152,45 +160,50 @@ def _holder(user: object, group: object) -> tuple[EntityKind, str]:
     raise IamError(IamErrorCode.INVALID_INPUT, "The request must specify either a user or a group.")
 
 
-def _names(policies: object) -> list[str]:
+def _parse_policy_names(policies: object) -> list[str]:
     if not isinstance(policies, list) or not all(isinstance(each, str) for each in policies):
         raise IamError(IamErrorCode.INVALID_INPUT, "The request must include a list of policy names.")
     return policies
 
 
-async def policy_entities(caller: Caller, asked: AdminRequest) -> Any:
+async def policy_entities(caller: MinioCaller, request: MinioAdminRequest) -> Any:
     """Return the policy attachments by user, by group and by policy."""
-    await caller.demand("ListPolicies")
+    await caller.require_permission("ListPolicies")
     mappings: dict[EntityKind, list[tuple[str, list[str]]]] = {}
     for kind in (USER, GROUP):
-        held = [
+        attached = [
             (each.record.name, await grants.attached_policies(caller.identities, each))
-            for each in await caller.all_of(kind)
+            for each in await caller.list_all(kind)
             if each.record.attached
         ]
-        mappings[kind] = [(name, [policy for policy, _ in found]) for name, found in held]
-    user, group, policy = (asked.query.get(each) for each in ("user", "group", "policy"))
+        mappings[kind] = [(name, [policy for policy, _ in policies]) for name, policies in attached]
+    user, group, policy = (request.query.get(each) for each in ("user", "group", "policy"))
     if policy:
         mappings = {
-            kind: [one for one in held if policy in one[1]] for kind, held in mappings.items()
+            kind: [mapping for mapping in attached if policy in mapping[1]]
+            for kind, attached in mappings.items()
         }
     if user or group:
         mappings = {
-            USER: [one for one in mappings[USER] if one[0] == user],
-            GROUP: [one for one in mappings[GROUP] if one[0] == group],
+            USER: [mapping for mapping in mappings[USER] if mapping[0] == user],
+            GROUP: [mapping for mapping in mappings[GROUP] if mapping[0] == group],
         }
-    everything = sorted({each for held in mappings.values() for _, names in held for each in names})
+    policy_names = sorted(
+        {each for attached in mappings.values() for _, names in attached for each in names}
+    )
     return {
-        "timestamp": asked.now,
-        "userMappings": [{"user": name, "policies": held} for name, held in mappings[USER]],
-        "groupMappings": [{"group": name, "policies": held} for name, held in mappings[GROUP]],
+        "timestamp": request.now,
+        "userMappings": [{"user": name, "policies": attached} for name, attached in mappings[USER]],
+        "groupMappings": [
+            {"group": name, "policies": attached} for name, attached in mappings[GROUP]
+        ],
         "policyMappings": [
             {
                 "policy": each,
-                "users": [name for name, held in mappings[USER] if each in held],
-                "groups": [name for name, held in mappings[GROUP] if each in held],
+                "users": [name for name, attached in mappings[USER] if each in attached],
+                "groups": [name for name, attached in mappings[GROUP] if each in attached],
             }
-            for each in everything
+            for each in policy_names
             if policy in (None, "", each)
         ],
     }

@@ -9,14 +9,14 @@ from gateway.domain.identity.iam import IamError, IamErrorCode
 
 
 @dataclass(frozen=True, slots=True)
-class AdminRequest:
+class MinioAdminRequest:
     """A MinIO admin API request. `body` is decrypted, and `now` is the time in ISO 8601 format."""
 
     query: Mapping[str, str]
     body: bytes
     now: str
 
-    def argument(self, name: str) -> str:
+    def required_parameter(self, name: str) -> str:
         """Return a required query parameter. Raises InvalidInput if it is missing or empty."""
         value = self.query.get(name)
         if not value:
@@ -26,9 +26,9 @@ class AdminRequest:
     def document(self) -> dict[str, Any]:
         """Parse the body as a JSON object. Raises InvalidInput."""
         try:
-            told = json.loads(self.body)
+            parsed = json.loads(self.body)
         except (ValueError, RecursionError):
-            told = None
-        if not isinstance(told, dict):
+            parsed = None
+        if not isinstance(parsed, dict):
             raise IamError(IamErrorCode.INVALID_INPUT, "The request body must be a JSON object.")
-        return told
+        return parsed

@@ -14,26 +14,26 @@ from gateway.context import Context
 from gateway.domain.identity.iam import IamError
 from gateway.failures import classify_failure
 from gateway.http.message import BodyTooLargeError, HttpRequest
-from gateway.iam.action import Wire
+from gateway.iam.action import HttpContext
 from gateway.iam.provider_keys import ProviderKeys
-from gateway.iam.service import read_signed
+from gateway.iam.service import read_signed_body
 from gateway.metadata.errors import TooMuchContention
 from gateway.minio_admin import policies, users
-from gateway.minio_admin.caller import Caller
+from gateway.minio_admin.caller import MinioCaller
 from gateway.minio_admin.encryption import (
     NONCE_SIZE_BYTES,
     SALT_SIZE_BYTES,
-    Undecipherable,
-    open_message,
-    seal_message,
+    DecryptionError,
+    decrypt_message,
+    encrypt_message,
 )
-from gateway.minio_admin.request import AdminRequest
+from gateway.minio_admin.request import MinioAdminRequest
 from gateway.s3 import sigv4
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error
 from gateway.s3.headers import format_iso8601
 from gateway.s3.message import Principal, S3Request, S3Response
 
-MINIO: Final = "minio"
+MINIO_BUCKET: Final = "minio"
 MINIO_ADMIN: Final = "MinioAdmin"
 """The operation label for MinIO admin API requests in logs and metrics."""
 _KEY: Final = re.compile(r"admin/v\d+/(.+)")
@@ -41,35 +41,41 @@ _CLIENTS: Final = re.compile(r"MinIO \([^)]*\) (?!minio-go/)")
 _REGION: Final = re.compile(r"Credential=[^,\s]*/\d{8}/([^/,]*)/s3/aws4_request")
 
 
-class Route(NamedTuple):
+class MinioRoute(NamedTuple):
     """A MinIO admin API handler, and whether its request and response bodies are encrypted."""
 
-    handle: Callable[[Caller, AdminRequest], Awaitable[Any]]
-    opens: bool = False
-    seals: bool = False
+    handle: Callable[[MinioCaller, MinioAdminRequest], Awaitable[Any]]
+    encrypted_request: bool = False
+    encrypted_response: bool = False
 
 
 _ROUTES: Final = {
-    ("PUT", "add-user"): Route(users.add_user, opens=True),
-    ("DELETE", "remove-user"): Route(users.remove_user),
-    ("PUT", "set-user-status"): Route(users.set_user_status),
-    ("GET", "user-info"): Route(users.user_info),
-    ("GET", "list-users"): Route(users.list_users, seals=True),
-    ("PUT", "update-group-members"): Route(users.update_group),
-    ("GET", "group"): Route(users.group_info),
-    ("GET", "groups"): Route(users.list_groups),
-    ("PUT", "add-canned-policy"): Route(policies.add_policy),
-    ("DELETE", "remove-canned-policy"): Route(policies.remove_policy),
-    ("GET", "info-canned-policy"): Route(policies.policy_info),
-    ("GET", "list-canned-policies"): Route(policies.list_policies),
-    ("PUT", "set-user-or-group-policy"): Route(policies.set_policies),
-    ("POST", "idp/builtin/policy/attach"): Route(policies.attach, opens=True, seals=True),
-    ("POST", "idp/builtin/policy/detach"): Route(policies.detach, opens=True, seals=True),
-    ("GET", "idp/builtin/policy-entities"): Route(policies.policy_entities, seals=True),
+    ("PUT", "add-user"): MinioRoute(users.add_user, encrypted_request=True),
+    ("DELETE", "remove-user"): MinioRoute(users.remove_user),
+    ("PUT", "set-user-status"): MinioRoute(users.set_user_status),
+    ("GET", "user-info"): MinioRoute(users.user_info),
+    ("GET", "list-users"): MinioRoute(users.list_users, encrypted_response=True),
+    ("PUT", "update-group-members"): MinioRoute(users.update_group),
+    ("GET", "group"): MinioRoute(users.group_info),
+    ("GET", "groups"): MinioRoute(users.list_groups),
+    ("PUT", "add-canned-policy"): MinioRoute(policies.add_policy),
+    ("DELETE", "remove-canned-policy"): MinioRoute(policies.remove_policy),
+    ("GET", "info-canned-policy"): MinioRoute(policies.policy_info),
+    ("GET", "list-canned-policies"): MinioRoute(policies.list_policies),
+    ("PUT", "set-user-or-group-policy"): MinioRoute(policies.set_policies),
+    ("POST", "idp/builtin/policy/attach"): MinioRoute(
+        policies.attach, encrypted_request=True, encrypted_response=True
+    ),
+    ("POST", "idp/builtin/policy/detach"): MinioRoute(
+        policies.detach, encrypted_request=True, encrypted_response=True
+    ),
+    ("GET", "idp/builtin/policy-entities"): MinioRoute(
+        policies.policy_entities, encrypted_response=True
+    ),
 }
-_NAMING: Final = ("accessKey", "group", "name", "policyName", "userOrGroup")
+_SUBJECT_PARAMETERS: Final = ("accessKey", "group", "name", "policyName", "userOrGroup")
 """Query parameters that identify a user, group or policy."""
-_INSTEAD: Final = {
+_ALTERNATIVES: Final = {
     "info": "On one of the store's machines, run: ostraka admin status",
     "storageinfo": "On one of the store's machines, run: ostraka admin status",
     "datausageinfo": "On one of the store's machines, run: ostraka admin bucket list",
@@ -86,17 +92,19 @@ _INSTEAD: Final = {
 def is_admin_request(request: S3Request) -> bool:
     """Return whether this is a MinIO admin request rather than one for a bucket called "minio"."""
     return (
-        request.bucket == MINIO
+        request.bucket == MINIO_BUCKET
         and _KEY.fullmatch(request.key or "") is not None
         and _CLIENTS.match(request.headers.get("user-agent", "")) is not None
         and "authorization" in request.headers
     )
 
 
-def _identity_of(request: S3Request) -> str:
+def _audit_subject(request: S3Request) -> str:
     """Describe the action and its subject for the audit log, as in `add-user accessKey=alice`."""
-    named = [f"{name}={request.query[name]}" for name in _NAMING if request.query.get(name)]
-    return " ".join([(request.key or "").partition("/v")[2].partition("/")[2], *named])
+    parameters = [
+        f"{name}={request.query[name]}" for name in _SUBJECT_PARAMETERS if request.query.get(name)
+    ]
+    return " ".join([(request.key or "").partition("/v")[2].partition("/")[2], *parameters])
 
 
 class MinioAdmin:
@@ -105,68 +113,68 @@ class MinioAdmin:
     def __init__(self, context: Context, provider_keys: ProviderKeys) -> None:
         self._context = context
         self._provider_keys = provider_keys
-        self._one_at_a_time = asyncio.Lock()
+        self._derivation_lock = asyncio.Lock()
         """Serializes key derivations, each of which takes 64 MiB."""
 
     async def __call__(self, request: S3Request, http: HttpRequest) -> S3Response:
         """Handle one request. Errors become error responses."""
         http.operation = MINIO_ADMIN
-        http.identity = _identity_of(request)
+        http.identity = _audit_subject(request)
         try:
-            return await self._answer(request, http)
+            return await self._dispatch(request, http)
         except ClientDisconnected:
             raise
-        except IamError as refused:
-            code, status = refused.code.value
-            message = refused.message
+        except IamError as iam_error:
+            code, status = iam_error.code.value
+            message = iam_error.message
         except TooMuchContention:
             code, status, message = (
                 "SlowDown",
                 503,
                 "The request conflicts with a concurrent change. Try again.",
             )
-        except Undecipherable:
+        except DecryptionError:
             code, status = "XMinioAdminConfigBadJSON", 400
             message = "The request body was not encrypted with the caller's secret key."
         except BodyTooLargeError:
             code, status, message = "EntityTooLarge", 400, "The request body is too large."
         except Exception as error:
-            known = classify_failure(http, error)
-            code, status, message = known.code.code, known.code.status, known.message
+            s3_error = classify_failure(http, error)
+            code, status, message = s3_error.code.code, s3_error.code.status, s3_error.message
         http.error_code = code
-        told = {
+        result = {
             "Code": code,
             "Message": message,
             "Resource": f"/{request.bucket}/{request.key}",
             "RequestId": http.request_id,
             "HostId": http.host_id,
         }
-        return _json(told, status)
+        return _json_response(result, status)
 
-    async def _answer(self, request: S3Request, http: HttpRequest) -> S3Response:
+    async def _dispatch(self, request: S3Request, http: HttpRequest) -> S3Response:
         principal, secret, body = await self._authenticate(request, http)
         match = _KEY.fullmatch(request.key or "")
         assert match is not None
         route = _ROUTES.get((request.method, match[1]))
         if route is None:
-            raise S3Error(ErrorCode.NOT_IMPLEMENTED, _instead_of(match[1]))
-        if route.opens:
-            async with self._one_at_a_time:
-                body = await asyncio.to_thread(open_message, secret, body)
+            raise S3Error(ErrorCode.NOT_IMPLEMENTED, _unsupported_message(match[1]))
+        if route.encrypted_request:
+            async with self._derivation_lock:
+                body = await asyncio.to_thread(decrypt_message, secret, body)
         now = format_iso8601(self._context.clock.now_ms())
-        caller = Caller(Wire(self._context, request, self._provider_keys), principal)
-        told = await route.handle(caller, AdminRequest(request.query, body, now))
-        if told is None:
+        caller = MinioCaller(HttpContext(self._context, request, self._provider_keys), principal)
+        result = await route.handle(caller, MinioAdminRequest(request.query, body, now))
+        if result is None:
             return S3Response(200)
-        if not route.seals:
-            return _json(told)
+        if not route.encrypted_response:
+            return _json_response(result)
         token = self._context.randomness.token
         salt, nonce = token(SALT_SIZE_BYTES), token(NONCE_SIZE_BYTES)
-        async with self._one_at_a_time:
-            sealed = await asyncio.to_thread(
-                seal_message, secret, json.dumps(told).encode(), salt=salt, nonce=nonce
+        async with self._derivation_lock:
+            ciphertext = await asyncio.to_thread(
+                encrypt_message, secret, json.dumps(result).encode(), salt=salt, nonce=nonce
             )
-        return S3Response(200, [("Content-Type", "application/octet-stream")], sealed)
+        return S3Response(200, [("Content-Type", "application/octet-stream")], ciphertext)
 
     async def _authenticate(
         self, request: S3Request, http: HttpRequest
@@ -176,17 +184,17 @@ class MinioAdmin:
         """
         region = _REGION.search(request.headers["authorization"])
         claim = sigv4.parse_header(request, self._context.region if region is None else region[1])
-        signed = await read_signed(self._context, claim, request, http)
+        signed = await read_signed_body(self._context, claim, request, http)
         request.principal = signed[0]
         return signed
 
 
-def _instead_of(path: str) -> str:
-    for start, said in _INSTEAD.items():
+def _unsupported_message(path: str) -> str:
+    for start, advice in _ALTERNATIVES.items():
         if path.startswith(start):
-            return f"This is not MinIO. {said}"
+            return f"This is not MinIO. {advice}"
     return "This is not MinIO. On one of the store's machines, run: ostraka admin --help"
 
 
-def _json(told: Any, status: int = 200) -> S3Response:
-    return S3Response(status, [("Content-Type", "application/json")], json.dumps(told).encode())
+def _json_response(result: Any, status: int = 200) -> S3Response:
+    return S3Response(status, [("Content-Type", "application/json")], json.dumps(result).encode())

@@ -12,7 +12,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from gateway.minio_admin.encryption import open_message, seal_message
+from gateway.minio_admin.encryption import decrypt_message, encrypt_message
 from tests.functional.conftest import error_of
 from tests.support.iam_clients import PROPAGATION_SECONDS
 from tests.support.store_process import StoreProcess
@@ -32,7 +32,7 @@ class Admin:
         body = b"" if told is None else json.dumps(told).encode()
         if path in ("add-user", "idp/builtin/policy/attach", "idp/builtin/policy/detach"):
             secret = self._credentials.secret_key
-            body = seal_message(secret, body, salt=os.urandom(32), nonce=os.urandom(8))
+            body = encrypt_message(secret, body, salt=os.urandom(32), nonce=os.urandom(8))
         url = f"{self._url}/minio/admin/v3/{path}" + (f"?{urlencode(query)}" if query else "")
         request = AWSRequest(method, url, {"User-Agent": AGENT}, body)
         S3SigV4Auth(self._credentials, "s3", "").add_auth(request)
@@ -44,7 +44,7 @@ class Admin:
         found = answer.read()
         connection.close()
         if answer.getheader("Content-Type") == "application/octet-stream":
-            found = open_message(self._credentials.secret_key, found)
+            found = decrypt_message(self._credentials.secret_key, found)
         return json.loads(found) if found else None
 
 

@@ -23,7 +23,7 @@ from gateway.http.error_responses import InvalidHttpError
 from gateway.http.proxy_protocol import read_proxy_header
 from gateway.http.request_head import HeadParser
 from gateway.http.trusted_proxies import UNKNOWN, ClientInfo, TrustedProxies, address_of
-from gateway.iam.request_form import read_form as read_iam_form
+from gateway.iam.request_form import parse_form as read_iam_form
 from gateway.operations.buckets.lifecycle import lifecycle_fields, lifecycle_rule
 from gateway.operations.buckets.website import build_website, website_fields
 from gateway.operations.objects.post_object import form_fields, header_fields

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from gateway.domain.identity.iam import IamError
-from gateway.iam.operator_actions import act
+from gateway.iam.operator_actions import run_operator_action
 from gateway.kms.interface import KeyExists, KeyIdInvalid, KeyNotFound, KeyServiceError
 from gateway.kms.ring import KeyInfo
 from gateway.metadata.errors import (
@@ -411,7 +411,7 @@ class AdminBackend:
     async def iam(self, account: str, action: str, parameters: dict[str, str]) -> dict[str, Any]:
         """An action of IAM as an account's root. Raises AdminError."""
         try:
-            answer = await act(self._clients.metadata, account, action, parameters)
+            answer = await run_operator_action(self._clients.metadata, account, action, parameters)
         except IamError as refused:
             code, status = refused.code.value
             raise AdminError(

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from gateway.domain.identity.iam import IamError
-from gateway.iam.operator_actions import act
+from gateway.iam.operator_actions import run_operator_action
 from ops.console.store import Refused
 from tests.support.doubles.metadata_doubles import Rig
 
@@ -21,7 +21,9 @@ class Iam:
         if action == self.refused:
             raise Refused(403, "AccessDenied", "")
         try:
-            return as_texts(await act(self.rig.metadata, "root", action, parameters))
+            return as_texts(
+                await run_operator_action(self.rig.metadata, "root", action, parameters)
+            )
         except IamError as refused:
             code, status = refused.code.value
             raise Refused(status, code, refused.message, refused.message) from refused

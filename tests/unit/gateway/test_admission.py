@@ -22,7 +22,7 @@ from gateway.authorization import (
     is_action_allowed,
 )
 from gateway.http.message import HttpRequest
-from gateway.iam.operator_actions import act
+from gateway.iam.operator_actions import run_operator_action
 from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.policies import pack_policy
 from gateway.metadata.records import BucketRecord, ObjectRecord
@@ -166,9 +166,9 @@ async def user_with(rig: Rig, name: str, *statements: dict[str, Any]) -> tuple[s
     """The keys of a new user of whom a policy says this."""
     document = json.dumps({"Version": "2012-10-17", "Statement": statements})
     told = {"UserName": name, "PolicyName": "p", "PolicyDocument": document}
-    await act(rig.metadata, "root", "CreateUser", told)
-    await act(rig.metadata, "root", "PutUserPolicy", told)
-    made: Any = await act(rig.metadata, "root", "CreateAccessKey", told)
+    await run_operator_action(rig.metadata, "root", "CreateUser", told)
+    await run_operator_action(rig.metadata, "root", "PutUserPolicy", told)
+    made: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", told)
     return made["AccessKey"]["AccessKeyId"], made["AccessKey"]["SecretAccessKey"]
 
 

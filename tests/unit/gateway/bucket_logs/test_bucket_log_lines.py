@@ -5,13 +5,13 @@ from typing import cast
 
 import pytest
 
-from gateway.bucket_logs.line import log_line, verb_of
+from gateway.bucket_logs.line import format_log_line, operation_log_name
 from gateway.domain.bucket_logging import DELIVERY_TIME, EVENT_TIME, LoggingTarget, log_key
 from gateway.http.message import HttpRequest, RawBody
 from gateway.operations.registry import OPERATIONS
 
 FIELD = re.compile(r'\[[^\]]*\]|"[^"]*"|\S+')
-VERBS = {operation.name: verb_of(operation) for operation in OPERATIONS}
+VERBS = {operation.name: operation_log_name(operation) for operation in OPERATIONS}
 
 
 @pytest.mark.parametrize(
@@ -58,7 +58,7 @@ def line(target: bytes, headers: dict[str, str], key: str = "k", **noted: object
     )
     for name, value in noted.items():
         setattr(http, name, value)
-    made = log_line(
+    made = format_log_line(
         http, bucket="b", region="r", requester="me", verb="REST.GET.OBJECT", at_seconds=0.0
     )
     assert made.endswith("\n")

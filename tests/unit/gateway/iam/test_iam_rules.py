@@ -24,8 +24,8 @@ from gateway.domain.identity.managed_policies import ALL, managed_policy
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.document import Policy
 from gateway.iam.registry import ACTIONS
-from gateway.iam.request_form import Form, read_form, write_marker
-from gateway.iam.responses import Entries, answer, refusal
+from gateway.iam.request_form import IamForm, encode_marker, parse_form
+from gateway.iam.responses import EntryMap, error_response, success_response
 
 HOME, AWAY = "111111111111", "222222222222"
 ROLE = f"arn:aws:iam::{HOME}:role/r"
@@ -173,19 +173,19 @@ def test_what_comes_with_the_store_is_found_by_its_arn() -> None:
 )
 def test_parameters_that_are_refused(fields: dict[str, str], read: Any) -> None:
     with pytest.raises(IamError) as refused:
-        read(Form(fields))
+        read(IamForm(fields))
     assert refused.value.code is IamErrorCode.VALIDATION
 
 
 @given(st.text(min_size=1, max_size=64))
 def test_markers_come_back_as_they_were(name: str) -> None:
-    assert Form({"Marker": write_marker(name)}).marker() == name
+    assert IamForm({"Marker": encode_marker(name)}).marker() == name
 
 
 @given(st.binary(max_size=200))
 def test_random_bodies_are_forms_or_refused(body: bytes) -> None:
     with contextlib.suppress(IamError):
-        assert read_form(body).get("a") is None or b"a" in body or b"%61" in body
+        assert parse_form(body).get("a") is None or b"a" in body or b"%61" in body
 
 
 def test_lists_and_tags_are_read_in_order() -> None:
@@ -199,7 +199,7 @@ def test_lists_and_tags_are_read_in_order() -> None:
             "L.member.4": "lost",
         }
     ).encode()
-    form = read_form(body)
+    form = parse_form(body)
     assert form.tags(USER) == (("a b", "ü"), ("c", ""))
     assert form.members("L", count_max=5, length_max=9) == ("x", "y")
     with pytest.raises(IamError):
@@ -207,8 +207,11 @@ def test_lists_and_tags_are_read_in_order() -> None:
 
 
 def test_answers_are_what_the_sdks_read() -> None:
-    told = answer(
-        "iam", "Do", {"A": "<", "B": True, "C": None, "D": [{"E": 1}], "F": Entries({"g": 2})}, "id"
+    told = success_response(
+        "iam",
+        "Do",
+        {"A": "<", "B": True, "C": None, "D": [{"E": 1}], "F": EntryMap({"g": 2})},
+        "id",
     )
     assert isinstance(told.body, bytes)
     assert told.body.decode().strip() == (
@@ -216,7 +219,7 @@ def test_answers_are_what_the_sdks_read() -> None:
         "<B>true</B><D><member><E>1</E></member></D><F><entry><key>g</key><value>2</value></entry>"
         "</F></DoResult><ResponseMetadata><RequestId>id</RequestId></ResponseMetadata></DoResponse>"
     )
-    refused = refusal("sts", "AccessDenied", 403, "no", "id")
+    refused = error_response("sts", "AccessDenied", 403, "no", "id")
     assert refused.status == 403
     assert isinstance(refused.body, bytes)
     assert b"<Type>Sender</Type><Code>AccessDenied</Code>" in refused.body
@@ -225,8 +228,8 @@ def test_answers_are_what_the_sdks_read() -> None:
 def test_each_action_is_known_by_its_name() -> None:
     assert all(name == action.name for name, action in ACTIONS.items())
     assert {action.service for action in ACTIONS.values()} == {"iam", "sts"}
-    unsigned = [name for name, action in ACTIONS.items() if action.unsigned]
+    unsigned = [name for name, action in ACTIONS.items() if action.allows_unsigned]
     assert unsigned == ["AssumeRoleWithWebIdentity"]
-    free = {name for name, action in ACTIONS.items() if action.free}
+    free = {name for name, action in ACTIONS.items() if action.skips_authorization}
     decides_itself = {"AssumeRole", "SimulatePrincipalPolicy"}
     assert free == {*unsigned, *decides_itself, "GetCallerIdentity", "GetSessionToken"}

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from gateway.iam.action import Call, Wire
-from gateway.iam.operator_actions import act
+from gateway.iam.action import HttpContext, IamCall
+from gateway.iam.operator_actions import run_operator_action
 from gateway.iam.registry import ACTIONS
-from gateway.iam.request_form import Form
+from gateway.iam.request_form import IamForm
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
 
@@ -46,9 +46,9 @@ def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
         named = {f"{kind}Name": "tried"}
         tags = {"Tags.member.1.Key": "team", "Tags.member.1.Value": "red"}
         new = {"AssumeRolePolicyDocument": document(TRUST)} if kind == "Role" else {}
-        await act(rig.metadata, "root", f"Create{kind}", named | tags | new)
+        await run_operator_action(rig.metadata, "root", f"Create{kind}", named | tags | new)
         policy = {"PolicyName": "p", "PolicyDocument": document(TEAMS, OTHERS, REVOKED)}
-        await act(rig.metadata, "root", f"Put{kind}Policy", named | policy)
+        await run_operator_action(rig.metadata, "root", f"Put{kind}Policy", named | policy)
         nothing: Any = None
         form = {
             "PolicySourceArn": f"arn:aws:iam::{OWNER.account_id}:{kind.lower()}/tried",
@@ -56,8 +56,8 @@ def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
             "ResourceArns.member.1": "arn:aws:s3:::b/red/k",
             "ResourceArns.member.2": "arn:aws:s3:::b/blue/k",
         }
-        wire = Wire(context_of(rig), s3_request(), nothing)
-        call = Call(rig.metadata, OWNER, Form(form), wire)
+        wire = HttpContext(context_of(rig), s3_request(), nothing)
+        call = IamCall(rig.metadata, OWNER, IamForm(form), wire)
         answer: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
         assert decisions == ["allowed", "implicitDeny"]
@@ -82,7 +82,9 @@ def test_policies_that_nobody_has_yet_are_not_tried_as_who_asks(kind: str, is_le
             "ResourceArns.member.3": "arn:aws:s3:::b/admin/k",
         }
         admin = msgspec.structs.replace(OWNER, user="admin", fast_path_account="")
-        call = Call(rig.metadata, admin, Form(form), Wire(context_of(rig), s3_request(), nothing))
+        call = IamCall(
+            rig.metadata, admin, IamForm(form), HttpContext(context_of(rig), s3_request(), nothing)
+        )
         answer: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
         assert decisions == ["allowed", "allowed" if is_let else "implicitDeny", "implicitDeny"]

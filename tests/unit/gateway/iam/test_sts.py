@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from gateway.iam.action import Call, Wire
-from gateway.iam.operator_actions import act
+from gateway.iam.action import HttpContext, IamCall
+from gateway.iam.operator_actions import run_operator_action
 from gateway.iam.registry import ACTIONS
-from gateway.iam.request_form import Form
+from gateway.iam.request_form import IamForm
 from gateway.s3.headers import format_iso8601, parse_iso8601
 from tests.support.doubles.gateway_app import context_of, s3_request
 from tests.support.doubles.metadata_doubles import OWNER, Rig
@@ -41,15 +41,17 @@ def test_they_end_with_the_access_key_that_asked_for_them(
             "CreateRole": {"RoleName": "r", "AssumeRolePolicyDocument": trust},
         }
         for name, told in about.items():
-            await act(rig.metadata, "root", name, {"UserName": "u", **told})
+            await run_operator_action(rig.metadata, "root", name, {"UserName": "u", **told})
         ends_ms = rig.clock.wall_ms + SPAN_MS // 2
         until = {"ExpirationDate": format_iso8601(ends_ms)} if ends else {}
-        made: Any = await act(rig.metadata, "root", "CreateAccessKey", {"UserName": "u", **until})
+        made: Any = await run_operator_action(
+            rig.metadata, "root", "CreateAccessKey", {"UserName": "u", **until}
+        )
         identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
         assert identity is not None
         nothing: Any = None
-        wire = Wire(context_of(rig), s3_request(), nothing)
-        call = Call(rig.metadata, identity.principal, Form(parameters), wire)
+        wire = HttpContext(context_of(rig), s3_request(), nothing)
+        call = IamCall(rig.metadata, identity.principal, IamForm(parameters), wire)
         answer: Any = await ACTIONS[action].handle(call)
         expires_ms = parse_iso8601(answer["Credentials"]["Expiration"])
         assert expires_ms is not None
@@ -72,13 +74,15 @@ def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> Non
             "PutRolePolicy": {"PolicyName": "p", "PolicyDocument": document(Resource="*")},
         }
         for name, told in about.items():
-            await act(rig.metadata, "root", name, {"UserName": "u", "RoleName": "r", **told})
+            await run_operator_action(
+                rig.metadata, "root", name, {"UserName": "u", "RoleName": "r", **told}
+            )
         ends_ms = rig.clock.wall_ms + SPAN_MS // 2
         until = {"UserName": "u", "ExpirationDate": format_iso8601(ends_ms)}
-        made: Any = await act(rig.metadata, "root", "CreateAccessKey", until)
+        made: Any = await run_operator_action(rig.metadata, "root", "CreateAccessKey", until)
         identity = await rig.metadata.identity(made["AccessKey"]["AccessKeyId"])
         nothing: Any = None
-        wire = Wire(context_of(rig), s3_request(), nothing)
+        wire = HttpContext(context_of(rig), s3_request(), nothing)
         role = {"RoleArn": ROLE, "RoleSessionName": "me"}
         for action, parameters in (
             ("GetSessionToken", {}),
@@ -86,7 +90,7 @@ def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> Non
             ("AssumeRole", role),
         ):
             assert identity is not None
-            call = Call(rig.metadata, identity.principal, Form(parameters), wire)
+            call = IamCall(rig.metadata, identity.principal, IamForm(parameters), wire)
             answer: Any = await ACTIONS[action].handle(call)
             got = answer["Credentials"]
             assert parse_iso8601(got["Expiration"]) == ends_ms

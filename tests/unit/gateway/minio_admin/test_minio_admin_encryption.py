@@ -2,7 +2,7 @@
 
 import pytest
 
-from gateway.minio_admin.encryption import Undecipherable, open_message, seal_message
+from gateway.minio_admin.encryption import DecryptionError, decrypt_message, encrypt_message
 
 BY_MINIO_PY = bytes.fromhex(
     "aa121e9a0eabb28d8c68414c1860c93dbce186d667f6392ad77551f750651d0d0043abd1a9ff0df4c99c128f"
@@ -13,7 +13,7 @@ BY_MINIO_PY = bytes.fromhex(
 
 
 def test_what_a_client_of_minio_encrypted_is_opened() -> None:
-    plain = open_message("secretsecret", BY_MINIO_PY)
+    plain = decrypt_message("secretsecret", BY_MINIO_PY)
     assert plain == b'{"secretKey":"alicesecret","status":"enabled"}'
     for secret, message in (
         ("another-one", BY_MINIO_PY),
@@ -21,12 +21,12 @@ def test_what_a_client_of_minio_encrypted_is_opened() -> None:
         ("secretsecret", BY_MINIO_PY[:40]),
         ("secretsecret", b""),
     ):
-        with pytest.raises(Undecipherable):
-            open_message(secret, message)
+        with pytest.raises(DecryptionError):
+            decrypt_message(secret, message)
 
 
 @pytest.mark.parametrize("size", [0, 1, 16 << 10, (16 << 10) + 1])
 def test_what_is_sealed_is_opened_again(size: int) -> None:
     plain = b"x" * size
-    sealed = seal_message("secret", plain, salt=bytes(32), nonce=bytes(8))
-    assert open_message("secret", sealed) == plain
+    sealed = encrypt_message("secret", plain, salt=bytes(32), nonce=bytes(8))
+    assert decrypt_message("secret", sealed) == plain

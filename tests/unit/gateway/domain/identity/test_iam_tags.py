@@ -18,7 +18,7 @@ from gateway.domain.identity.iam_tags import (
     tag_values,
     validate_tags,
 )
-from gateway.iam.request_form import Form
+from gateway.iam.request_form import IamForm
 
 PRESENT = (("Team", "a"), ("env", "x"))
 
@@ -67,7 +67,7 @@ def test_tags_that_are_refused(tags: list[tuple[str, str]]) -> None:
     ],
 )
 def test_characters_and_lengths(key: str, value: str, taken: bool) -> None:
-    form = Form({"Tags.member.1.Key": key, "Tags.member.1.Value": value})
+    form = IamForm({"Tags.member.1.Key": key, "Tags.member.1.Value": value})
     if taken:
         assert form.tags(USER) == ((key, value),)
         return
@@ -78,7 +78,7 @@ def test_characters_and_lengths(key: str, value: str, taken: bool) -> None:
 
 @pytest.mark.parametrize(("name", "value"), [("Flag", "yes"), ("Choice", "c"), ("Choice", "")])
 def test_words_that_are_not_among_those_known(name: str, value: str) -> None:
-    form = Form({name: value})
+    form = IamForm({name: value})
     with pytest.raises(IamError) as refused:
         form.flag(name) if name == "Flag" else form.choice(name, ("a", "b"))
     assert refused.value.code is IamErrorCode.VALIDATION
@@ -91,7 +91,7 @@ def test_conditions_find_tags_whatever_their_keys_case() -> None:
 
 
 def test_tags_are_told_as_they_were_sent() -> None:
-    form = Form(
+    form = IamForm(
         {
             "Tags.member.1.Key": "aws:x",
             "Tags.member.1.Value": "1",
@@ -100,5 +100,5 @@ def test_tags_are_told_as_they_were_sent() -> None:
             "TagKeys.member.1": "gone",
         }
     )
-    assert form.told_tags() == (("aws:x", "1"), ("!", ""))
-    assert form.told_tag_keys() == ("aws:x", "!", "gone")
+    assert form.raw_tags() == (("aws:x", "1"), ("!", ""))
+    assert form.raw_tag_keys() == ("aws:x", "!", "gone")
