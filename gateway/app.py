@@ -23,7 +23,7 @@ from gateway.caller_identity import get_session_token, look_up_identity
 from gateway.context import Context
 from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
-from gateway.iam.service import QueryService, is_query_request
+from gateway.iam.service import IamService, is_query_request
 from gateway.metadata.errors import NotBucketOwner
 from gateway.metadata.identities.accounts import Identity
 from gateway.metrics import RequestCounts
@@ -36,8 +36,14 @@ from gateway.router import Router
 from gateway.s3.addressing import parse_address, parse_query, split_target
 from gateway.s3.authentication import SignatureClaim, parse_claim
 from gateway.s3.errors import ClientDisconnected, ErrorCode, S3Error, render_error
-from gateway.s3.message import RequestBody, S3Request, S3Response
-from gateway.s3.payload import Payload, RawBody, buffer_unsized_body, has_body_headers, make_payload
+from gateway.s3.message import DecodedBody, S3Request, S3Response
+from gateway.s3.payload import (
+    Payload,
+    UndecodedBody,
+    buffer_unsized_body,
+    has_body_headers,
+    make_payload,
+)
 from gateway.s3.signature import STREAMING_UNSIGNED_TRAILER, UNSIGNED_PAYLOAD, VerifiedSignature
 from gateway.s3.unsupported_headers import reject_unsupported_headers
 
@@ -66,8 +72,8 @@ class Gateway:
         self._router = Router(operations)
         self._domains = tuple(domain.lower() for domain in domains)
         self._counts = counts
-        self._query_service = QueryService(context)
-        self._minio_admin = MinioAdmin(context, self._query_service.provider_keys)
+        self._iam_service = IamService(context)
+        self._minio_admin = MinioAdmin(context, self._iam_service.provider_keys)
 
     def __call__(self, http: HttpRequest) -> S3Response | Awaitable[S3Response]:
         """Handle one request, synchronously if no I/O is needed. Errors become error responses."""
@@ -110,7 +116,7 @@ class Gateway:
             http.operation = PREFLIGHT
             return handle_preflight(self._context, request)
         if request.bucket is None and request.method == "POST" and is_query_request(request):
-            return self._query_service(request, http)
+            return self._iam_service(request, http)
         if request.bucket == MINIO_BUCKET and is_admin_request(request):
             return self._minio_admin(request, http)
         verified = self._authenticate(request, http)
@@ -246,7 +252,7 @@ class Gateway:
         payload = request.body
         # On a second attempt, the existing Payload may hold the only copy of the body.
         if not isinstance(payload, Payload) or not payload.is_unread:
-            raw: RawBody = http.body
+            raw: UndecodedBody = http.body
             # aws-chunked bodies declare their decoded length. Other chunked bodies are buffered.
             if raw.size_bytes is None and not verified.framed:
                 raw = await buffer_unsized_body(raw)
@@ -350,7 +356,7 @@ class _NoBody:
         raise AssertionError("the body must not be read before authentication")
 
 
-NO_BODY: Final[RequestBody] = _NoBody()
+NO_BODY: Final[DecodedBody] = _NoBody()
 """The placeholder for a request body that is absent or must not be read yet."""
 
 _UNSIGNED_FORM: Final = VerifiedSignature(UNSIGNED_PAYLOAD)

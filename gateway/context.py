@@ -9,7 +9,7 @@ from placement.runtime.clock import Clock, Randomness
 
 
 @dataclass(frozen=True, slots=True)
-class Encryption:
+class KeyServices:
     """The key services and the operator's encryption settings.
 
     `store_keys` provides keys for SSE-S3 and encryption at rest, and `kms` for SSE-KMS. With
@@ -32,7 +32,7 @@ class Context:
     clock: Clock
     randomness: Randomness
     region: str
-    encryption: Encryption | None = None
+    encryption: KeyServices | None = None
     """None if this process has no keys, in which case requests for encryption are rejected."""
 
     @property

@@ -30,16 +30,16 @@ class HttpContext:
 
 
 @dataclass(frozen=True, slots=True)
-class IamCall:
+class ActionCall:
     """One IAM or STS call: the caller and the parameters.
 
-    `wire` is None when an operator acts as an account's root, in which case no policy is evaluated.
+    `http_context` is None when an operator acts as an account's root, in which case no policy is evaluated.
     """
 
     metadata: Metadata
     principal: Principal
     form: IamForm
-    wire: HttpContext | None = None
+    http_context: HttpContext | None = None
 
     @property
     def identities(self) -> Identities:
@@ -53,15 +53,15 @@ class IamCall:
     @property
     def required_http_context(self) -> HttpContext:
         """The HTTP context, for actions that can only be called over the network."""
-        assert self.wire is not None
-        return self.wire
+        assert self.http_context is not None
+        return self.http_context
 
     async def find(self, kind: EntityKind) -> IamEntity:
         """Look up the user, group or role that the request names. Raises NoSuchEntity."""
         return await self.identities.find(self.account_id, kind, self.form.name(kind))
 
 
-ActionHandler = Callable[[IamCall], Awaitable[ActionResult | None]]
+ActionHandler = Callable[[ActionCall], Awaitable[ActionResult | None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class IamResource(NamedTuple):
     tags: Tags = ()
 
 
-async def resolve_resources(action: IamAction, call: IamCall) -> tuple[IamResource, ...]:
+async def resolve_resources(action: IamAction, call: ActionCall) -> tuple[IamResource, ...]:
     """Return the resources on which the caller needs permission for this action.
 
     A rename or move also needs permission on the new ARN (IAM API Reference, "UpdateUser"). Only
@@ -127,7 +127,7 @@ async def resolve_resources(action: IamAction, call: IamCall) -> tuple[IamResour
     return resource, IamResource(iam.arn(call.account_id, kind, path, name), resource.tags)
 
 
-async def _resolve_resource(action: IamAction, call: IamCall) -> IamResource:
+async def _resolve_resource(action: IamAction, call: ActionCall) -> IamResource:
     kind, form, account_id = action.kind, call.form, call.account_id
     if kind is None:
         return IamResource("*")
@@ -146,7 +146,7 @@ async def _resolve_resource(action: IamAction, call: IamCall) -> IamResource:
             return IamResource(call.principal.arn, call.principal.tags)
         return IamResource(iam.arn(account_id, kind, "/", ""))
     try:
-        found = await call.find(kind)
+        entity = await call.find(kind)
     except IamError:
         return IamResource(iam.arn(account_id, kind, form.path() or "/", name))
-    return IamResource(found.arn, found.record.tags)
+    return IamResource(entity.arn, entity.record.tags)

@@ -7,7 +7,7 @@ from gateway.condition_keys import RequestConditionKeys
 from gateway.domain.identity.iam_tags import tag_values
 from gateway.domain.policy.access_request import AccessRequest
 from gateway.domain.tags import Tags
-from gateway.iam.action import IamCall
+from gateway.iam.action import ActionCall
 
 
 class IamConditionKeys:
@@ -52,7 +52,7 @@ _PARAMETERS = {
 
 
 def call_condition_keys(
-    call: IamCall,
+    call: ActionCall,
     owner: str,
     extra_keys: Mapping[str, Sequence[str]] | None = None,
     *,
@@ -79,7 +79,7 @@ def call_condition_keys(
 
 
 def build_access_request(
-    call: IamCall, permission: str, resource: str, owner: str, *, resource_tags: Tags = ()
+    call: ActionCall, permission: str, resource: str, owner: str, *, resource_tags: Tags = ()
 ) -> AccessRequest:
     """Build the policy evaluation input for an action on a resource of the account `owner`."""
     condition_keys = call_condition_keys(call, owner, resource_tags=resource_tags)

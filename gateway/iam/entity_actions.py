@@ -1,7 +1,7 @@
 """Handlers shared by users, groups and roles: list, rename and delete."""
 
 from gateway.domain.identity.iam import EntityKind
-from gateway.iam.action import ActionHandler, IamCall
+from gateway.iam.action import ActionCall, ActionHandler
 from gateway.iam.response_elements import entity_element, page_element
 from gateway.iam.responses import ActionResult
 from gateway.metadata.policy_principals import roles_with_current_arns
@@ -10,7 +10,7 @@ from gateway.metadata.policy_principals import roles_with_current_arns
 def list_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for ListUsers, ListGroups or ListRoles."""
 
-    async def handle(call: IamCall) -> ActionResult:
+    async def handle(call: ActionCall) -> ActionResult:
         form = call.form
         page = await call.identities.page(
             call.account_id,
@@ -29,7 +29,7 @@ def rename_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for UpdateUser or UpdateGroup, which change the name or path."""
     argument = f"New{kind.title}Name"
 
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         form = call.form
         new_name = form.get(argument)
         await call.identities.rename(
@@ -46,7 +46,7 @@ def rename_handler(kind: EntityKind) -> ActionHandler:
 def delete_handler(kind: EntityKind) -> ActionHandler:
     """Return the handler for DeleteUser, DeleteGroup or DeleteRole."""
 
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         await call.identities.delete(call.account_id, kind, call.form.name(kind))
 
     return handle

@@ -1,7 +1,7 @@
 """IAM groups and their members."""
 
 from gateway.domain.identity.iam import GROUP, USER
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.entity_actions import delete_handler, list_handler, rename_handler
 from gateway.iam.response_elements import entity_element, paginate
 from gateway.iam.responses import ActionResult
@@ -9,14 +9,14 @@ from gateway.metadata.identities import grants
 from gateway.metadata.identities.records import IamRecord
 
 
-async def _create(call: IamCall) -> ActionResult:
+async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     record = IamRecord(kind="", unique_id="", name="", path=form.path() or "/", created_ms=0)
     group = await call.identities.create(call.account_id, GROUP, form.new_name(GROUP), record)
     return {"Group": entity_element(group)}
 
 
-async def _get(call: IamCall) -> ActionResult:
+async def _get(call: ActionCall) -> ActionResult:
     group = await call.find(GROUP)
     users = await call.identities.members(group)
     items = [(each.record.name.lower(), entity_element(each)) for each in users]
@@ -26,7 +26,7 @@ async def _get(call: IamCall) -> ActionResult:
     }
 
 
-async def _list_for_user(call: IamCall) -> ActionResult:
+async def _list_for_user(call: ActionCall) -> ActionResult:
     user = await call.find(USER)
     entities = await call.identities.by_ids(call.account_id, user.record.groups)
     groups = sorted(
@@ -36,13 +36,13 @@ async def _list_for_user(call: IamCall) -> ActionResult:
     return paginate("Groups", items, call.form.marker(), call.form.limit())
 
 
-async def _add_user(call: IamCall) -> None:
+async def _add_user(call: ActionCall) -> None:
     await grants.add_to_group(
         call.identities, call.account_id, call.form.name(GROUP), call.form.name(USER)
     )
 
 
-async def _remove_user(call: IamCall) -> None:
+async def _remove_user(call: ActionCall) -> None:
     await grants.remove_from_group(
         call.identities, call.account_id, call.form.name(GROUP), call.form.name(USER)
     )

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from gateway.domain.identity.iam import IamError, IamErrorCode
-from gateway.iam.action import IamCall
+from gateway.iam.action import ActionCall
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
 from gateway.iam.responses import ActionResult
@@ -23,4 +23,4 @@ async def run_operator_action(
         raise IamError(IamErrorCode.INVALID_ACTION, f"{name[:128]} is not a supported IAM action.")
     record = await metadata.accounts.get_by_name_or_id(account)
     principal = root_principal(record, "")
-    return await action.handle(IamCall(metadata, principal, IamForm(dict(parameters))))
+    return await action.handle(ActionCall(metadata, principal, IamForm(dict(parameters))))

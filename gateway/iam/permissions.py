@@ -5,11 +5,11 @@ from itertools import product
 from gateway.domain.access import is_allowed_by_identity
 from gateway.domain.identity.iam import access_denied_error
 from gateway.domain.tags import Tags
-from gateway.iam.action import IamAction, IamCall, resolve_resources
+from gateway.iam.action import ActionCall, IamAction, resolve_resources
 from gateway.iam.condition_keys import build_access_request
 
 
-async def authorize(action: IamAction, call: IamCall) -> None:
+async def authorize(action: IamAction, call: ActionCall) -> None:
     """Raise AccessDenied unless the caller has every permission that the action requires."""
     if action.skips_authorization or _is_root(call):
         return
@@ -18,7 +18,7 @@ async def authorize(action: IamAction, call: IamCall) -> None:
         require_permission(call, permission, resource, tags)
 
 
-def require_permission(call: IamCall, permission: str, resource: str, tags: Tags = ()) -> None:
+def require_permission(call: ActionCall, permission: str, resource: str, tags: Tags = ()) -> None:
     """Raise AccessDenied unless the caller has a permission on a resource with these tags."""
     if _is_root(call):
         return
@@ -30,5 +30,5 @@ def require_permission(call: IamCall, permission: str, resource: str, tags: Tags
         raise access_denied_error(principal.arn, permission, resource)
 
 
-def _is_root(call: IamCall) -> bool:
+def _is_root(call: ActionCall) -> bool:
     return call.principal.fast_path_account == call.principal.account_id

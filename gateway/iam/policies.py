@@ -11,7 +11,7 @@ from gateway.domain.identity.iam import (
     IamErrorCode,
 )
 from gateway.domain.identity.managed_policies import ALL, managed_policy
-from gateway.iam.action import ActionHandler, IamAction, IamCall
+from gateway.iam.action import ActionCall, ActionHandler, IamAction
 from gateway.iam.response_elements import (
     Element,
     built_in_policy_element,
@@ -32,28 +32,28 @@ _SCOPES = ("All", "AWS", "Local")
 _USAGES = ("PermissionsPolicy", "PermissionsBoundary")
 
 
-def policy_arn(call: IamCall) -> str:
+def policy_arn(call: ActionCall) -> str:
     """Return the request's required PolicyArn parameter."""
     return call.form.required("PolicyArn", length_max=_ARN_LENGTH_MAX, length_min=_ARN_LENGTH_MIN)
 
 
 def require_customer_managed(arn: str) -> str:
-    """Return the ARN if it is not that of a built-in policy. Raises UnmodifiableEntity
-    otherwise.
-    """
+    """Return the ARN, or raise UnmodifiableEntity if it belongs to a built-in policy."""
     if managed_policy(arn) is not None:
-        raise IamError(IamErrorCode.UNMODIFIABLE_ENTITY, f"Policy {arn} is built in and cannot be modified.")
+        raise IamError(
+            IamErrorCode.UNMODIFIABLE_ENTITY, f"Policy {arn} is built in and cannot be modified."
+        )
     return arn
 
 
-async def find_customer_policy(call: IamCall) -> IamEntity:
+async def find_customer_policy(call: ActionCall) -> IamEntity:
     """Look up the customer managed policy in the request's PolicyArn parameter."""
     return await grants.find_policy(
         call.identities, call.account_id, require_customer_managed(policy_arn(call))
     )
 
 
-def parse_managed_document(call: IamCall) -> str:
+def parse_managed_document(call: ActionCall) -> str:
     """Return the request's PolicyDocument, validated as a managed policy."""
     document = call.form.document("PolicyDocument")
     iam.read_identity_policy(document)
@@ -62,12 +62,12 @@ def parse_managed_document(call: IamCall) -> str:
     return document
 
 
-def lists_only_boundaries(call: IamCall) -> bool:
+def lists_only_boundaries(call: ActionCall) -> bool:
     """Return whether the request lists only permissions boundaries, which are not supported."""
     return call.form.choice("PolicyUsageFilter", _USAGES) == "PermissionsBoundary"
 
 
-async def _create(call: IamCall) -> ActionResult:
+async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     name, document = form.new_name(POLICY), parse_managed_document(call)
     description = form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
@@ -85,7 +85,7 @@ async def _create(call: IamCall) -> ActionResult:
     return {"Policy": policy_element(policy, 0, with_tags=True)}
 
 
-async def _get(call: IamCall) -> ActionResult:
+async def _get(call: ActionCall) -> ActionResult:
     arn = policy_arn(call)
     built_in = managed_policy(arn)
     if built_in is not None:
@@ -96,7 +96,7 @@ async def _get(call: IamCall) -> ActionResult:
     return {"Policy": policy_element(policy, count, with_tags=True)}
 
 
-async def _list(call: IamCall) -> ActionResult:
+async def _list(call: ActionCall) -> ActionResult:
     """List customer managed policies, then built-in ones. There are few enough to read them all."""
     form = call.form
     scope, only_boundaries = form.choice("Scope", _SCOPES) or "All", lists_only_boundaries(call)
@@ -121,7 +121,7 @@ async def _list(call: IamCall) -> ActionResult:
     return paginate("Policies", [] if only_boundaries else items, marker, limit)
 
 
-async def _delete(call: IamCall) -> None:
+async def _delete(call: ActionCall) -> None:
     policy = await find_customer_policy(call)
     await call.identities.delete(call.account_id, POLICY, policy.record.name)
 
@@ -130,7 +130,7 @@ async def _delete(call: IamCall) -> None:
 
 
 def _put_inline(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         form = call.form
         name, policy = form.name(kind), form.policy_name()
         document = form.document("PolicyDocument")
@@ -141,7 +141,7 @@ def _put_inline(kind: EntityKind) -> ActionHandler:
 
 
 def _get_inline(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> ActionResult:
+    async def handle(call: ActionCall) -> ActionResult:
         policy = call.form.policy_name()
         entity = await call.find(kind)
         return {
@@ -154,7 +154,7 @@ def _get_inline(kind: EntityKind) -> ActionHandler:
 
 
 def _list_inline(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> ActionResult:
+    async def handle(call: ActionCall) -> ActionResult:
         entity = await call.find(kind)
         names = [(name, name) for name, _ in entity.record.inline]
         return paginate("PolicyNames", names, call.form.marker(), call.form.limit())
@@ -163,7 +163,7 @@ def _list_inline(kind: EntityKind) -> ActionHandler:
 
 
 def _delete_inline(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         await grants.delete_inline(
             call.identities,
             call.account_id,
@@ -179,7 +179,7 @@ def _delete_inline(kind: EntityKind) -> ActionHandler:
 
 
 def _attach(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         name = call.form.name(kind)
         await grants.attach(call.identities, call.account_id, kind, name, policy_arn(call))
 
@@ -187,7 +187,7 @@ def _attach(kind: EntityKind) -> ActionHandler:
 
 
 def _detach(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         name = call.form.name(kind)
         await grants.detach(call.identities, call.account_id, kind, name, policy_arn(call))
 
@@ -195,7 +195,7 @@ def _detach(kind: EntityKind) -> ActionHandler:
 
 
 def _list_attached(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> ActionResult:
+    async def handle(call: ActionCall) -> ActionResult:
         attached = await grants.attached_policies(call.identities, await call.find(kind))
         items = [(name, {"PolicyName": name, "PolicyArn": arn}) for name, arn in attached]
         return paginate("AttachedPolicies", items, call.form.marker(), call.form.limit())

@@ -4,7 +4,7 @@ from typing import Final
 
 from gateway.domain.identity.iam import GROUP, POLICY, ROLE, USER
 from gateway.domain.identity.managed_policies import managed_policy
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.policies import find_customer_policy, lists_only_boundaries, policy_arn
 from gateway.iam.response_elements import Element, split_page
 from gateway.iam.responses import ActionResult
@@ -19,7 +19,7 @@ def _element(entity: IamEntity) -> Element:
     return {f"{title}Name": record.name, f"{title}Id": record.unique_id}
 
 
-async def _attached_entities(call: IamCall) -> list[IamEntity]:
+async def _attached_entities(call: ActionCall) -> list[IamEntity]:
     arn = policy_arn(call)
     if managed_policy(arn) is None:
         return await policy_attachments.entities_with_policy(
@@ -29,7 +29,7 @@ async def _attached_entities(call: IamCall) -> list[IamEntity]:
     return [each for each in entities if arn in each.record.attached]
 
 
-async def _list(call: IamCall) -> ActionResult:
+async def _list(call: ActionCall) -> ActionResult:
     """List groups, then roles, then users, each sorted by name. All count toward the page size."""
     form = call.form
     entity_filter, prefix = form.choice("EntityFilter", _FILTERS), form.path_prefix()

@@ -10,7 +10,7 @@ from gateway.domain.identity.policy_versions import (
     PolicyVersions,
     parse_version_number,
 )
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.policies import (
     find_customer_policy,
     parse_managed_document,
@@ -29,11 +29,11 @@ _BUILT_IN_VERSION: Final = PolicyVersion(1, 0, b"")
 """The only version of a built-in policy."""
 
 
-def _version_id(call: IamCall) -> str:
+def _version_id(call: ActionCall) -> str:
     return call.form.required("VersionId", length_max=_VERSION_ID_LENGTH_MAX, pattern=VERSION_ID)
 
 
-async def _create(call: IamCall) -> ActionResult:
+async def _create(call: ActionCall) -> ActionResult:
     arn, document = require_customer_managed(policy_arn(call)), parse_managed_document(call)
     as_default = call.form.flag("SetAsDefault")
     version = await versions.create_version(
@@ -46,7 +46,7 @@ async def _create(call: IamCall) -> ActionResult:
     return {"PolicyVersion": version_element(version, is_default=as_default)}
 
 
-async def _get(call: IamCall) -> ActionResult:
+async def _get(call: ActionCall) -> ActionResult:
     arn, version_id = policy_arn(call), _version_id(call)
     built_in = managed_policy(arn)
     if built_in is not None:
@@ -61,7 +61,7 @@ async def _get(call: IamCall) -> ActionResult:
     return {"PolicyVersion": version_element(version, is_default=is_default, document=document)}
 
 
-async def _list(call: IamCall) -> ActionResult:
+async def _list(call: ActionCall) -> ActionResult:
     """List a policy's versions, newest first."""
     all_versions = PolicyVersions(_BUILT_IN_VERSION)
     if managed_policy(policy_arn(call)) is None:
@@ -76,12 +76,12 @@ async def _list(call: IamCall) -> ActionResult:
     return paginate("Versions", items, call.form.marker(), call.form.limit())
 
 
-async def _set_default(call: IamCall) -> None:
+async def _set_default(call: ActionCall) -> None:
     arn = require_customer_managed(policy_arn(call))
     await versions.set_default_version(call.identities, call.account_id, arn, _version_id(call))
 
 
-async def _delete(call: IamCall) -> None:
+async def _delete(call: ActionCall) -> None:
     arn = require_customer_managed(policy_arn(call))
     await versions.delete_version(call.identities, call.account_id, arn, _version_id(call))
 

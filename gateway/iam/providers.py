@@ -9,7 +9,7 @@ import msgspec
 
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import PROVIDER, IamError, IamErrorCode
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.request_form import constraint_violation
 from gateway.iam.response_elements import tag_elements
 from gateway.iam.responses import ActionResult
@@ -21,13 +21,13 @@ _PAGE_SIZE = 1000
 _THUMBPRINT_LENGTH = 40
 
 
-def _thumbprints(call: IamCall) -> tuple[str, ...]:
+def _thumbprints(call: ActionCall) -> tuple[str, ...]:
     return call.form.members(
         "ThumbprintList", count_max=iam.THUMBPRINTS_MAX, length_max=_THUMBPRINT_LENGTH
     )
 
 
-async def find_provider(call: IamCall) -> IamEntity:
+async def find_provider(call: ActionCall) -> IamEntity:
     """Look up the provider in the OpenIDConnectProviderArn parameter. Raises NoSuchEntity."""
     arn = call.form.required("OpenIDConnectProviderArn", length_max=2048, length_min=20)
     provider = await call.identities.find_by_arn(call.account_id, PROVIDER, arn)
@@ -38,7 +38,7 @@ async def find_provider(call: IamCall) -> IamEntity:
     return provider
 
 
-async def _create(call: IamCall) -> ActionResult:
+async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     url = form.required("Url", length_max=255, pattern=iam.PROVIDER_URL)
     record = IamRecord(
@@ -58,7 +58,7 @@ async def _create(call: IamCall) -> ActionResult:
     return {"OpenIDConnectProviderArn": provider.arn}
 
 
-async def _get(call: IamCall) -> ActionResult:
+async def _get(call: ActionCall) -> ActionResult:
     record = (await find_provider(call)).record
     return {
         "Url": record.description,
@@ -69,17 +69,17 @@ async def _get(call: IamCall) -> ActionResult:
     }
 
 
-async def _list(call: IamCall) -> ActionResult:
+async def _list(call: ActionCall) -> ActionResult:
     page = await call.identities.page(call.account_id, PROVIDER, limit=_PAGE_SIZE)
     return {"OpenIDConnectProviderList": [{"Arn": each.arn} for each in page.entities]}
 
 
-async def _change(call: IamCall, decide: ComputeChange) -> None:
+async def _change(call: ActionCall, decide: ComputeChange) -> None:
     provider = await find_provider(call)
     await call.identities.change(call.account_id, PROVIDER, provider.record.name, decide)
 
 
-async def _add_client(call: IamCall) -> None:
+async def _add_client(call: ActionCall) -> None:
     client = call.form.required("ClientID", length_max=255)
 
     async def decide(entity: IamEntity) -> EntityChange | None:
@@ -93,7 +93,7 @@ async def _add_client(call: IamCall) -> None:
     await _change(call, decide)
 
 
-async def _remove_client(call: IamCall) -> None:
+async def _remove_client(call: ActionCall) -> None:
     client = call.form.required("ClientID", length_max=255)
 
     async def decide(entity: IamEntity) -> EntityChange:
@@ -103,7 +103,7 @@ async def _remove_client(call: IamCall) -> None:
     await _change(call, decide)
 
 
-async def _update_thumbprints(call: IamCall) -> None:
+async def _update_thumbprints(call: ActionCall) -> None:
     thumbprints = _thumbprints(call)
     if not thumbprints:
         raise constraint_violation("thumbprintList", "[]", "have length greater than or equal to 1")
@@ -114,7 +114,7 @@ async def _update_thumbprints(call: IamCall) -> None:
     await _change(call, decide)
 
 
-async def _delete(call: IamCall) -> None:
+async def _delete(call: ActionCall) -> None:
     provider = await find_provider(call)
     await call.identities.delete(call.account_id, PROVIDER, provider.record.name)
 

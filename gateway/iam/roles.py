@@ -5,7 +5,7 @@ import msgspec
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, IamError, IamErrorCode
 from gateway.domain.policy.errors import MalformedPolicy
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.entity_actions import delete_handler, list_handler
 from gateway.iam.response_elements import entity_element
 from gateway.iam.responses import ActionResult
@@ -19,17 +19,17 @@ from gateway.metadata.records import PolicyPrincipal
 _DESCRIPTION_LENGTH_MAX = 1000
 
 
-def _session_seconds(call: IamCall) -> int | None:
+def _session_seconds(call: ActionCall) -> int | None:
     return call.form.number(
         "MaxSessionDuration", iam.ROLE_SESSION_SECONDS_MIN, iam.ROLE_SESSION_SECONDS_MAX
     )
 
 
-def _description(call: IamCall) -> str | None:
+def _description(call: ActionCall) -> str | None:
     return call.form.text("Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0)
 
 
-async def _resolve_trusted_principals(call: IamCall, trust: str) -> tuple[PolicyPrincipal, ...]:
+async def _resolve_trusted_principals(call: ActionCall, trust: str) -> tuple[PolicyPrincipal, ...]:
     """Resolve the principals in a trust policy. Raises MalformedPolicyDocument."""
     policy = iam.read_trust_policy(trust)
     try:
@@ -38,12 +38,12 @@ async def _resolve_trusted_principals(call: IamCall, trust: str) -> tuple[Policy
         raise IamError(IamErrorCode.MALFORMED_POLICY, str(error)) from error
 
 
-async def _role_result(call: IamCall, role: IamEntity) -> ActionResult:
+async def _role_result(call: ActionCall, role: IamEntity) -> ActionResult:
     (current,) = await roles_with_current_arns(call.identities, [role])
     return {"Role": entity_element(current, with_tags=True)}
 
 
-async def _create(call: IamCall) -> ActionResult:
+async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     reject_permissions_boundary(call)
     name, trust = form.new_name(ROLE), form.document("AssumeRolePolicyDocument")
@@ -64,11 +64,11 @@ async def _create(call: IamCall) -> ActionResult:
     return await _role_result(call, role)
 
 
-async def _get(call: IamCall) -> ActionResult:
+async def _get(call: ActionCall) -> ActionResult:
     return await _role_result(call, await call.find(ROLE))
 
 
-async def _update(call: IamCall) -> ActionResult:
+async def _update(call: ActionCall) -> ActionResult:
     seconds, description = _session_seconds(call), _description(call)
 
     async def decide(entity: IamEntity) -> EntityChange:
@@ -85,7 +85,7 @@ async def _update(call: IamCall) -> ActionResult:
     return {}
 
 
-async def _update_description(call: IamCall) -> ActionResult:
+async def _update_description(call: ActionCall) -> ActionResult:
     """Handle UpdateRoleDescription, which unlike UpdateRole returns the role."""
     description = call.form.required(
         "Description", length_max=_DESCRIPTION_LENGTH_MAX, length_min=0
@@ -98,7 +98,7 @@ async def _update_description(call: IamCall) -> ActionResult:
     return await _role_result(call, changed)
 
 
-async def _update_trust(call: IamCall) -> None:
+async def _update_trust(call: ActionCall) -> None:
     trust = call.form.document("PolicyDocument")
     principals = await _resolve_trusted_principals(call, trust)
     packed = pack_policy(trust.encode())

@@ -17,7 +17,7 @@ from gateway.domain.identity.iam import IamError, IamErrorCode
 from gateway.failures import classify_failure
 from gateway.http.audit_log import subject_of
 from gateway.http.message import BodyTooLargeError, HttpRequest
-from gateway.iam.action import API_VERSIONS, HttpContext, IamAction, IamCall
+from gateway.iam.action import API_VERSIONS, ActionCall, HttpContext, IamAction
 from gateway.iam.permissions import authorize
 from gateway.iam.provider_keys import ProviderKeys
 from gateway.iam.registry import ACTIONS
@@ -52,7 +52,7 @@ def is_query_request(request: S3Request) -> bool:
     return request.headers.get("content-type", "").lower().startswith(_FORM)
 
 
-class QueryService:
+class IamService:
     """Serves the IAM and STS requests of one gateway process."""
 
     def __init__(self, context: Context) -> None:
@@ -98,7 +98,7 @@ class QueryService:
         http.operation = action.name
         http.identity = subject_of(form)
         http_context = HttpContext(self._context, request, self.provider_keys)
-        call = IamCall(self._context.metadata, principal, form, http_context)
+        call = ActionCall(self._context.metadata, principal, form, http_context)
         await authorize(action, call)
         result = await action.handle(call)
         return success_response(action.service, action.name, result, http.request_id)

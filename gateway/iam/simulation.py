@@ -21,7 +21,7 @@ from gateway.domain.policy.errors import MalformedPolicy
 from gateway.domain.policy.evaluation import evaluate
 from gateway.domain.policy.principals import PrincipalMatch
 from gateway.domain.policy.wildcards import normalize_condition_key
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.condition_keys import call_condition_keys
 from gateway.iam.permissions import require_permission
 from gateway.iam.responses import ActionResult, ResultValue
@@ -44,7 +44,7 @@ class _SourcePolicy(NamedTuple):
     policy: Policy
 
 
-async def _simulate_principal(call: IamCall) -> ActionResult:
+async def _simulate_principal(call: ActionCall) -> ActionResult:
     """Simulate the policies of a user, group or role. Callers may always simulate themselves."""
     arn = call.form.required("PolicySourceArn", length_max=_ARN_LENGTH_MAX, length_min=20)
     if arn != call.principal.arn:
@@ -58,7 +58,7 @@ async def _simulate_principal(call: IamCall) -> ActionResult:
     return _evaluate_all(simulated, caller, [*policies, *_input_policies(call)])
 
 
-def _as_principal(call: IamCall, entity: IamEntity) -> Principal:
+def _as_principal(call: ActionCall, entity: IamEntity) -> Principal:
     """Build the principal that supplies the condition keys of a simulated user, group or role."""
     record, session = entity.record, None
     if entity.kind is ROLE:
@@ -76,7 +76,7 @@ def _as_principal(call: IamCall, entity: IamEntity) -> Principal:
     )
 
 
-async def _simulate_custom(call: IamCall) -> ActionResult:
+async def _simulate_custom(call: ActionCall) -> ActionResult:
     """Simulate the policies that are supplied in the request."""
     policies = _input_policies(call)
     if not policies:
@@ -88,7 +88,7 @@ async def _simulate_custom(call: IamCall) -> ActionResult:
     return _evaluate_all(simulated, PolicyCaller(call.account_id, arn), policies)
 
 
-def _principal_from_arn(call: IamCall, arn: str) -> Principal:
+def _principal_from_arn(call: ActionCall, arn: str) -> Principal:
     """Build a simulated principal from an ARN alone, without looking it up."""
     path, _, name = arn.partition(f":{USER.word}")[2].rpartition("/")
     return msgspec.structs.replace(
@@ -104,7 +104,7 @@ def _principal_from_arn(call: IamCall, arn: str) -> Principal:
     )
 
 
-async def _find_source(call: IamCall, arn: str) -> IamEntity:
+async def _find_source(call: ActionCall, arn: str) -> IamEntity:
     for kind in (USER, GROUP, ROLE):
         source = await call.identities.find_by_arn(call.account_id, kind, arn)
         if source is not None:
@@ -112,7 +112,7 @@ async def _find_source(call: IamCall, arn: str) -> IamEntity:
     raise IamError(IamErrorCode.NO_SUCH_ENTITY, f"The entity {arn} cannot be found.")
 
 
-async def _entity_policies(call: IamCall, entity: IamEntity) -> AsyncIterator[_SourcePolicy]:
+async def _entity_policies(call: ActionCall, entity: IamEntity) -> AsyncIterator[_SourcePolicy]:
     """Yield the inline and managed policies of an entity and of its groups."""
     groups = await call.identities.by_ids(call.account_id, entity.record.groups)
     for holder in (entity, *(group for group in groups if group is not None)):
@@ -132,7 +132,7 @@ async def _entity_policies(call: IamCall, entity: IamEntity) -> AsyncIterator[_S
                 yield _SourcePolicy(source.record.name, "user-managed", policy)
 
 
-def _input_policies(call: IamCall) -> list[_SourcePolicy]:
+def _input_policies(call: ActionCall) -> list[_SourcePolicy]:
     documents = call.form.members(
         "PolicyInputList", count_max=_POLICIES_MAX, length_max=iam.MANAGED_POLICY_SIZE_MAX * 8
     )
@@ -142,7 +142,7 @@ def _input_policies(call: IamCall) -> list[_SourcePolicy]:
     ]
 
 
-def _evaluate_all(call: IamCall, caller: PolicyCaller, policies: list[_SourcePolicy]) -> ActionResult:
+def _evaluate_all(call: ActionCall, caller: PolicyCaller, policies: list[_SourcePolicy]) -> ActionResult:
     """Evaluate every requested action on every requested resource."""
     form = call.form
     actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)
@@ -190,7 +190,7 @@ def _matched_statements(policies: Iterable[_SourcePolicy]) -> list[ResultValue]:
     return [{"SourcePolicyId": each.name, "SourcePolicyType": each.kind} for each in policies]
 
 
-def _bucket_rules(call: IamCall) -> BucketRules:
+def _bucket_rules(call: ActionCall) -> BucketRules:
     """Return the rules of the simulated bucket, including the ResourcePolicy parameter if given."""
     text = call.form.text("ResourcePolicy", length_max=iam.MANAGED_POLICY_SIZE_MAX * 8)
     if text is None:
@@ -201,7 +201,7 @@ def _bucket_rules(call: IamCall) -> BucketRules:
         raise IamError(IamErrorCode.MALFORMED_POLICY, error.identity_message) from error
 
 
-def _context_entries(call: IamCall) -> Iterator[tuple[str, Sequence[str]]]:
+def _context_entries(call: ActionCall) -> Iterator[tuple[str, Sequence[str]]]:
     """Yield the condition keys and values in the ContextEntries parameter."""
     for number in range(1, _ENTRIES_MAX + 1):
         entry = f"{_CONTEXT}{number}"

@@ -9,7 +9,7 @@ from typing import Final
 from gateway.domain.access import is_allowed_by_identity, may_assume
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import ROLE, USER, IamError, IamErrorCode
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.condition_keys import build_access_request
 from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import IamEntity
@@ -37,7 +37,7 @@ def credentials_element(session: NewSession) -> ActionResult:
     }
 
 
-def reject_unsupported_parameters(call: IamCall, *names: str) -> None:
+def reject_unsupported_parameters(call: ActionCall, *names: str) -> None:
     """Raise InvalidInput if any of these unsupported parameters is present.
 
     They would restrict or authenticate the session, so they must not be ignored.
@@ -47,7 +47,7 @@ def reject_unsupported_parameters(call: IamCall, *names: str) -> None:
             raise IamError(IamErrorCode.INVALID_INPUT, f"{name} is not implemented by this server.")
 
 
-def session_policy(call: IamCall) -> bytes:
+def session_policy(call: ActionCall) -> bytes:
     """Validate and pack the session policy in the Policy parameter. Return b"" if it is absent."""
     if call.form.get("Policy") is None:
         return b""
@@ -61,13 +61,19 @@ def session_policy(call: IamCall) -> bytes:
     return pack_policy(document.encode())
 
 
-def session_name(call: IamCall) -> str:
+def session_name(call: ActionCall) -> str:
     """Validate and return the RoleSessionName parameter."""
     return call.form.required("RoleSessionName", length_max=64, length_min=2, pattern=_SESSION_NAME)
 
 
 def issue_role_session(
-    call: IamCall, role: IamEntity, *, seconds_max: int, name: str, policy: bytes, ends_ms: int = 0
+    call: ActionCall,
+    role: IamEntity,
+    *,
+    seconds_max: int,
+    name: str,
+    policy: bytes,
+    ends_ms: int = 0,
 ) -> ActionResult:
     """Issue credentials for a role that the caller may assume, and describe the session.
 
@@ -101,7 +107,7 @@ def issue_role_session(
     }
 
 
-async def find_role(call: IamCall, arn: str) -> IamEntity | None:
+async def find_role(call: ActionCall, arn: str) -> IamEntity | None:
     """Look up a role by ARN in any account. Return None if it does not exist."""
     account_and_name = iam.role_in_arn(arn)
     if account_and_name is None:
@@ -113,7 +119,7 @@ async def find_role(call: IamCall, arn: str) -> IamEntity | None:
     return role if role.arn == arn else None
 
 
-async def _caller_key_expiry_ms(call: IamCall) -> int:
+async def _caller_key_expiry_ms(call: ActionCall) -> int:
     """Return when the caller's underlying long-term access key expires, or 0 if it never does.
 
     Temporary credentials obtained with that key, even through other sessions, expire no later.
@@ -124,7 +130,7 @@ async def _caller_key_expiry_ms(call: IamCall) -> int:
     return await call.metadata.accounts.key_expiry_ms(principal.access_key)
 
 
-async def _caller_identity(call: IamCall) -> ActionResult:
+async def _caller_identity(call: ActionCall) -> ActionResult:
     principal = call.principal
     return {
         "UserId": principal.user_id or principal.account_id,
@@ -133,7 +139,7 @@ async def _caller_identity(call: IamCall) -> ActionResult:
     }
 
 
-async def _session_token(call: IamCall) -> ActionResult:
+async def _session_token(call: ActionCall) -> ActionResult:
     reject_unsupported_parameters(call, "SerialNumber", "TokenCode")
     principal = call.principal
     if principal.session is not None:
@@ -150,7 +156,7 @@ async def _session_token(call: IamCall) -> ActionResult:
     return {"Credentials": credentials_element(session)}
 
 
-async def _assume_role(call: IamCall) -> ActionResult:
+async def _assume_role(call: ActionCall) -> ActionResult:
     form, principal = call.form, call.principal
     reject_unsupported_parameters(
         call,

@@ -8,7 +8,7 @@ from gateway.domain.identity.iam import POLICY, PROVIDER, ROLE, USER, EntityKind
 from gateway.domain.identity.iam_tags import TAG_KEY_LENGTH_MAX, TAGS_MAX, merge_tags, remove_tags
 from gateway.domain.identity.managed_policies import managed_policy
 from gateway.domain.tags import Tags
-from gateway.iam.action import ActionHandler, IamAction, IamCall
+from gateway.iam.action import ActionCall, ActionHandler, IamAction
 from gateway.iam.policies import find_customer_policy, policy_arn
 from gateway.iam.providers import find_provider
 from gateway.iam.request_form import missing_parameter
@@ -17,13 +17,13 @@ from gateway.iam.responses import ActionResult
 from gateway.metadata.identities.identities import EntityChange, IamEntity
 
 
-async def _find(call: IamCall, kind: EntityKind) -> IamEntity:
+async def _find(call: ActionCall, kind: EntityKind) -> IamEntity:
     if kind is PROVIDER:
         return await find_provider(call)
     return await (find_customer_policy(call) if kind is POLICY else call.find(kind))
 
 
-async def _change(call: IamCall, kind: EntityKind, transform: Callable[[Tags], Tags]) -> None:
+async def _change(call: ActionCall, kind: EntityKind, transform: Callable[[Tags], Tags]) -> None:
     async def decide(entity: IamEntity) -> EntityChange | None:
         tags = transform(entity.record.tags)
         if tags == entity.record.tags:
@@ -35,7 +35,7 @@ async def _change(call: IamCall, kind: EntityKind, transform: Callable[[Tags], T
 
 
 def _tag(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         new = call.form.tags(kind)
         _require_list(call, "Tags", new)
         await _change(call, kind, lambda tags: merge_tags(kind, tags, new))
@@ -44,7 +44,7 @@ def _tag(kind: EntityKind) -> ActionHandler:
 
 
 def _untag(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> None:
+    async def handle(call: ActionCall) -> None:
         removed_keys = call.form.members(
             "TagKeys", count_max=TAGS_MAX, length_max=TAG_KEY_LENGTH_MAX
         )
@@ -54,7 +54,7 @@ def _untag(kind: EntityKind) -> ActionHandler:
     return handle
 
 
-def _require_list(call: IamCall, argument: str, given: tuple[object, ...]) -> None:
+def _require_list(call: ActionCall, argument: str, given: tuple[object, ...]) -> None:
     """Raise ValidationError if a list parameter is absent. An empty list is sent as its bare
     name.
     """
@@ -63,7 +63,7 @@ def _require_list(call: IamCall, argument: str, given: tuple[object, ...]) -> No
 
 
 def _list(kind: EntityKind) -> ActionHandler:
-    async def handle(call: IamCall) -> ActionResult:
+    async def handle(call: ActionCall) -> ActionResult:
         form = call.form
         is_built_in = kind is POLICY and managed_policy(policy_arn(call)) is not None
         tags = () if is_built_in else (await _find(call, kind)).record.tags

@@ -4,7 +4,7 @@ from gateway.domain.identity import iam
 from gateway.domain.identity.iam import USER, IamError, IamErrorCode
 from gateway.domain.identity.policy_versions import VERSIONS_MAX
 from gateway.domain.policy.access_request import root_arn
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.entity_actions import delete_handler, list_handler, rename_handler
 from gateway.iam.request_form import missing_parameter
 from gateway.iam.response_elements import entity_element, paginate
@@ -19,7 +19,7 @@ _ACCESS_KEY_LENGTH_MAX = 128
 _STATES = {"Active": True, "Inactive": False}
 
 
-def reject_permissions_boundary(call: IamCall) -> None:
+def reject_permissions_boundary(call: ActionCall) -> None:
     """Reject a permissions boundary, so that the caller does not assume that it is enforced."""
     if call.form.get("PermissionsBoundary") is not None:
         raise IamError(
@@ -27,7 +27,7 @@ def reject_permissions_boundary(call: IamCall) -> None:
         )
 
 
-async def _create(call: IamCall) -> ActionResult:
+async def _create(call: ActionCall) -> ActionResult:
     form = call.form
     reject_permissions_boundary(call)
     name = form.new_name(USER)
@@ -38,7 +38,7 @@ async def _create(call: IamCall) -> ActionResult:
     return {"User": entity_element(user, with_tags=True)}
 
 
-async def _get(call: IamCall) -> ActionResult:
+async def _get(call: ActionCall) -> ActionResult:
     name = call.form.optional_name(USER) or call.principal.user
     if name:
         user = await call.identities.find(call.account_id, USER, name)
@@ -60,7 +60,7 @@ async def _get(call: IamCall) -> ActionResult:
     }
 
 
-async def _summary(call: IamCall) -> ActionResult:
+async def _summary(call: ActionCall) -> ActionResult:
     counts = await call.identities.counts(call.account_id)
     return {
         "SummaryMap": EntryMap(
@@ -90,7 +90,7 @@ async def _summary(call: IamCall) -> ActionResult:
 # Access keys
 
 
-def target_user_name(call: IamCall) -> str | None:
+def target_user_name(call: ActionCall) -> str | None:
     """Return the UserName parameter, defaulting to the caller. None means the account root."""
     name = call.form.optional_name(USER)
     if name is None and call.principal.role_arn:
@@ -100,18 +100,18 @@ def target_user_name(call: IamCall) -> str | None:
     return name or call.principal.user or None
 
 
-def _access_key(call: IamCall) -> str:
+def _access_key(call: ActionCall) -> str:
     return call.form.required(
         "AccessKeyId", length_max=_ACCESS_KEY_LENGTH_MAX, length_min=3, pattern=iam.NAME
     )
 
 
-def _imported_key(call: IamCall) -> grants.ImportedKey | None:
+def _imported_key(call: ActionCall) -> grants.ImportedKey | None:
     """Return the access key that an operator wants to import, if any.
 
     As in AWS, these parameters are ignored in calls over the network.
     """
-    if call.wire is not None:
+    if call.http_context is not None:
         return None
     access_key, secret = call.form.get("AccessKeyId"), call.form.get("SecretAccessKey")
     if access_key is None and secret is None:
@@ -123,7 +123,8 @@ def _imported_key(call: IamCall) -> grants.ImportedKey | None:
         )
     if not ACCESS_KEY.fullmatch(access_key):
         raise IamError(
-            IamErrorCode.VALIDATION, "The access key must be 3 to 128 letters, digits or underscores."
+            IamErrorCode.VALIDATION,
+            "The access key must be 3 to 128 letters, digits or underscores.",
         )
     if not SECRET.fullmatch(secret):
         raise IamError(
@@ -133,7 +134,7 @@ def _imported_key(call: IamCall) -> grants.ImportedKey | None:
     return grants.ImportedKey(access_key, secret)
 
 
-def _parse_expiration_ms(call: IamCall) -> int:
+def _parse_expiration_ms(call: ActionCall) -> int:
     """Parse a new key's ExpirationDate, an Ostraka extension, into milliseconds (0 if absent)."""
     text = call.form.get("ExpirationDate")
     if text is None:
@@ -149,7 +150,7 @@ def _parse_expiration_ms(call: IamCall) -> int:
     return expires_ms
 
 
-async def _create_key(call: IamCall) -> ActionResult:
+async def _create_key(call: ActionCall) -> ActionResult:
     created = await grants.create_access_key(
         call.identities,
         call.account_id,
@@ -176,7 +177,7 @@ def _key_element(user: str, key: AccessKeyRecord) -> dict[str, str]:
     }
 
 
-async def _list_keys(call: IamCall) -> ActionResult:
+async def _list_keys(call: ActionCall) -> ActionResult:
     holder = await grants.find_key_holder(call.identities, call.account_id, target_user_name(call))
     records = await grants.list_access_keys(call.identities, holder)
     items = [
@@ -189,7 +190,7 @@ async def _list_keys(call: IamCall) -> ActionResult:
     }
 
 
-async def _update_key(call: IamCall) -> None:
+async def _update_key(call: ActionCall) -> None:
     status = call.form.get("Status")
     if status is None:
         raise missing_parameter("Status")
@@ -201,7 +202,7 @@ async def _update_key(call: IamCall) -> None:
     )
 
 
-async def _delete_key(call: IamCall) -> None:
+async def _delete_key(call: ActionCall) -> None:
     await grants.delete_access_key(
         call.identities, call.account_id, target_user_name(call), _access_key(call)
     )

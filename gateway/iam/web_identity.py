@@ -20,7 +20,7 @@ from gateway.domain.identity.web_tokens import (
 )
 from gateway.domain.policy.access_request import AccessRequest, PolicyCaller
 from gateway.domain.policy.conditions import condition_key
-from gateway.iam.action import IamAction, IamCall
+from gateway.iam.action import ActionCall, IamAction
 from gateway.iam.condition_keys import call_condition_keys
 from gateway.iam.provider_keys import ProviderUnreachable
 from gateway.iam.responses import ActionResult
@@ -38,7 +38,7 @@ _PERMISSION = "sts:AssumeRoleWithWebIdentity"
 _NANOSECONDS = 1_000_000_000
 
 
-async def _assume(call: IamCall) -> ActionResult:
+async def _assume(call: ActionCall) -> ActionResult:
     form = call.form
     reject_unsupported_parameters(call, "PolicyArns.member.1.arn", "ProviderId")
     arn = form.required("RoleArn", length_max=2048, length_min=20)
@@ -84,7 +84,7 @@ async def _assume(call: IamCall) -> ActionResult:
     }
 
 
-async def _find_issuer(call: IamCall, role: IamEntity | None, token: WebToken) -> IamEntity:
+async def _find_issuer(call: ActionCall, role: IamEntity | None, token: WebToken) -> IamEntity:
     """Find the token's issuer among the role account's providers, ignoring a trailing slash."""
     issuer_name = iam.provider_name(token.issuer)
     other = issuer_name.removesuffix("/") if issuer_name.endswith("/") else f"{issuer_name}/"
@@ -99,7 +99,7 @@ async def _find_issuer(call: IamCall, role: IamEntity | None, token: WebToken) -
     raise TokenInvalid("No OpenIDConnect provider found in your account for the token's issuer.")
 
 
-def _is_trusted(call: IamCall, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
+def _is_trusted(call: ActionCall, role: IamEntity, provider: IamEntity, token: WebToken) -> bool:
     name, claims = provider.record.name.rstrip("/"), claim_values(token)
     extra_keys = {
         condition_key(f"{prefix}:{each}"): claims[each]

@@ -5,7 +5,7 @@ from typing import Any
 from gateway.domain.identity import iam
 from gateway.domain.identity.iam import EntityKind, IamError, IamErrorCode
 from gateway.domain.identity.managed_policies import PREFIX, managed_policy
-from gateway.iam.action import HttpContext, IamCall
+from gateway.iam.action import ActionCall, HttpContext
 from gateway.iam.permissions import authorize
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
@@ -32,7 +32,7 @@ class MinioCaller:
     async def require_permission(self, name: str, **parameters: str) -> None:
         """Raise AccessDenied unless the caller may run the IAM action with these parameters."""
         form = IamForm(parameters)
-        call = IamCall(
+        call = ActionCall(
             self._http_context.context.metadata, self._principal, form, self._http_context
         )
         await authorize(ACTIONS[name], call)
@@ -40,7 +40,7 @@ class MinioCaller:
     async def run_action(self, name: str, **parameters: str) -> Any:
         """Authorize and run an IAM action. Like an operator, the caller may import access keys."""
         await self.require_permission(name, **parameters)
-        call = IamCall(self._http_context.context.metadata, self._principal, IamForm(parameters))
+        call = ActionCall(self._http_context.context.metadata, self._principal, IamForm(parameters))
         return await ACTIONS[name].handle(call)
 
     async def find(self, kind: EntityKind, name: str) -> IamEntity:

@@ -162,7 +162,9 @@ def _parse_user_or_group(user: object, group: object) -> tuple[EntityKind, str]:
 
 def _parse_policy_names(policies: object) -> list[str]:
     if not isinstance(policies, list) or not all(isinstance(each, str) for each in policies):
-        raise IamError(IamErrorCode.INVALID_INPUT, "The request must include a list of policy names.")
+        raise IamError(
+            IamErrorCode.INVALID_INPUT, "The request must include a list of policy names."
+        )
     return policies
 
 

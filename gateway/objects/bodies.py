@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Buffer, RequestBody, ResponseStream
+from gateway.s3.message import Buffer, DecodedBody, ResponseStream
 
 
 class StreamBody:
-    """Presents a stream of stored bytes as the `RequestBody` of a new write."""
+    """Presents a stream of stored bytes as the `DecodedBody` of a new write."""
 
     def __init__(self, stream: ResponseStream) -> None:
         self.size_bytes = stream.size_bytes
@@ -47,7 +47,7 @@ class StreamBody:
 class StartedBody:
     """A request body that replays the bytes already read from another body, then the rest."""
 
-    def __init__(self, start: bytearray, rest: RequestBody) -> None:
+    def __init__(self, start: bytearray, rest: DecodedBody) -> None:
         self.size_bytes = rest.size_bytes
         self._start = memoryview(start)
         self._rest = rest

@@ -29,7 +29,7 @@ from gateway.objects.hashing import Hashing, NoHashing, hash_whole
 from gateway.objects.interface import Objects, StagedWrite
 from gateway.objects.reader import BlobStream
 from gateway.objects.staging import MEMORY_SIZE_BYTES_MAX
-from gateway.s3.message import Buffer, RequestBody, ResponseStream
+from gateway.s3.message import Buffer, DecodedBody, ResponseStream
 from placement.ids import GroupId
 from placement.schemes import Scheme
 
@@ -95,7 +95,7 @@ def _authentication_error(number: int) -> BlobDamaged:
 
 async def stage_body(
     objects: Objects,
-    body: RequestBody,
+    body: DecodedBody,
     size_bytes: int,
     digests: Hashing,
     cipher: BlobCipher | None,
@@ -120,7 +120,7 @@ async def stage_body(
 
 async def stage_encrypted_to_end(
     objects: Objects,
-    body: RequestBody,
+    body: DecodedBody,
     size_bytes_max: int,
     digests: Hashing,
     cipher: BlobCipher,
@@ -134,13 +134,13 @@ async def stage_encrypted_to_end(
 
 
 class EncryptingBody:
-    """A `RequestBody` that hashes and encrypts another body as it is read.
+    """A `DecodedBody` that hashes and encrypts another body as it is read.
 
     The next piece is received while threads hash the previous one, using two lazily allocated
     buffers of up to 1 MiB. `digests` are complete once the end has been read.
     """
 
-    def __init__(self, body: RequestBody, cipher: BlobCipher, digests: Hashing) -> None:
+    def __init__(self, body: DecodedBody, cipher: BlobCipher, digests: Hashing) -> None:
         self.size_bytes = stored_size(body.size_bytes)
         self._body = body
         self._cipher = cipher

@@ -15,7 +15,7 @@ from typing import Protocol
 from gateway.metadata.records import BlobRef
 from gateway.metadata.transactions.stored_blob import StoredBlob
 from gateway.objects.hashing import Hashing
-from gateway.s3.message import RequestBody, ResponseStream
+from gateway.s3.message import DecodedBody, ResponseStream
 from placement.ids import GroupId
 from placement.schemes import Scheme, Schemes
 
@@ -47,7 +47,7 @@ class Objects(Protocol):
 
     async def stage(
         self,
-        body: RequestBody,
+        body: DecodedBody,
         size_bytes: int,
         digests: Hashing,
         *,
@@ -59,7 +59,7 @@ class Objects(Protocol):
 
     async def stage_to_end(
         self,
-        body: RequestBody,
+        body: DecodedBody,
         size_bytes_max: int,
         digests: Hashing,
         *,

@@ -21,7 +21,7 @@ from gateway.objects.errors import NotEnoughDrives, StoreFull
 from gateway.objects.hashing import Hashing
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import RequestBody
+from gateway.s3.message import DecodedBody
 from placement.codec import Codec, checksum_bytes, codec_for
 from placement.errors import NO_SPACE_ERRNOS
 from placement.fragment_binding import shard_seed, stripe_seed
@@ -133,7 +133,7 @@ class LargeWriter:
         self.remote: dict[int, memoryview] = {}
         """The current batch's parts for shards that must be sent to their nodes."""
 
-    async def receive(self, body: RequestBody, append: AppendToShard) -> None:
+    async def receive(self, body: DecodedBody, append: AppendToShard) -> None:
         """Read the body to its end and write its shards.
 
         If the body may end early and does, the blob shrinks to its size. Raises the body's errors,
@@ -190,7 +190,7 @@ class LargeWriter:
 
     async def _fill_in_time(
         self,
-        body: RequestBody,
+        body: DecodedBody,
         buffer: memoryview,
         first: int,
         buffers: list[memoryview],
@@ -325,7 +325,7 @@ class LargeWriter:
         """Return the outcome to report for a failed shard: drive full or drive failed."""
         return Outcome.DRIVE_FULL if index in self.full else Outcome.DRIVE_FAILED
 
-    async def _fill(self, body: RequestBody, buffer: memoryview, first: int) -> _Batch:
+    async def _fill(self, body: DecodedBody, buffer: memoryview, first: int) -> _Batch:
         batch = _Batch(buffer, first, [])
         last = min(first + self._layout.stripes, self._geometry.stripes)
         for position, stripe in enumerate(range(first, last)):

@@ -10,7 +10,7 @@ from gateway.objects.hashing import Hashing
 from gateway.objects.large_blobs import LargeWriter, WriterThreads
 from gateway.objects.staging import StagedFiles, geometry_of
 from gateway.objects.topology import Topology
-from gateway.s3.message import RequestBody
+from gateway.s3.message import DecodedBody
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId
 from storage_node.interface import (
@@ -62,7 +62,7 @@ class FileWrites:
     async def receive(
         self,
         staged: StagedFiles,
-        body: RequestBody,
+        body: DecodedBody,
         digests: Hashing,
         memory: WriteBuffers,
         *,

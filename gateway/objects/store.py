@@ -37,7 +37,7 @@ from gateway.objects.staging import (
     StagedFiles,
 )
 from gateway.objects.topology import MARK, Topology
-from gateway.s3.message import RequestBody, ResponseStream
+from gateway.s3.message import DecodedBody, ResponseStream
 from placement.errors import PeerUnavailable
 from placement.ids import BlobId, DriveId, GroupId
 from placement.metastore.interface import Compare, Put, exists
@@ -118,7 +118,7 @@ class ObjectStore:
 
     async def stage(
         self,
-        body: RequestBody,
+        body: DecodedBody,
         size_bytes: int,
         digests: Hashing,
         *,
@@ -137,7 +137,7 @@ class ObjectStore:
 
     async def stage_to_end(
         self,
-        body: RequestBody,
+        body: DecodedBody,
         size_bytes_max: int,
         digests: Hashing,
         *,
@@ -341,7 +341,7 @@ class ObjectStore:
 
     async def _stage_files(
         self,
-        body: RequestBody,
+        body: DecodedBody,
         size_bytes: int,
         digests: Hashing,
         group: GroupId | None,

@@ -276,8 +276,8 @@ async def owner_elements(
     owner_ids = {record.owner for record in records}
     bucket_owner = entry.record.owner
     # With ACLs disabled, the bucket owner owns every object.
-    shown_owners = {
+    effective_owners = {
         each: bucket_owner if entry.record.ownership == ENFORCED else each for each in owner_ids
     }
-    accounts = await look_up_accounts(context, shown_owners.values(), principal)
-    return {each: account_element("Owner", accounts[shown_owners[each]]) for each in owner_ids}
+    accounts = await look_up_accounts(context, effective_owners.values(), principal)
+    return {each: account_element("Owner", accounts[effective_owners[each]]) for each in owner_ids}

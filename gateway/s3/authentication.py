@@ -21,7 +21,7 @@ def parse_claim(request: S3Request, *, region: str) -> SignatureClaim | None:
     """Parse the request's signature without verifying it. Return None if the request is anonymous.
 
     The caller looks up the secret for `claim.access_key` (InvalidAccessKeyId if there is none) and
-    then calls `claim.verify(secret, now)`, which returns a `Verified` or raises.
+    then calls `claim.verify(secret, now)`, which returns a `VerifiedSignature`.
     """
     authorization = request.headers.get("authorization")
     query = request.query

@@ -37,7 +37,7 @@ _SIZE: Final = re.compile(rb"[ \t]*([0-9a-fA-F]{1,12})[ \t]*")
 _SIGNATURE_PARAMETER: Final = "chunk-signature"
 
 
-class ChunkedDecoder:
+class AwsChunkedDecoder:
     """An incremental decoder for an aws-chunked body.
 
     Pass raw bytes to `decode_into`, or receive the current chunk's data in place and report it with
@@ -66,7 +66,9 @@ class ChunkedDecoder:
         self._verified = verified
         self._previous = verified.seed_signature
         self._decoded_size_bytes = self._undeclared_bytes = decoded_size_bytes
-        self._handle_line: Callable[[ChunkedDecoder, bytes], None] = ChunkedDecoder._start_chunk
+        self._handle_line: Callable[[AwsChunkedDecoder, bytes], None] = (
+            AwsChunkedDecoder._start_chunk
+        )
         # `_handle_line` is unbound to avoid a reference cycle, which would delay freeing the
         # decoder.
         self._partial = b""
@@ -145,7 +147,7 @@ class ChunkedDecoder:
         if self.chunk_left_bytes == 0:
             if self._signed:
                 self._check_chunk(self._chunk_hash.hexdigest())
-            self._handle_line = ChunkedDecoder._end_chunk
+            self._handle_line = AwsChunkedDecoder._end_chunk
 
     def finish(self) -> None:
         """Signal the end of the raw body.
@@ -154,7 +156,7 @@ class ChunkedDecoder:
         """
         if self.done:
             return
-        if self._partial or self._handle_line is not ChunkedDecoder._handle_trailer_line:
+        if self._partial or self._handle_line is not AwsChunkedDecoder._handle_trailer_line:
             raise S3Error(ErrorCode.BODY_TERMINATED)
         self._finish_trailers()
 
@@ -184,7 +186,7 @@ class ChunkedDecoder:
         if size_bytes == 0:
             if self._signed:
                 self._check_chunk(_EMPTY_SHA256)
-            self._handle_line = ChunkedDecoder._handle_trailer_line
+            self._handle_line = AwsChunkedDecoder._handle_trailer_line
             return
         if self._last_size_bytes < MIN_CHUNK_BYTES:
             # AWS reports the number of this chunk and the size of the previous one.
@@ -213,7 +215,7 @@ class ChunkedDecoder:
     def _end_chunk(self, line: bytes) -> None:
         if line:
             raise S3Error(ErrorCode.BODY_TERMINATED)
-        self._handle_line = ChunkedDecoder._start_chunk
+        self._handle_line = AwsChunkedDecoder._start_chunk
 
     def _length_error(self, size_bytes: int) -> S3Error:
         """Return the error for a length mismatch, counting one more chunk of `size_bytes`."""

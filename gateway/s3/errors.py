@@ -432,6 +432,15 @@ class S3Error(Exception):
         self.headers = dict(headers or {})
 
 
+def invalid_request(message: str) -> S3Error:
+    return S3Error(ErrorCode.INVALID_REQUEST, message)
+
+
+def invalid_value(message: str) -> S3Error:
+    """Return an InvalidArgument error without the ArgumentName and ArgumentValue elements."""
+    return S3Error(ErrorCode.INVALID_ARGUMENT, message)
+
+
 def invalid_argument(name: str, value: str, message: str) -> S3Error:
     """Return an InvalidArgument error with ArgumentName and ArgumentValue elements, as AWS does."""
     return S3Error(

@@ -225,7 +225,7 @@ def _parse_part_headers(block: bytes) -> tuple[str, str | None]:
 
 
 class FormFile:
-    """The content of a form's file, as a `message.RequestBody` whose size is known only at its end.
+    """The content of a form's file, as a `message.DecodedBody` whose size is known only at its end.
 
     `size_bytes` is an upper bound. The caller sets `bounds` from the POST policy. Reading raises
     EntityTooLarge as soon as the file exceeds them, EntityTooSmall at the end of a short file, and

@@ -10,7 +10,7 @@ BUCKET_REGION: Final = "x-amz-bucket-region"
 """The response header that gives a bucket's region. It is also sent with errors."""
 
 
-class RequestBody(Protocol):
+class DecodedBody(Protocol):
     """A request body as an operation sees it: decoded from aws-chunked, bounded and verified.
 
     `size_bytes` is the decoded length, which is always known because S3 requires Content-Length or
@@ -169,7 +169,7 @@ class S3Request(msgspec.Struct):
     headers: dict[str, str]
     raw_path: bytes
     raw_query: bytes
-    body: RequestBody
+    body: DecodedBody
     request_id: str
     secure: bool = False
     remote: str = ""

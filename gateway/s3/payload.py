@@ -15,7 +15,7 @@ from gateway.s3.checksums import (
     header_checksum,
     trailer_algorithm,
 )
-from gateway.s3.chunked import ChunkedDecoder, incomplete_body
+from gateway.s3.chunked import AwsChunkedDecoder, incomplete_body
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.headers import parse_digits
 from gateway.s3.signature import (
@@ -42,7 +42,7 @@ _CHECKSUM_MODE: Final = "x-amz-checksum-mode"
 """Requests an object's checksum. It is the only checksum header that does not describe a body."""
 
 
-class RawBody(Protocol):
+class UndecodedBody(Protocol):
     """A request body as delivered by the HTTP layer (see `gateway.http.message.RawBody`)."""
 
     size_bytes: int | None
@@ -76,7 +76,7 @@ class BytesBody:
         return data
 
 
-async def buffer_unsized_body(raw: RawBody) -> RawBody:
+async def buffer_unsized_body(raw: UndecodedBody) -> UndecodedBody:
     """Return a body of known size, buffering a chunked body in memory if necessary.
 
     Raises MissingContentLength if a body without a declared length exceeds 1 MiB.
@@ -93,13 +93,13 @@ async def buffer_unsized_body(raw: RawBody) -> RawBody:
 
 
 class Payload:
-    """A `message.RequestBody` that decodes and verifies a raw body. Create one with `make_payload`."""
+    """A `message.DecodedBody` that decodes and verifies a raw body. Create one with `make_payload`."""
 
     def __init__(
         self,
-        raw: RawBody,
+        raw: UndecodedBody,
         size_bytes: int,
-        decoder: ChunkedDecoder | None,
+        decoder: AwsChunkedDecoder | None,
         *,
         content_sha256: str | None,
         content_md5: bytes | None,
@@ -247,7 +247,7 @@ class Payload:
         self.verify(digests, document=True)
         return data
 
-    async def _read_decoded(self, decoder: ChunkedDecoder, buffer: memoryview) -> int:
+    async def _read_decoded(self, decoder: AwsChunkedDecoder, buffer: memoryview) -> int:
         """Fill the buffer, reading large chunks in place and small ones via the scratch buffer."""
         filled = 0
         while filled < len(buffer):
@@ -269,7 +269,7 @@ class Payload:
             await self._read_end(decoder)
         return filled
 
-    async def _read_end(self, decoder: ChunkedDecoder) -> None:
+    async def _read_end(self, decoder: AwsChunkedDecoder) -> None:
         """Consume the framing after the last data byte, without draining any excess data."""
         nothing = memoryview(bytearray(0))
         while True:
@@ -301,7 +301,7 @@ class Payload:
 
 def make_payload(
     headers: Mapping[str, str],
-    raw: RawBody,
+    raw: UndecodedBody,
     verified: VerifiedSignature,
     *,
     length_required: bool = False,
@@ -317,14 +317,16 @@ def make_payload(
     MalformedTrailerError.
     """
     form = verified.content_sha256
-    decoder: ChunkedDecoder | None = None
+    decoder: AwsChunkedDecoder | None = None
     trailer = trailer_algorithm(headers)
     checksum = declared_checksum(headers, trailer) if body_checksums else None
     decoded_size_bytes = _decoded_size(headers) if form.startswith("STREAMING-") else None
     if verified.framed:
         assert decoded_size_bytes is not None
         size_bytes = decoded_size_bytes
-        decoder = ChunkedDecoder(size_bytes, verified, None if trailer is None else trailer.header)
+        decoder = AwsChunkedDecoder(
+            size_bytes, verified, None if trailer is None else trailer.header
+        )
     else:
         if raw.size_bytes is None or (
             length_required and raw.size_bytes == 0 and "content-length" not in headers

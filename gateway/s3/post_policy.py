@@ -34,16 +34,16 @@ class PostCondition(NamedTuple):
     text: str
     """The condition as written in the policy, for error messages."""
 
-    def matches(self, given: str) -> bool:
+    def matches(self, value: str) -> bool:
         """Return whether a field's value satisfies the condition. A missing field counts as empty.
 
         For a comma-separated list of content types, every entry must have the prefix.
         """
         if not self.prefix:
-            return given == self.value
+            return value == self.value
         if self.field == "content-type":
-            return all(part.strip().startswith(self.value) for part in given.split(","))
-        return given.startswith(self.value)
+            return all(part.strip().startswith(self.value) for part in value.split(","))
+        return value.startswith(self.value)
 
 
 class PostPolicy(NamedTuple):
@@ -64,11 +64,11 @@ class PostPolicy(NamedTuple):
         for condition in self.conditions:
             if not condition.matches(fields.get(condition.field, "")):
                 raise _condition_failed(condition.text)
-        named = {condition.field for condition in self.conditions}
+        covered_fields = {condition.field for condition in self.conditions}
         extra = [
             name
             for name in fields
-            if name not in named
+            if name not in covered_fields
             and name not in _EXEMPT_FIELDS
             and not name.startswith(_IGNORED_PREFIX)
         ]

@@ -84,9 +84,9 @@ def collapse_whitespace(value: str) -> str:
     return " ".join([word for word in value.replace("\t", " ").split(" ") if word])
 
 
-def signatures_equal(expected: str, given: str) -> bool:
+def signatures_equal(expected: str, provided: str) -> bool:
     """Compare two signatures in constant time."""
-    return hmac.compare_digest(expected.encode("ascii"), given.encode("utf-8", "replace"))
+    return hmac.compare_digest(expected.encode("ascii"), provided.encode("utf-8", "replace"))
 
 
 def headers_not_signed(names: Sequence[str]) -> S3Error:
@@ -108,13 +108,13 @@ def check_skew(signed_at: float, now: float, request_time: str) -> None:
 
 
 def signature_mismatch(
-    access_key: str, string_to_sign: str, given: str, canonical_request: str | None = None
+    access_key: str, string_to_sign: str, provided: str, canonical_request: str | None = None
 ) -> S3Error:
     """Return a SignatureDoesNotMatch error that includes the signed text, to help debug clients."""
     details = {
         "AWSAccessKeyId": access_key,
         "StringToSign": string_to_sign,
-        "SignatureProvided": given,
+        "SignatureProvided": provided,
         "StringToSignBytes": string_to_sign.encode("latin-1", "replace").hex(" "),
     }
     if canonical_request is not None:

@@ -205,10 +205,10 @@ def parse_header(request: S3Request, region: str, *, service: str = SERVICE) -> 
         start, region, service, "location" in request.query
     )
     if not signature:
-        raise _malformed(_COMPONENTS)
+        raise _malformed_header(_COMPONENTS)
     timestamp, signed_at = _header_time(headers)
     if timestamp[:8] != scope[:8]:
-        raise _malformed(
+        raise _malformed_header(
             f"{_MALFORMED}Invalid credential date. Date is not the same as X-Amz-Date."
         )
     content_sha256 = headers.get("x-amz-content-sha256")
@@ -456,8 +456,8 @@ def _missing_field_error(fields: Mapping[str, str]) -> S3Error:
     if len(fields) == 3:
         for name in ("Credential", "SignedHeaders", "Signature"):
             if name not in fields:
-                return _malformed(f"{_MALFORMED}missing {name}.")
-    return _malformed(_COMPONENTS)
+                return _malformed_header(f"{_MALFORMED}missing {name}.")
+    return _malformed_header(_COMPONENTS)
 
 
 def _signed_names(signed_headers: str) -> tuple[str, ...]:
@@ -474,7 +474,7 @@ def _parse_fields(authorization: str) -> dict[str, str]:
     for field in authorization[len(ALGORITHM) :].split(",", 8):
         name, equals, value = field.strip().partition("=")
         if not equals or name in fields:
-            raise _malformed(
+            raise _malformed_header(
                 f'{_MALFORMED}the authorization component "{field.strip()}" is malformed.'
             )
         fields[name] = value
@@ -599,7 +599,7 @@ def _check_signed_headers(request: S3Request, signed: tuple[str, ...]) -> None:
         raise headers_not_signed(unsigned)
 
 
-def _malformed(message: str) -> S3Error:
+def _malformed_header(message: str) -> S3Error:
     return S3Error(ErrorCode.AUTHORIZATION_HEADER_MALFORMED, message)
 
 

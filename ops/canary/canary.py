@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from gateway.app import NO_BODY
-from gateway.context import Context, Encryption
+from gateway.context import Context, KeyServices
 from gateway.metadata import keys
 from gateway.metadata.errors import NoSuchKey
 from gateway.operations.error_map import to_s3_error
@@ -101,7 +101,7 @@ class Canary:
             clock=clock,
             randomness=randomness,
             region="",
-            encryption=Encryption(clients.keys, clients.keys, at_rest=encryption.at_rest),
+            encryption=KeyServices(clients.keys, clients.keys, at_rest=encryption.at_rest),
         )
         self._key = randomness.token(8).hex()
         self._finished: dict[Step, _Finished] = {}

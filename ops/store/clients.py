@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from gateway.context import Context, Encryption
+from gateway.context import Context, KeyServices
 from gateway.kms.interface import KeyService
 from gateway.kms.ring import KeyRing
 from gateway.kms.vault import VaultTransit
@@ -332,7 +332,7 @@ def build_context(clients: Clients, encryption: EncryptionSettings, region: str 
         clock=clients.clock,
         randomness=clients.randomness,
         region=region,
-        encryption=Encryption(
+        encryption=KeyServices(
             store_keys=clients.keys,
             kms=kms,
             at_rest=encryption.at_rest,

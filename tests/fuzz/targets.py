@@ -29,7 +29,7 @@ from gateway.operations.buckets.website import build_website, website_fields
 from gateway.operations.objects.post_object import form_fields, header_fields
 from gateway.s3.addressing import parse_address, parse_query, split_target
 from gateway.s3.authentication import parse_claim
-from gateway.s3.chunked import ChunkedDecoder
+from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.documents import access as access_documents
 from gateway.s3.documents import cors as cors_documents
 from gateway.s3.documents import encryption as encryption_documents
@@ -184,7 +184,7 @@ def _chunked(data: bytes) -> None:
         forms[kind % 4], True, b"k" * 32, "0" * 64, "20231114T221320Z", "20231114/us-east-1/s3"
     )
     trailer = None if kind % 4 == 0 else "x-amz-checksum-crc32"
-    decoder = ChunkedDecoder(declared * 64, verified, trailer)
+    decoder = AwsChunkedDecoder(declared * 64, verified, trailer)
     target = memoryview(bytearray(declared * 64 + 64))
     step = 1 + kind // 4
     produced_bytes = 0

@@ -58,7 +58,7 @@ class ListBucketsInput:
 
 
 @dataclass(frozen=True, slots=True)
-class ListBucketsOutput:
+class ListBucketsResult:
     """A page of buckets and the ListBuckets input that produced it."""
 
     params: ListBucketsInput
@@ -84,7 +84,7 @@ def _decode_list_buckets(request: S3Request) -> ListBucketsInput:
     )
 
 
-async def _list_buckets(context: Context, params: ListBucketsInput) -> ListBucketsOutput:
+async def _list_buckets(context: Context, params: ListBucketsInput) -> ListBucketsResult:
     page = await context.metadata.owned_buckets(
         params.principal,
         prefix=params.prefix,
@@ -92,10 +92,10 @@ async def _list_buckets(context: Context, params: ListBucketsInput) -> ListBucke
         region=params.region,
         limit=params.limit or BUCKETS_PER_PAGE_MAX,
     )
-    return ListBucketsOutput(params, page)
+    return ListBucketsResult(params, page)
 
 
-def _encode_list_buckets(output: ListBucketsOutput) -> S3Response:
+def _encode_list_buckets(output: ListBucketsResult) -> S3Response:
     lines = [
         f"<Bucket><Name>{each.name}</Name>"
         f"<CreationDate>{format_modified(each.created_ms)}</CreationDate>"
@@ -114,7 +114,7 @@ def _encode_list_buckets(output: ListBucketsOutput) -> S3Response:
     return xml_response("ListAllMyBucketsResult", children)
 
 
-def _region_element(output: ListBucketsOutput, region: str) -> str:
+def _region_element(output: ListBucketsResult, region: str) -> str:
     params = output.params
     if params.limit is None and params.region is None and not params.prefix and not params.after:
         return ""

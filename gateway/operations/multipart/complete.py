@@ -195,10 +195,10 @@ def assemble(
 
     Raises InvalidPart, InvalidPartOrder, EntityTooSmall, BadDigest or InvalidRequest.
     """
-    known = {
+    stored_parts = {
         entry.number: UploadedPart(entry.record.etag, entry.record.size_bytes) for entry in entries
     }
-    problem = check_part_list(params.listed, known)
+    problem = check_part_list(params.listed, stored_parts)
     if problem is not None:
         raise _part_list_error(problem, params)
     by_number = {entry.number: entry for entry in entries}

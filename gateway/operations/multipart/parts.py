@@ -29,7 +29,7 @@ from gateway.operations.objects.encryption import (
 )
 from gateway.s3.checksums import ChecksumAlgorithm, ChecksumType, Digests
 from gateway.s3.errors import ErrorCode, S3Error
-from gateway.s3.message import Principal, RequestBody, S3Request
+from gateway.s3.message import DecodedBody, Principal, S3Request
 from placement.ids import GroupId, UploadId
 
 DEFAULT_ALGORITHM = ChecksumAlgorithm.CRC64NVME
@@ -225,7 +225,7 @@ async def store_part(
     target: UploadTarget,
     bucket_and_upload: tuple[BucketEntry, UploadEntry],
     number: int,
-    body: RequestBody,
+    body: DecodedBody,
     request_digests: Digests,
     verify: Callable[[], None],
     data_key: bytes | None,

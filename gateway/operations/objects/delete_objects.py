@@ -83,7 +83,7 @@ class DeleteObjectsInput:
     bypass: bool
 
 
-class DeleteResult(NamedTuple):
+class DeleteItemResult(NamedTuple):
     """The result of deleting one key or version.
 
     `version` is the requested version ID or that of the new delete marker, or "" if there is none.
@@ -101,7 +101,7 @@ class DeleteObjectsResult:
     """Result of DeleteObjects: a result or an error for each key in the request."""
 
     params: DeleteObjectsInput
-    outcomes: tuple[DeleteResult | S3Error, ...]
+    outcomes: tuple[DeleteItemResult | S3Error, ...]
 
 
 def _decode_one(request: S3Request) -> DeleteObjectInput:
@@ -136,7 +136,7 @@ def _parse_conditions(headers: Mapping[str, str]) -> DeleteConditions | None:
     )
 
 
-async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteResult:
+async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteItemResult:
     item, cause = delete.item, delete.cause
     entry, current = await context.metadata.lookup(delete.bucket, item.key, delete.principal)
     if item.version is not None:
@@ -159,10 +159,10 @@ async def _delete_one(context: Context, delete: DeleteObjectInput) -> DeleteResu
     return _result_of_delete(deleted)
 
 
-def _result_of_delete(deleted: CommittedDelete) -> DeleteResult:
+def _result_of_delete(deleted: CommittedDelete) -> DeleteItemResult:
     if deleted.marker is None:
-        return DeleteResult()
-    return DeleteResult(version_text(deleted.marker.version_id), marker=True)
+        return DeleteItemResult()
+    return DeleteItemResult(version_text(deleted.marker.version_id), marker=True)
 
 
 async def _delete_version(
@@ -171,7 +171,7 @@ async def _delete_version(
     item: DeleteItem,
     current: ObjectEntry | None,
     cause: EventCause,
-) -> DeleteResult:
+) -> DeleteItemResult:
     """Delete one version, succeeding if it does not exist.
 
     `current` is used only in buckets that have never had versioning.
@@ -188,7 +188,7 @@ async def _delete_version(
             cause=cause,
         )
         if deleted is not None:
-            return DeleteResult(text, marker=deleted.record.delete_marker, existed=True)
+            return DeleteItemResult(text, marker=deleted.record.delete_marker, existed=True)
     elif not item.version and current is not None:  # only the null version can exist
         await context.metadata.commits.delete(
             entry,
@@ -197,10 +197,10 @@ async def _delete_version(
             conditions=item.conditions,
             cause=cause,
         )
-    return DeleteResult(text)
+    return DeleteItemResult(text)
 
 
-def _encode_one(result: DeleteResult) -> S3Response:
+def _encode_one(result: DeleteItemResult) -> S3Response:
     headers = version_headers(result.version)
     if result.marker:
         headers.append((DELETE_MARKER, "true"))
@@ -228,7 +228,7 @@ def _decode_many(request: S3Request) -> DeleteObjectsInput:
 
 async def _delete_many(context: Context, delete: DeleteObjectsInput) -> DeleteObjectsResult:
     entry = await context.metadata.bucket(delete.bucket, delete.principal)
-    outcomes: list[DeleteResult | S3Error] = [DeleteResult()] * len(delete.objects)
+    outcomes: list[DeleteItemResult | S3Error] = [DeleteItemResult()] * len(delete.objects)
     items: list[tuple[int, DeleteItem]] = []
     for position, each in enumerate(delete.objects):
         try:
@@ -269,7 +269,7 @@ async def _delete_unversioned(
     context: Context,
     entry: BucketEntry,
     items: Sequence[tuple[int, DeleteItem]],
-    outcomes: list[DeleteResult | S3Error],
+    outcomes: list[DeleteItemResult | S3Error],
     cause: EventCause,
 ) -> None:
     """Delete keys from an unversioned bucket, a hundred per transaction."""
@@ -288,7 +288,7 @@ async def _delete_versioned(
     context: Context,
     entry: BucketEntry,
     items: Sequence[tuple[int, DeleteItem]],
-    outcomes: list[DeleteResult | S3Error],
+    outcomes: list[DeleteItemResult | S3Error],
     cause: EventCause,
 ) -> None:
     """Delete from a versioned bucket with one commit each, in request order for each key."""
@@ -309,7 +309,7 @@ async def _delete_versioned(
 
 async def _delete_item(
     context: Context, entry: BucketEntry, item: DeleteItem, cause: EventCause
-) -> DeleteResult | S3Error:
+) -> DeleteItemResult | S3Error:
     try:
         if item.version is not None:
             return await _delete_version(context, entry, item, None, cause)
@@ -358,7 +358,7 @@ def _parse_time(text: str | None) -> int | None:
     return seconds
 
 
-def _access_log_record(each: ObjectIdentifier, outcome: DeleteResult | S3Error) -> ObjectAccess:
+def _access_log_record(each: ObjectIdentifier, outcome: DeleteItemResult | S3Error) -> ObjectAccess:
     if isinstance(outcome, S3Error):
         code = outcome.code
         return ObjectAccess(each.key, each.version_id or "", code.status, code.code)

@@ -8,7 +8,7 @@ import hmac
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from gateway.context import Context, Encryption
+from gateway.context import Context, KeyServices
 from gateway.domain.encryption import (
     AES256,
     BUCKET_KEY,
@@ -156,7 +156,7 @@ def _to_default(rule: BucketEncryption) -> DefaultEncryption:
     return DefaultEncryption(rule.algorithm, rule.key_id, rule.bucket_key, rule.blocked)
 
 
-def _require_secure_transport(key_services: Encryption, requested: RequestedEncryption) -> None:
+def _require_secure_transport(key_services: KeyServices, requested: RequestedEncryption) -> None:
     require_secure_transport(
         requested.headers,
         secure=requested.secure,

@@ -12,7 +12,7 @@ from gateway.s3.message import ResponseStream
 async def read_range(
     context: Context, record: ObjectRecord, data_key: bytes | None, offset: int, length: int
 ) -> bytes | ResponseStream:
-    """Read a range of an object, which stays readable even if the object is deleted meanwhile.
+    """Read a range of an object, which stays readable even if the object is then deleted.
 
     `data_key` is required if the object is encrypted.
     """

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from lxml import etree
 
 from gateway.s3.elements import malformed_xml, name_of, parse_document, text_of
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import invalid_request
 from gateway.s3.xml import element
 
 CORS_DOCUMENT_LIMIT_BYTES: Final = 64 * 1024
@@ -32,17 +32,13 @@ class CorsRuleDocument(NamedTuple):
     id: str
 
 
-def _invalid_request(message: str) -> S3Error:
-    return S3Error(ErrorCode.INVALID_REQUEST, message)
-
-
 def parse_cors(text: bytes) -> tuple[CorsRuleDocument, ...]:
     """Parse the rules of a CORSConfiguration. Raises MalformedXML or InvalidRequest."""
     nodes = list(parse_document(text, "CORSConfiguration"))
     if not nodes or any(name_of(node) != "CORSRule" for node in nodes):
         raise malformed_xml("a CORSConfiguration must contain at least one CORSRule")
     if len(nodes) > RULES_MAX:
-        raise _invalid_request(
+        raise invalid_request(
             f"The number of CORS rules should not exceed allowed limit of {RULES_MAX} rules."
         )
     return tuple(_parse_rule(node) for node in nodes)
@@ -64,7 +60,7 @@ def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
         raise malformed_xml("a CORSRule must contain AllowedOrigin and AllowedMethod")
     _validate_lists(lists)
     if len(singles.get("ID", "")) > ID_LENGTH_MAX:
-        raise _invalid_request(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
+        raise invalid_request(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
     return CorsRuleDocument(
         tuple(lists["AllowedOrigin"]),
         tuple(lists["AllowedMethod"]),
@@ -78,24 +74,24 @@ def _parse_rule(node: "etree._Element") -> CorsRuleDocument:
 def _validate_lists(lists: dict[str, list[str]]) -> None:
     for method in lists["AllowedMethod"]:
         if method not in METHODS:
-            raise _invalid_request(
+            raise invalid_request(
                 f"Found unsupported HTTP method in CORS config. Unsupported method is {method}"
             )
     for name in ("AllowedOrigin", "AllowedHeader"):
         for value in lists[name]:
             if value.count("*") > 1:
-                raise _invalid_request(f'{name} "{value}" can not have more than one wildcard.')
+                raise invalid_request(f'{name} "{value}" can not have more than one wildcard.')
     for value in lists["AllowedHeader"]:
         if HEADER_NAME.fullmatch(value) is None:
-            raise _invalid_request(f'AllowedHeader "{value}" contains invalid character.')
+            raise invalid_request(f'AllowedHeader "{value}" contains invalid character.')
     for value in lists["ExposeHeader"]:
         if "*" in value:
-            raise _invalid_request(
+            raise invalid_request(
                 f'ExposeHeader "{value}" contains wildcard. '
                 "We currently do not support wildcard for ExposeHeader."
             )
         if HEADER_NAME.fullmatch(value) is None:  # the value is sent in a response header
-            raise _invalid_request(f'ExposeHeader "{value}" contains invalid character.')
+            raise invalid_request(f'ExposeHeader "{value}" contains invalid character.')
 
 
 def _parse_max_age(text: str | None) -> int | None:

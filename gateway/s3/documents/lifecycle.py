@@ -17,7 +17,7 @@ from gateway.s3.elements import (
     parse_document,
     text_of,
 )
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.headers import format_iso8601
 from gateway.s3.xml import element
 
@@ -48,10 +48,6 @@ A missing ID is "". Transitions are tuples of nested keyword arguments.
 """
 
 
-def _invalid_argument(message: str) -> S3Error:
-    return S3Error(ErrorCode.INVALID_ARGUMENT, message)
-
-
 def _parse_integer(node: "etree._Element") -> int:
     text = text_of(node).strip()
     if _INTEGER.fullmatch(text) is None:
@@ -63,7 +59,7 @@ def _parse_days(node: "etree._Element", action: str, *, minimum: int = 1) -> int
     days = _parse_integer(node)
     if not minimum <= days <= _DAYS_MAX:
         kind = "positive" if minimum else "nonnegative"
-        raise _invalid_argument(f"'{name_of(node)}' for {action} action must be a {kind} integer")
+        raise invalid_value(f"'{name_of(node)}' for {action} action must be a {kind} integer")
     return days
 
 
@@ -78,7 +74,7 @@ def parse_lifecycle(text: bytes) -> list[LifecycleFields]:
     rules = [_parse_rule(node) for node in nodes]
     ids = [rule["id"] for rule in rules if rule["id"]]
     if len(set(ids)) != len(ids):
-        raise _invalid_argument("Rule ID must be unique. Found same ID for more than one rule")
+        raise invalid_value("Rule ID must be unique. Found same ID for more than one rule")
     return rules
 
 
@@ -90,7 +86,7 @@ def _parse_rule(node: "etree._Element") -> LifecycleFields:
         raise malformed_xml("a Rule must contain either a Filter or a Prefix")
     rule: LifecycleFields = {"id": text_of(parts["ID"]) if "ID" in parts else ""}
     if len(rule["id"]) > ID_LENGTH_MAX:
-        raise _invalid_argument(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
+        raise invalid_value(f"ID length should not exceed allowed limit of {ID_LENGTH_MAX}")
     rule["enabled"] = text_of(parts["Status"]) == "Enabled"
     if "Filter" in parts:
         conditions = conditions_of(parts["Filter"], _FILTERS)
@@ -231,7 +227,7 @@ def _parse_condition(name: str, node: "etree._Element") -> tuple[str, str | int]
         raise malformed_xml(f"{name} is not expected in a Filter")
     size = _parse_integer(node)
     if size < 0:
-        raise _invalid_argument(f"'{name}' must not be negative")
+        raise invalid_value(f"'{name}' must not be negative")
     return ("size_above_bytes" if name == "ObjectSizeGreaterThan" else "size_below_bytes"), size
 
 
@@ -263,7 +259,7 @@ def _parse_midnight_ms(text: str) -> int:
     except (ValueError, OverflowError) as error:
         raise malformed_xml("Date must be in ISO 8601 format") from error
     if seconds % 86_400:
-        raise _invalid_argument("'Date' must be at midnight GMT")
+        raise invalid_value("'Date' must be at midnight GMT")
     return int(seconds) * 1000
 
 
@@ -282,7 +278,7 @@ def _parse_noncurrent_expiration(node: "etree._Element") -> LifecycleFields:
 def _parse_newer_versions(node: "etree._Element") -> int:
     newer_versions = _parse_integer(node)
     if not 0 < newer_versions <= NEWER_VERSIONS_MAX:
-        raise _invalid_argument(
+        raise invalid_value(
             f"'NewerNoncurrentVersions' must be a positive integer of at most {NEWER_VERSIONS_MAX}"
         )
     return newer_versions

@@ -15,7 +15,7 @@ from gateway.s3.elements import (
     text_of,
     texts_of,
 )
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import element
 
 NOTIFICATION_DOCUMENT_LIMIT_BYTES: Final = 1024 * 1024
@@ -52,7 +52,7 @@ def parse_notifications(text: bytes) -> list[NotificationFields]:
         raise malformed_xml(f"a NotificationConfiguration may contain at most {RULES_MAX} rules")
     ids = [rule["id"] for rule in rules if rule["id"]]
     if len(set(ids)) != len(ids):
-        raise _invalid_argument("Same ID used for multiple configurations. IDs must be unique")
+        raise invalid_value("Same ID used for multiple configurations. IDs must be unique")
     return rules
 
 
@@ -67,7 +67,7 @@ def _parse_rule(node: "etree._Element", kind: str) -> NotificationFields:
         raise malformed_xml(f"a {kind}Configuration must contain a {kind} and at least one Event")
     rule_id = text_of(parts["Id"]) if "Id" in parts else ""
     if len(rule_id) > _ID_LENGTH_MAX:
-        raise _invalid_argument(f"ID length should not exceed allowed limit of {_ID_LENGTH_MAX}")
+        raise invalid_value(f"ID length should not exceed allowed limit of {_ID_LENGTH_MAX}")
     fields = {"id": rule_id, "kind": kind, "arn": text_of(parts[kind]).strip()}
     filters = _parse_filters(parts["Filter"]) if "Filter" in parts else {}
     return {**fields, "events": tuple(dict.fromkeys(events)), **filters}
@@ -81,19 +81,15 @@ def _parse_filters(node: "etree._Element") -> dict[str, str]:
         texts = texts_of(rule, {"Name", "Value"})
         name = texts.get("Name", "").strip().lower()
         if name not in ("prefix", "suffix"):
-            raise _invalid_argument("filter rule name must be either prefix or suffix")
+            raise invalid_value("filter rule name must be either prefix or suffix")
         if name in fields:
-            raise _invalid_argument(f"Cannot specify more than one {name} rule in a filter.")
+            raise invalid_value(f"Cannot specify more than one {name} rule in a filter.")
         fields[name] = texts.get("Value", "")
         if len(fields[name]) > _VALUE_LENGTH_MAX:
-            raise _invalid_argument(
+            raise invalid_value(
                 f"Size of filter rule value cannot exceed {_VALUE_LENGTH_MAX} bytes"
             )
     return fields
-
-
-def _invalid_argument(message: str) -> S3Error:
-    return S3Error(ErrorCode.INVALID_ARGUMENT, message)
 
 
 def rule_element(fields: NotificationFields) -> str:

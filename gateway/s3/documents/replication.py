@@ -18,7 +18,7 @@ from gateway.s3.elements import (
     text_of,
     texts_of,
 )
-from gateway.s3.errors import ErrorCode, S3Error, invalid_argument
+from gateway.s3.errors import ErrorCode, S3Error, invalid_argument, invalid_request
 from gateway.s3.xml import element
 
 REPLICATION_DOCUMENT_LIMIT_BYTES: Final = 2 * 1024 * 1024
@@ -75,14 +75,10 @@ def parse_replication(text: bytes) -> tuple[str, list[ReplicationFields]]:
         if rule["id"] in ids:
             raise invalid_argument("ID", rule["id"], "Rule Id must be unique")
         if rule["priority"] in priorities:
-            raise _invalid_request(f"Found duplicate priority {rule['priority']}.")
+            raise invalid_request(f"Found duplicate priority {rule['priority']}.")
         ids |= {rule["id"]} - {""}
         priorities |= {rule["priority"]} - {None}
     return roles[0], rules
-
-
-def _invalid_request(message: str) -> S3Error:
-    return S3Error(ErrorCode.INVALID_REQUEST, message)
 
 
 def _parse_rule(node: "etree._Element") -> ReplicationFields:
@@ -122,7 +118,7 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
     is_v2 = "Filter" in parts
     for name in ("Priority", "DeleteMarkerReplication"):
         if (name in parts) != is_v2:
-            raise _invalid_request(
+            raise invalid_request(
                 f"{name} {'must be specified' if is_v2 else 'cannot be used'} for this version of "
                 "Cross Region Replication configuration schema. Please refer to S3 Developer Guide "
                 "for more information."
@@ -137,7 +133,7 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
         raise malformed_xml("DeleteMarkerReplication must contain a Status")
     replicates_markers = _is_enabled(markers["Status"])
     if replicates_markers and tagged:
-        raise _invalid_request(
+        raise invalid_request(
             "Delete marker replication is not supported if any Tag filter is specified. Please refer "
             "to S3 Developer Guide for more information."
         )
@@ -152,7 +148,7 @@ def _parse_conditions(nodes: list["etree._Element"]) -> ReplicationFields:
     if any(len(tag) != 2 for tag in tags):
         raise malformed_xml("a Tag must contain a Key and a Value")
     if len({tag["Key"] for tag in tags}) != len(tags):
-        raise _invalid_request("Duplicate Tag Keys are not allowed.")
+        raise invalid_request("Duplicate Tag Keys are not allowed.")
     prefix = prefixes[0] if prefixes else None
     if prefix is not None and len(prefix) > _PREFIX_LENGTH_MAX:
         raise invalid_argument(
@@ -208,7 +204,7 @@ def _parse_disabled_settings(parts: dict[str, "etree._Element"]) -> tuple[str, .
     if "SourceSelectionCriteria" in parts:
         criteria = children_of(parts["SourceSelectionCriteria"], _CRITERIA)
         if not criteria:
-            raise _invalid_request("SourceSelectionCriteria cannot be empty.")
+            raise invalid_request("SourceSelectionCriteria cannot be empty.")
         settings += criteria.values()
     settings += [node for node in parts["Destination"] if name_of(node) in _MINUTES_ELEMENTS]
     names: list[str] = []

@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 from lxml import etree
 
 from gateway.s3.elements import children_of, malformed_xml, name_of, parse_document, texts_of
-from gateway.s3.errors import ErrorCode, S3Error
+from gateway.s3.errors import ErrorCode, S3Error, invalid_value
 from gateway.s3.xml import element, optional_element
 
 WEBSITE_DOCUMENT_LIMIT_BYTES: Final = 128 * 1024
@@ -28,7 +28,7 @@ def parse_website(text: bytes) -> WebsiteFields:
     )
     if "RedirectAllRequestsTo" in parts:
         if len(parts) > 1:
-            raise _invalid_argument(
+            raise invalid_value(
                 "RedirectAllRequestsTo cannot be provided in conjunction with others."
             )
         texts = _bounded_texts(parts["RedirectAllRequestsTo"], {"HostName", "Protocol"})
@@ -36,17 +36,17 @@ def parse_website(text: bytes) -> WebsiteFields:
             raise malformed_xml("RedirectAllRequestsTo must contain a HostName")
         return {"redirect_all": _parse_target(texts)}
     if "IndexDocument" not in parts:
-        raise _invalid_argument(
+        raise invalid_value(
             "A value for IndexDocument Suffix must be provided if RedirectAllRequestsTo is empty"
         )
     suffix = _bounded_texts(parts["IndexDocument"], {"Suffix"}).get("Suffix", "")
     if not suffix or "/" in suffix:
-        raise _invalid_argument("The IndexDocument Suffix is not well formed")
+        raise invalid_value("The IndexDocument Suffix is not well formed")
     website: WebsiteFields = {"index_suffix": suffix}
     if "ErrorDocument" in parts:
         website["error_key"] = _bounded_texts(parts["ErrorDocument"], {"Key"}).get("Key", "")
         if not website["error_key"]:
-            raise _invalid_argument("The ErrorDocument Key is not well formed")
+            raise invalid_value("The ErrorDocument Key is not well formed")
     if "RoutingRules" in parts:
         rules = list(parts["RoutingRules"])
         if any(name_of(rule) != "RoutingRule" for rule in rules):
@@ -133,10 +133,6 @@ def _parse_status(text: str, codes: _StatusCodes) -> int:
             f"{codes.description}.",
         )
     return int(text)
-
-
-def _invalid_argument(message: str) -> S3Error:
-    return S3Error(ErrorCode.INVALID_ARGUMENT, message)
 
 
 def _bounded_texts(node: "etree._Element", known: set[str]) -> dict[str, str]:

@@ -8,7 +8,7 @@ import pytest
 from gateway.context import Context
 from gateway.failures import classify_failure
 from gateway.http.message import HttpRequest
-from gateway.iam.service import QueryService
+from gateway.iam.service import IamService
 from gateway.metadata.errors import MetadataError, NoSuchBucket, NoSuchKey
 from gateway.metadata.records import ObjectRecordDamaged
 from gateway.objects.errors import BlobDamaged, BlobUnavailable, ObjectsError
@@ -71,7 +71,7 @@ def test_a_bug_in_iam_counts_as_one() -> None:
 
     nothing: Any = None
     metadata: Any = Broken()
-    service = QueryService(Context(metadata, nothing, nothing, nothing, "us-east-1"))
+    service = IamService(Context(metadata, nothing, nothing, nothing, "us-east-1"))
     signed = {
         "Authorization": "AWS4-HMAC-SHA256 Credential=AK/20260101/us-east-1/iam/aws4_request, "
         f"SignedHeaders=host;x-amz-date, Signature={'0' * 64}",

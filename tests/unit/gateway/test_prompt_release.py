@@ -16,7 +16,7 @@ from gateway.http.message import HttpRequest
 from gateway.metrics import RequestCounts
 from gateway.objects.reader import BlobReader
 from gateway.operations.registry import OPERATIONS
-from gateway.s3.chunked import ChunkedDecoder
+from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.message import S3Request
 from tests.support.doubles import object_store
 from tests.support.doubles.gateway_app import context_of
@@ -70,7 +70,7 @@ def test_a_chunked_body(form: str, here: bool) -> None:
         payload = payload_of(encode(DATA[:9000], form), 9000, form, here=here)
         assert await payload.read_all(9000) == DATA[:9000]
 
-    with left_of(ChunkedDecoder) as left:
+    with left_of(AwsChunkedDecoder) as left:
         asyncio.run(read())
     assert left.count == 0
 

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from gateway.iam.action import HttpContext, IamCall
+from gateway.iam.action import ActionCall, HttpContext
 from gateway.iam.operator_actions import run_operator_action
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
@@ -57,7 +57,7 @@ def test_who_is_tried_is_judged_by_its_own_tags_and_arn(kind: str) -> None:
             "ResourceArns.member.2": "arn:aws:s3:::b/blue/k",
         }
         wire = HttpContext(context_of(rig), s3_request(), nothing)
-        call = IamCall(rig.metadata, OWNER, IamForm(form), wire)
+        call = ActionCall(rig.metadata, OWNER, IamForm(form), wire)
         answer: Any = await ACTIONS["SimulatePrincipalPolicy"].handle(call)
         decisions = [each["EvalDecision"] for each in answer["EvaluationResults"]]
         assert decisions == ["allowed", "implicitDeny"]
@@ -82,7 +82,7 @@ def test_policies_that_nobody_has_yet_are_not_tried_as_who_asks(kind: str, is_le
             "ResourceArns.member.3": "arn:aws:s3:::b/admin/k",
         }
         admin = msgspec.structs.replace(OWNER, user="admin", fast_path_account="")
-        call = IamCall(
+        call = ActionCall(
             rig.metadata, admin, IamForm(form), HttpContext(context_of(rig), s3_request(), nothing)
         )
         answer: Any = await ACTIONS["SimulateCustomPolicy"].handle(call)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from gateway.iam.action import HttpContext, IamCall
+from gateway.iam.action import ActionCall, HttpContext
 from gateway.iam.operator_actions import run_operator_action
 from gateway.iam.registry import ACTIONS
 from gateway.iam.request_form import IamForm
@@ -51,7 +51,7 @@ def test_they_end_with_the_access_key_that_asked_for_them(
         assert identity is not None
         nothing: Any = None
         wire = HttpContext(context_of(rig), s3_request(), nothing)
-        call = IamCall(rig.metadata, identity.principal, IamForm(parameters), wire)
+        call = ActionCall(rig.metadata, identity.principal, IamForm(parameters), wire)
         answer: Any = await ACTIONS[action].handle(call)
         expires_ms = parse_iso8601(answer["Credentials"]["Expiration"])
         assert expires_ms is not None
@@ -90,7 +90,7 @@ def test_credentials_got_by_way_of_others_end_with_the_first_access_key() -> Non
             ("AssumeRole", role),
         ):
             assert identity is not None
-            call = IamCall(rig.metadata, identity.principal, IamForm(parameters), wire)
+            call = ActionCall(rig.metadata, identity.principal, IamForm(parameters), wire)
             answer: Any = await ACTIONS[action].handle(call)
             got = answer["Credentials"]
             assert parse_iso8601(got["Expiration"]) == ends_ms

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gateway.s3.checksums import ChecksumAlgorithm, compute_checksum
-from gateway.s3.chunked import ChunkedDecoder
+from gateway.s3.chunked import AwsChunkedDecoder
 from gateway.s3.errors import ErrorCode, S3Error
 from gateway.s3.payload import BytesBody, Payload, make_payload
 from gateway.s3.signature import (
@@ -73,8 +73,8 @@ def verified(form: str) -> VerifiedSignature:
     return VerifiedSignature(form, True, KEY, SEED, STAMP, SCOPE)
 
 
-def decoder_for(size: int, form: str) -> ChunkedDecoder:
-    return ChunkedDecoder(size, verified(form), None if form == STREAMING_SIGNED else TRAILER)
+def decoder_for(size: int, form: str) -> AwsChunkedDecoder:
+    return AwsChunkedDecoder(size, verified(form), None if form == STREAMING_SIGNED else TRAILER)
 
 
 def decode(raw: bytes, size: int, form: str, step: int | None = None) -> bytes:
@@ -237,7 +237,7 @@ def test_signatures_chain() -> None:
     swapped = raw.replace(DATA[:10], DATA[10:20])
     assert code_of(swapped, 8192, STREAMING_SIGNED) is ErrorCode.SIGNATURE_DOES_NOT_MATCH
     other = VerifiedSignature(STREAMING_SIGNED, True, KEY, "b" * 64, STAMP, SCOPE)
-    decoder = ChunkedDecoder(8192, other, None)
+    decoder = AwsChunkedDecoder(8192, other, None)
     with pytest.raises(S3Error, match="signature"):
         decoder.decode_into(memoryview(raw), memoryview(bytearray(8192)))
 
