@@ -142,7 +142,9 @@ def _input_policies(call: ActionCall) -> list[_SourcePolicy]:
     ]
 
 
-def _evaluate_all(call: ActionCall, caller: PolicyCaller, policies: list[_SourcePolicy]) -> ActionResult:
+def _evaluate_all(
+    call: ActionCall, caller: PolicyCaller, policies: list[_SourcePolicy]
+) -> ActionResult:
     """Evaluate every requested action on every requested resource."""
     form = call.form
     actions = form.members("ActionNames", count_max=_NAMES_MAX, length_max=128)

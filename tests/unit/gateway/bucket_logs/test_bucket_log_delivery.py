@@ -33,13 +33,13 @@ class Scene:
             clock=SimpleNamespace(now_ns=lambda: self.now_seconds * 1_000_000_000),
             randomness=SeededRandomness(1),
             metadata=SimpleNamespace(
-                buckets=SimpleNamespace(cached=self.cached, read_unasked=self._read_unasked),
+                buckets=SimpleNamespace(cached=self.cached, read_unchecked=self._read_unchecked),
                 accounts=SimpleNamespace(account=self._account),
             ),
         )
         self.logs = BucketLogs(cast("Context", context), ())
 
-    async def _read_unasked(self, name: str) -> Any:
+    async def _read_unchecked(self, name: str) -> Any:
         """Each account has a bucket that is named after it."""
         return SimpleNamespace(name=name, record=SimpleNamespace(owner=name[-1]))
 
