@@ -80,8 +80,8 @@ class RequestConditionKeys:
     """Provides the values of policy condition keys for one request and the object it addresses.
 
     `prefix` overrides the query's prefix when checking whether a key may be listed. `action` is the
-    policy action being checked. `upload_headers` holds the CreateMultipartUpload headers of the upload that
-    the request continues.
+    policy action being checked. `upload_headers` holds the CreateMultipartUpload headers of the
+    upload that the request continues.
     """
 
     request: S3Request

@@ -33,7 +33,8 @@ class HttpContext:
 class ActionCall:
     """One IAM or STS call: the caller and the parameters.
 
-    `http_context` is None when an operator acts as an account's root, in which case no policy is evaluated.
+    `http_context` is None when an operator acts as an account's root, in which case no policy is
+    evaluated.
     """
 
     metadata: Metadata
@@ -68,8 +69,8 @@ ActionHandler = Callable[[ActionCall], Awaitable[ActionResult | None]]
 class IamAction:
     """An entry in the registry of IAM and STS actions.
 
-    `kind` is the type of entity that the action applies to. With `defaults_to_caller`, the name defaults to
-    the caller's. With `is_listing`, the action applies to all entities of that type.
+    `kind` is the type of entity that the action applies to. With `defaults_to_caller`, the name
+    defaults to the caller's. With `is_listing`, the action applies to all entities of that type.
     """
 
     name: str

@@ -253,7 +253,8 @@ def constraint_violation(name: str, value: str, constraint: str) -> IamError:
     truncated = value if len(value) <= 256 else value[:256] + "..."
     return IamError(
         IamErrorCode.VALIDATION,
-        f"1 validation error detected: Value '{truncated}' at '{_lower_first(name)}' failed to satisfy "
+        f"1 validation error detected: Value '{truncated}' at "
+        f"'{_lower_first(name)}' failed to satisfy "
         f"constraint: Member must {constraint}",
     )
 

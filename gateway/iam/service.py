@@ -149,7 +149,8 @@ def _find_action(form: IamForm, service: str) -> IamAction:
         truncated = name[:128]
         raise IamError(
             IamErrorCode.INVALID_ACTION,
-            f"Could not find operation {truncated} for version {(version or 'NO_VERSION')[:32]}; it is "
+            f"Could not find operation {truncated} for version "
+            f"{(version or 'NO_VERSION')[:32]}; it is "
             "not implemented by this server.",
         )
     return action

@@ -64,7 +64,9 @@ def with_keepalive(
 def encode_with_keepalive(
     encode: Callable[[Out], S3Response],
 ) -> Callable[[Out | PendingResult], S3Response]:
-    """Wrap an operation's encoder so that it also accepts the `PendingResult` that `with_keepalive` may return."""
+    """Wrap an operation's encoder so that it also accepts the `PendingResult` that `with_keepalive`
+    may return.
+    """
 
     def run(result: Out | PendingResult) -> S3Response:
         if isinstance(result, PendingResult):

@@ -96,9 +96,10 @@ class Principal(msgspec.Struct, frozen=True):
     """The caller of a request.
 
     `is_root` is true only for the root of the store's first account. `user` is empty for an account
-    root and for an assumed role (see `session.role_arn`). `fast_path_account` is the account ID if the
-    caller is an account root that may take the owner fast path. It is `NO_FAST_PATH` if `authorizer` or
-    the parsed identity `policies` must be consulted. `tags` are the user's or role's tags.
+    root and for an assumed role (see `session.role_arn`). `fast_path_account` is the account ID if
+    the caller is an account root that may take the owner fast path. It is `NO_FAST_PATH` if
+    `authorizer` or the parsed identity `policies` must be consulted. `tags` are the user's or
+    role's tags.
     """
 
     account_id: str

@@ -1,8 +1,8 @@
 """Verifies AWS Signature Version 4, in the Authorization header or in the query.
 
-`parse_header` and `parse_query` return an unverified `SigV4Claim`. The caller looks up the secret key
-and calls `SigV4Claim.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature Version
-4)".
+`parse_header` and `parse_query` return an unverified `SigV4Claim`. The caller looks up the secret
+key and calls `SigV4Claim.verify`. Source: S3 API Reference, "Authenticating Requests (AWS Signature
+Version 4)".
 """
 
 import hashlib
@@ -501,14 +501,16 @@ def parse_credential(
     if len(pieces) != 5 or not pieces[0]:
         raise S3Error(
             code,
-            f'{message_prefix}the Credential is mal-formed; expecting "<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/'
+            f"{message_prefix}the Credential is mal-formed; expecting "
+            '"<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/'
             'aws4_request".',
         )
     access_key, date, scope_region, service, terminator = pieces
     if len(date) != 8 or not date.isdigit() or not date.isascii():
         raise S3Error(
             code,
-            f'{message_prefix}incorrect date format "{date}". This date in the credential must be in the '
+            f'{message_prefix}incorrect date format "{date}". This date in the '
+            "credential must be in the "
             'format "yyyyMMdd".',
         )
     # Clients that do not know a bucket's region sign GetBucketLocation for us-east-1.
@@ -526,12 +528,14 @@ def parse_credential(
     if service != expected_service:
         raise S3Error(
             code,
-            f'{message_prefix}incorrect service "{service}". This endpoint belongs to "{expected_service}".',
+            f'{message_prefix}incorrect service "{service}". This endpoint '
+            f'belongs to "{expected_service}".',
         )
     if terminator != "aws4_request":
         raise S3Error(
             code,
-            f'{message_prefix}incorrect terminal "{terminator}". This endpoint uses "aws4_request".',
+            f'{message_prefix}incorrect terminal "{terminator}". This endpoint '
+            'uses "aws4_request".',
         )
     return access_key, f"{date}/{scope_region}/{service}/aws4_request", scope_region
 

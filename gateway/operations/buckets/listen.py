@@ -1,4 +1,5 @@
-"""ListenNotification and ListenBucketNotification: MinIO's stream of events, which `mc watch` reads.
+"""ListenNotification and ListenBucketNotification: MinIO's stream of events, which `mc watch`
+reads.
 
 Sources: MinIO, cmd/listen-notification-handlers.go and internal/event/event.go; minio-go,
 api-bucket-notification.go.

@@ -95,7 +95,8 @@ async def _put(context: Context, params: PutNotificationsInput) -> None:
     if has_overlapping_rules(rules):
         raise S3Error(
             ErrorCode.INVALID_ARGUMENT,
-            "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if "
+            "Configuration is ambiguously defined. Cannot have overlapping "
+            "suffixes in two rules if "
             "the prefixes are overlapping for the same event type.",
         )
     await _check_destinations(context, rules)

@@ -322,7 +322,8 @@ def _check_part_checksums(
         if is_required and upload_algorithm.element not in claimed.checksums:
             raise S3Error(
                 ErrorCode.INVALID_REQUEST,
-                f"The upload was created using a {upload_algorithm.text.lower()} checksum. The complete request "
+                f"The upload was created using a {upload_algorithm.text.lower()} "
+                "checksum. The complete request "
                 "must include the checksum for each part. It was missing for part "
                 f"{listed.number} in the request.",
             )

@@ -45,7 +45,8 @@ class CopyPlan(NamedTuple):
     """The plan for copying an object's data.
 
     `source_data_key` decrypts an encrypted source. If `rewrites` is true, the data is stored again,
-    encrypted with `encryption_key` unless that is None. Otherwise the copy shares the source's blobs.
+    encrypted with `encryption_key` unless that is None. Otherwise the copy shares the source's
+    blobs.
     """
 
     source_key: bytes | None

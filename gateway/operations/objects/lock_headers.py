@@ -63,13 +63,14 @@ def require_checksum_if_locked(
 ) -> None:
     """Raise InvalidRequest if data that will be locked was sent without a checksum.
 
-    A version corrupted in transit could not be replaced. `operation_name` is the operation's name for the
+    A version corrupted in transit could not be replaced. `operation_name` is used in the
     error message.
     """
     if not has_checksum and lock != UNLOCKED:
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
-            f"Content-MD5 OR x-amz-checksum- HTTP header is required for {operation_name} requests with Object "
+            "Content-MD5 OR x-amz-checksum- HTTP header is required for "
+            f"{operation_name} requests with Object "
             "Lock parameters",
         )
 

@@ -29,7 +29,7 @@ def enables_abac(text: bytes) -> bool:
 
 
 def _is_non_default(text: bytes, root: str, name: str, default: str, other: str) -> bool:
-    """Return whether the element `name` has the value `other` rather than the default, `default`."""
+    """Return whether the element `name` has the value `other` rather than `default`."""
     value = texts_of(parse_document(text, root), (name,)).get(name, "").strip()
     if value not in (default, other):
         raise malformed_xml(f"{name} must be {default} or {other}")

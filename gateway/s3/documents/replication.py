@@ -134,7 +134,8 @@ def _parse_v2_elements(parts: dict[str, "etree._Element"], *, tagged: bool) -> R
     replicates_markers = _is_enabled(markers["Status"])
     if replicates_markers and tagged:
         raise invalid_request(
-            "Delete marker replication is not supported if any Tag filter is specified. Please refer "
+            "Delete marker replication is not supported if any Tag filter is "
+            "specified. Please refer "
             "to S3 Developer Guide for more information."
         )
     return {"priority": int(priority), "replicates_markers": replicates_markers}

@@ -101,7 +101,8 @@ def _parse_target(texts: dict[str, str]) -> WebsiteFields:
     if protocol not in ("", "http", "https"):
         raise S3Error(
             ErrorCode.INVALID_REQUEST,
-            "Invalid protocol, protocol can be http or https. If not defined the protocol will be selected "
+            "Invalid protocol, protocol can be http or https. If not defined the "
+            "protocol will be selected "
             "automatically.",
         )
     if _CONTROLS.search(host) or not host.isascii():
