@@ -1,1 +1,3 @@
-"""How the store is run: command line, supervisor, keeper, admin port, benchmarks' front door."""
+"""Everything that runs and operates the store: command line, processes, keeper, admin API and
+console.
+"""

@@ -10,7 +10,7 @@ from pathlib import Path
 import xxhash
 
 EARLIER_RELEASE = "an earlier release"
-"""Stands for the build of a process that is too old to report one."""
+"""The build ID reported for a process that is too old to send one."""
 _PACKAGES = ("placement", "storage_node", "gateway", "ops")
 
 

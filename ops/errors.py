@@ -1,7 +1,9 @@
-"""The error of a process that cannot do its work."""
+"""The error with which a process or command gives up."""
 
 from placement.errors import CodedError
 
 
 class Refused(CodedError):
-    """The process cannot do its work; the message is one sentence for the operator."""
+    """An operation cannot proceed. The message is for the operator, and is shown without a
+    traceback.
+    """

@@ -28,8 +28,10 @@ from ops.processes.output import configure_logging, print_error
 
 
 def refuse(reason: Exception | str, *, status: int = 2) -> typer.Exit:
-    """One sentence to standard error; raise what is returned. Status 2 is for what was asked
-    wrongly, 1 for what could not be done."""
+    """Print an error, and return the exception that the caller raises to exit.
+
+    The status is 2 for invalid usage, and 1 for an operation that failed.
+    """
     print_error(str(reason))
     return typer.Exit(status)
 
@@ -38,32 +40,48 @@ def refuse(reason: Exception | str, *, status: int = 2) -> typer.Exit:
 def node(
     cluster: ClusterOptions,
     logs: LogOptions,
-    drive: Annotated[list[str], typer.Option(metavar="PATH", help="A drive; repeat for each.")],
+    drive: Annotated[
+        list[str],
+        typer.Option(metavar="PATH", help="Mount point of a drive. Repeat for each drive."),
+    ],
     listen: Annotated[str, typer.Option(metavar="HOST:PORT")] = "127.0.0.1:9100",
     advertise: Annotated[
         str | None,
         typer.Option(
-            metavar="HOST", help="Address for other processes (default: that of --listen)."
+            metavar="HOST",
+            help="Host at which other processes reach this node (default: that of --listen).",
         ),
     ] = None,
-    zone: Annotated[str, typer.Option(help="Failure domain of the host.")] = "default",
+    zone: Annotated[
+        str,
+        typer.Option(
+            help="Zone of this host, if the cluster spans several failure domains such as racks."
+        ),
+    ] = "default",
     host_label: Annotated[
-        str | None, typer.Option(help="Failure domain: this host's name by default.")
+        str | None,
+        typer.Option(help="Name of this host as a failure domain (default: its host name)."),
     ] = None,
     tls_cert: Annotated[
         Path | None,
         typer.Option(
-            envvar=NODE_CERT, help="Serve the node's port over TLS: certificate chain, PEM."
+            envvar=NODE_CERT, help="TLS certificate chain for the node's port, in PEM format."
         ),
     ] = None,
     tls_key: Annotated[
-        Path | None, typer.Option(envvar=NODE_KEY, help="Its private key, PEM.")
+        Path | None,
+        typer.Option(
+            envvar=NODE_KEY, help="Private key of the node's TLS certificate, in PEM format."
+        ),
     ] = None,
     wire_only: Annotated[
-        bool, typer.Option(help="Do not let gateways on this host read the drives' files.")
+        bool, typer.Option(help="Do not let gateways on this host read the drives' files directly.")
     ] = False,
     admin_port: Annotated[
-        int | None, typer.Option(help="Health and metrics, without authentication. Default: none.")
+        int | None,
+        typer.Option(
+            help="Port for health checks and metrics, without authentication (default: none)."
+        ),
     ] = None,
     bind: Annotated[str, typer.Option(help="Address of the admin port.")] = "127.0.0.1",
 ) -> None:
@@ -76,8 +94,11 @@ def node(
     configure_logging(logs, "node")
     try:
         listen_host, listen_port = parse_address(listen)
-        if advertise is None and listen_host in ("0.0.0.0", "::"):  # noqa: S104 - refused
-            raise ConfigError("--advertise HOST says how others reach a node on every address")
+        if advertise is None and listen_host in ("0.0.0.0", "::"):  # noqa: S104 - only compared, not bound
+            raise ConfigError(
+                "--listen has a wildcard address, so --advertise HOST must give the address at "
+                "which others reach this node"
+            )
         options = NodeOptions(
             cluster=cluster.settings(),
             drives=absolute_drives(drive),
@@ -108,7 +129,7 @@ def gateway(
     leave_wait: Annotated[
         float,
         typer.Option(
-            help="When stopping: seconds between reporting not ready and refusing connections."
+            help="At shutdown, seconds between reporting not ready and closing the S3 port."
         ),
     ] = 0.0,
 ) -> None:
@@ -127,12 +148,14 @@ def gateway(
 def keeper(
     cluster: ClusterOptions,
     logs: LogOptions,
-    admin_port: Annotated[int, typer.Option(help="Health, metrics and admin API.")] = 9002,
-    bind: Annotated[str, typer.Option(help="Its address.")] = "127.0.0.1",
+    admin_port: Annotated[
+        int, typer.Option(help="Port for health checks, metrics and the admin API.")
+    ] = 9002,
+    bind: Annotated[str, typer.Option(help="Address of the admin port.")] = "127.0.0.1",
     grace: Annotated[
         float,
         typer.Option(
-            help="Seconds that a drive may be away before its shards are rebuilt elsewhere."
+            help="Seconds that a drive may be offline before its shards are rebuilt elsewhere."
         ),
     ] = 600.0,
     encrypt_at_rest: EncryptAtRest = False,
@@ -142,9 +165,12 @@ def keeper(
     audit_log: AuditLog = "",
     audit_authorization_file: AuditAuthorizationFile = None,
 ) -> None:
-    """Run a cluster's background duties, in the foreground. Run two keepers: each duty has one leader.
+    """Run a cluster's background jobs, in the foreground. Run two keepers for redundancy: each job
+    has one leader.
+
     A keeper serves the admin API and writes objects (S3 Inventory reports), so give it the same
-    options for TLS, the audit log and encryption as the gateways."""
+    options for TLS, the audit log and encryption as the gateways.
+    """
     from ops.processes.keeper_command import keeper_options, run_cluster_keeper
     from ops.processes.startup import run_cluster_process
 

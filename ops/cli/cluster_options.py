@@ -1,4 +1,4 @@
-"""Options that say how to reach a cluster."""
+"""The options that specify how to reach a cluster."""
 
 import os
 from dataclasses import dataclass
@@ -16,29 +16,37 @@ Etcd = Annotated[
     typer.Option(
         metavar="URL",
         envvar=ETCD,
-        help="A member of etcd; repeat for each. Or @FILE, which lists them.",
+        help="URL of an etcd member. Repeat for each member, or give @FILE with a list of them.",
     ),
 ]
 EtcdCa = Annotated[
-    Path | None, typer.Option(envvar=ETCD_CA, help="CA of etcd's certificates, PEM.")
+    Path | None, typer.Option(envvar=ETCD_CA, help="CA of etcd's certificates, in PEM format.")
 ]
 EtcdCert = Annotated[
-    Path | None, typer.Option(envvar=ETCD_CERT, help="Client certificate for etcd, PEM.")
+    Path | None, typer.Option(envvar=ETCD_CERT, help="Client certificate for etcd, in PEM format.")
 ]
-EtcdKey = Annotated[Path | None, typer.Option(envvar=ETCD_KEY, help="Its private key, PEM.")]
+EtcdKey = Annotated[
+    Path | None,
+    typer.Option(
+        envvar=ETCD_KEY, help="Private key of the client certificate for etcd, in PEM format."
+    ),
+]
 KeyFile = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
         envvar=CLUSTER_KEY_FILE,
-        help="The cluster key: 32 random bytes, the same for every process of the cluster.",
+        help="File with the cluster key: 32 random bytes, the same for every process of the "
+        "cluster.",
     ),
 ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterOptions:
-    """As they were given; each field is an option of that name."""
+    """The unvalidated options for reaching a cluster. Each field becomes the option of the same
+    name.
+    """
 
     etcd: Etcd = None
     etcd_ca: EtcdCa = None
@@ -48,7 +56,7 @@ class ClusterOptions:
 
     @classmethod
     def from_environment(cls) -> "ClusterOptions":
-        """Where no option says anything."""
+        """Read the options from their environment variables."""
         told = os.environ
         ca, cert, key, file = (
             Path(told[name]) if told.get(name) else None
@@ -63,8 +71,10 @@ class ClusterOptions:
         )
 
     def settings(self) -> ClusterSettings:
-        """What they lead to; without any, the cluster that this machine is part of by `ostraka up`. Raises
-        ConfigError."""
+        """Validate the options and read the cluster key. Raises ConfigError.
+
+        Without options, use the cluster that this machine joined with `ostraka up`.
+        """
         from ops.machine.directory import DIRECTORY_DEFAULT, MachineFolder
         from ops.store.cluster_settings import cluster_settings
         from ops.store.running_store import find_running_stores
@@ -75,8 +85,9 @@ class ClusterOptions:
                 return machine.cluster_settings()
             if find_running_stores():
                 raise ConfigError(
-                    "this is for clusters, and the store here is one of `ostraka serve`: `ostraka admin status`"
-                    " shows its drives. For a cluster, name etcd's members: --etcd URL, once for each"
+                    "this command is for clusters, but the store here is run by `ostraka serve`. "
+                    "`ostraka admin status` shows its drives. To reach a cluster, give --etcd URL "
+                    "for each etcd member"
                 )
 
         return cluster_settings(

@@ -1,4 +1,4 @@
-"""The options of `ostraka console`."""
+"""The command `ostraka console`."""
 
 from pathlib import Path
 from typing import Annotated
@@ -18,21 +18,21 @@ from ops.processes.output import configure_logging
 def console(
     logs: LogOptions,
     endpoint: Annotated[
-        str, typer.Option(metavar="URL", help="The store's S3 port.")
+        str, typer.Option(metavar="URL", help="URL of the store's S3 port.")
     ] = "http://127.0.0.1:9000",
     admin_url: Annotated[
-        str, typer.Option(metavar="URL", help="Its admin port; '' for none.")
+        str, typer.Option(metavar="URL", help="URL of the store's admin port; '' for none.")
     ] = "http://127.0.0.1:9001",
     public_endpoint: Annotated[
         str,
         typer.Option(
             metavar="URL",
-            help="The S3 port as browsers reach it. Default: as the console does; on its own machine,"
-            " that port of the console's host.",
+            help="URL at which browsers reach S3 (default: --endpoint, or its port on the "
+            "console's host name if --endpoint is local).",
         ),
     ] = "",
-    port: Annotated[int, typer.Option(help="The console's port.")] = 9002,
-    bind: Annotated[str, typer.Option(help="Address of that port.")] = "127.0.0.1",
+    port: Annotated[int, typer.Option(help="Port of the web console.")] = 9002,
+    bind: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     region: Region = "us-east-1",
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
@@ -40,7 +40,8 @@ def console(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="32 random bytes, the same for all consoles behind one address. Default: new ones.",
+            help="File with 32 random bytes that encrypt sessions. Consoles behind one address "
+            "must share it (default: a new key at each start).",
         ),
     ] = None,
     sign_in: SignInFile = None,
@@ -48,12 +49,12 @@ def console(
     """Run the web console, in the foreground."""
     from ops.config.sign_in_file import read_sign_in_file
     from ops.console.store import Place
-    from ops.processes.console_command import ConsoleConfig, run  # other commands need none of it
+    from ops.processes.console_command import ConsoleConfig, run  # slow to import
 
     configure_logging(logs, "console")
     try:
         if not endpoint:
-            raise ConfigError("--endpoint must name the store")
+            raise ConfigError("--endpoint must be the URL of the store's S3 port")
         check_address("--endpoint", endpoint)
         check_address("--admin-url", admin_url)
         check_address("--public-endpoint", public_endpoint)

@@ -37,7 +37,8 @@ Dir = Annotated[
     typer.Option(
         "--dir",
         envvar=DIRECTORY,
-        help="The machine's settings, keys and metadata, on a disk of its own if you can.",
+        help="Directory for the machine's settings, keys and metadata, preferably on a separate "
+        "disk.",
     ),
 ]
 
@@ -50,13 +51,17 @@ def up(
     s3: S3Options,
     logs: LogOptions,
     drive: Annotated[
-        list[str] | None, typer.Option(metavar="PATH", help="A drive's mount; repeat for each.")
+        list[str] | None,
+        typer.Option(metavar="PATH", help="Mount point of a drive. Repeat for each drive."),
     ] = None,
     directory: Dir = DIRECTORY_DEFAULT,
 ) -> None:
-    """Run all that this machine needs to be part of a cluster: as a service where root says so and systemd
-    runs, else in the foreground. Without options it goes on as it was set up. With the folder of a store of
-    `serve` as --dir, that store becomes the first machine of a cluster."""
+    """Run this machine as part of a cluster.
+
+    If root runs the command and systemd is available, it installs a service. Otherwise it runs in
+    the foreground. Without options, it restarts with the stored settings. If --dir is the directory
+    of an `ostraka serve` store, that store becomes the first machine of a cluster.
+    """
     # Log rotation may send SIGHUP during set-up, before the supervisor installs its handler.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
 
@@ -70,7 +75,7 @@ def up(
 
     configure_logging(logs, "up")
     if how.join is not None:
-        call_itself("ostraka up")  # lists of processes show no token
+        call_itself("ostraka up")  # hides the token from process lists
     try:
         repair_files(MachineFolder(directory), print_error)
         changes = SettingChanges(
@@ -121,7 +126,7 @@ def _run_service(start: Start, logs: LogOptions) -> None:
     text = service.unit(folder, settings, service.own_program(), logs.to_argv())
     folder.make()
     if start.known is None or start.how.alone:
-        lock = folder.lock()  # else the service has it
+        lock = folder.lock()  # otherwise the running service holds the lock
         try:
             settings = _set_up(start)
         finally:
@@ -129,14 +134,18 @@ def _run_service(start: Start, logs: LogOptions) -> None:
     else:
         _learn(start)
     service.start_service(folder, settings, text)
-    print_status(f"it runs as the service {service.NAME}: journalctl -fu {service.NAME}")
+    print_status(
+        f"started the service {service.NAME}. To follow its log, run: journalctl -fu {service.NAME}"
+    )
     if settings.machines <= 1:
         with contextlib.suppress(KeyboardInterrupt):
             _await_ready(settings)
 
 
 def _await_ready(settings: MachineSettings) -> None:
-    """For a while: the first object can be put when the command has ended."""
+    """Wait up to `READY_SECONDS` for the gateway, so that the store is usable when the command
+    exits.
+    """
     import asyncio
 
     from ops.machine.agent import find_ready_url
@@ -144,17 +153,23 @@ def _await_ready(settings: MachineSettings) -> None:
 
     clock = SystemClock()
     end = clock.monotonic() + READY_SECONDS
-    print_status("waiting until the cluster is ready; the service goes on without this command")
+    print_status(
+        "waiting until the cluster is ready. If you interrupt this command, the service keeps "
+        "running"
+    )
     while not (url := asyncio.run(find_ready_url(settings))):
         if clock.monotonic() > end:
-            print_status("it still waits for other machines")
+            print_status("the service is still waiting for other machines")
             return
         time.sleep(0.5)
     print_status(f"ready {url}")
 
 
 def _set_up(start: Start) -> MachineSettings:
-    """Whatever has to be there before the processes start. Raises ConfigError, TokenRefused, Refused."""
+    """Prepare the machine's directory for its processes, and return its settings.
+
+    Raises ConfigError, TokenRefused or Refused.
+    """
     from ops.machine.agent import renew_certificate
     from ops.machine.moving import prepare_move
     from ops.machine.restoring import go_on_alone, restore_machine
@@ -200,7 +215,7 @@ def _set_up(start: Start) -> MachineSettings:
 
 
 def _learn(start: Start) -> None:
-    """What a machine that was set up before is told now."""
+    """Store the new settings and etcd addresses of a machine that is already set up."""
     from ops.machine.moving import parse_peers
     from ops.machine.set_up import ask_for_members
 
@@ -218,12 +233,15 @@ def _read_token(join: str) -> str:
 
 def _introduce(folder: MachineFolder, settings: MachineSettings) -> None:
     print_status(
-        f"machine {settings.name} at {settings.address}; all that it knows is in {folder.path}"
+        f"machine {settings.name} at {settings.address}, with its settings and keys in "
+        f"{folder.path}"
     )
 
 
 def _show_keys(folder: MachineFolder) -> None:
-    """On a terminal only: what a service says is logged."""
+    """Print root's keys on a terminal. Elsewhere print only their file, because the output may be
+    logged.
+    """
     if not sys.stdout.isatty():
         print_status(f"root's keys are in {folder.credentials}")
         return
@@ -234,11 +252,13 @@ def _show_keys(folder: MachineFolder) -> None:
 
 
 def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
-    """For the machines that the first one waits for: they are secrets, too."""
+    """Print a join command for each expected machine, but only on a terminal, because tokens are
+    secrets.
+    """
     from ops.machine.set_up import new_token
 
     if settings.machines <= 1 or not sys.stdout.isatty():
-        print_status("`ostraka invite` lets the next machine in")
+        print_status("to add a machine, run `ostraka invite`")
         return
     print_status("on each of the other machines run one of these lines, within an hour:")
     for _ in range(settings.machines - 1):
@@ -248,7 +268,9 @@ def _show_invitations(folder: MachineFolder, settings: MachineSettings) -> None:
 def _machine(
     directory: Path, *, may_have_left: bool = False
 ) -> tuple[MachineFolder, MachineSettings]:
-    """The machine that was set up there; ends the command where there is none."""
+    """Return the directory and settings of the machine that is set up there, or exit with an
+    error.
+    """
     from ops.store.file_owner import act_as_owner
 
     try:
@@ -257,7 +279,8 @@ def _machine(
         settings = folder.settings()
         if settings is None or (folder.has_left() and not may_have_left):
             raise ConfigError(
-                f"{directory} holds no machine of a cluster: --dir names the folder that `ostraka up` was given"
+                f"{directory} holds no machine of a cluster. Set --dir to the directory that "
+                "`ostraka up` uses"
             )
     except (ConfigError, OSError) as error:
         raise refuse(error) from None
@@ -265,7 +288,9 @@ def _machine(
 
 
 def invite(directory: Dir = DIRECTORY_DEFAULT) -> None:
-    """Print the command that lets one more machine into the cluster, within an hour."""
+    """Print the command with which one more machine can join the cluster. It is valid for an
+    hour.
+    """
     from ops.machine.set_up import new_token
 
     folder, settings = _machine(directory)
@@ -289,14 +314,16 @@ def root_keys(directory: Dir = DIRECTORY_DEFAULT) -> None:
 
 
 def leave(directory: Dir = DIRECTORY_DEFAULT) -> None:
-    """Move everything off this machine's drives, and take it out of its cluster. May be stopped and run again."""
+    """Move all data off this machine and remove it from its cluster. Safe to interrupt and run
+    again.
+    """
     import asyncio
 
     from ops.machine.leaving import leave_cluster
     from placement.errors import PlacementError
     from placement.map_changes import MapChangeError
 
-    folder, settings = _machine(directory, may_have_left=True)  # and not have told the others
+    folder, settings = _machine(directory, may_have_left=True)  # the last step may be unfinished
     try:
         asyncio.run(leave_cluster(folder, settings, print_status))
     except (Refused, MapChangeError, ConfigError, PlacementError) as error:

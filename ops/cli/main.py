@@ -53,15 +53,24 @@ def ostraka(
 def serve(
     s3: S3Options,
     logs: LogOptions,
-    directory: Annotated[str, typer.Argument(metavar="DIR", help="Where the store lives.")],
+    directory: Annotated[
+        str, typer.Argument(metavar="DIR", help="Directory of the store's metadata and keys.")
+    ],
     drives: Annotated[
-        int | None, typer.Option(help="Folders drive1 … driveN under DIR (default 6).")
+        int | None,
+        typer.Option(help="Number of drive directories to create under DIR (default 6)."),
     ] = None,
     drive: Annotated[
-        list[str] | None, typer.Option(metavar="PATH", help="A drive's mount; repeat for each.")
+        list[str] | None,
+        typer.Option(metavar="PATH", help="Mount point of a drive. Repeat for each drive."),
     ] = None,
     scheme: Annotated[
-        str | None, typer.Option(metavar="K+M", help="Default: what the drives allow; 4+2 at six.")
+        str | None,
+        typer.Option(
+            metavar="K+M",
+            help="Data and parity shards per object (default: depends on the number of drives; 4+2 for "
+            "six).",
+        ),
     ] = None,
     less_redundancy: Annotated[
         bool,
@@ -72,13 +81,14 @@ def serve(
     port: Port = 9000,
     admin_port: AdminPort = 9001,
     console_port: Annotated[
-        int | None, typer.Option(help="The web console, for browsers. Default: none.")
+        int | None, typer.Option(help="Port of the web console (default: no console).")
     ] = None,
     public_endpoint: Annotated[
         str,
         typer.Option(
             metavar="URL",
-            help="Where browsers reach S3, for the console's links. Default: --port of the console's host.",
+            help="URL at which browsers reach S3, for the console's links (default: --port on the "
+            "console's host name).",
         ),
     ] = "",
     sign_in: SignInFile = None,
@@ -86,13 +96,14 @@ def serve(
     key_on_drives: Annotated[
         bool,
         typer.Option(
-            help="Keep the cluster key and root's credentials on the drives, too: then they are all that a new DIR needs."
+            help="Also store the cluster key and root's credentials on the drives, so that a lost "
+            "DIR can be recreated from the drives alone."
         ),
     ] = False,
 ) -> None:
     """Run a whole store on this machine, in the foreground."""
     from ops.config.sign_in_file import read_sign_in_file
-    from ops.processes.serve import serve as run  # other commands need none of it
+    from ops.processes.serve import serve as run  # slow to import
 
     configure_logging(logs, "serve")
     try:
@@ -125,17 +136,22 @@ app.command("console")(console_cli.console)
 
 def _folder(directory: str) -> Path:
     if not directory or "\0" in directory:
-        raise ConfigError("DIR must name a folder")
+        raise ConfigError("DIR must name a directory")
     if "://" in directory:
-        raise ConfigError(f"DIR is a folder of this machine, not an address like {directory}")
+        raise ConfigError(f"DIR must be a local directory, not a URL like {directory}")
     if "{" in directory and ".." in directory and not os.path.lexists(directory):
-        raise ConfigError(f"DIR is one folder: name drives with --drive '{directory}'")
+        raise ConfigError(
+            f"DIR must be a single directory. To give several drives, use --drive '{directory}'"
+        )
     return Path(directory).absolute()
 
 
 def _open_standard_streams() -> None:
-    """Where the caller closed them (`<&-`): else the next files take their numbers, and what is meant
-    for a stream goes into a lock or a socket."""
+    """Open /dev/null for standard streams that the caller closed (`<&-`).
+
+    Otherwise the next files would get their descriptors, and output would go into a lock file or a
+    socket.
+    """
     while (descriptor := os.open(os.devnull, os.O_RDWR)) <= 2:
         pass
     os.close(descriptor)
@@ -144,27 +160,29 @@ def _open_standard_streams() -> None:
 
 
 def main() -> None:
-    """Entry point of the `ostraka` script."""
+    """Run the `ostraka` script."""
     _open_standard_streams()
     sys.exit(run(sys.argv[1:]))
 
 
 @functools.cache
 def parser(*, with_admin: bool) -> Any:
-    """Of all commands; those below `admin` load rich and the HTTP client."""
+    """Return the parser for all commands. The `admin` commands are optional, because they are slow
+    to import.
+    """
     if with_admin:
         from ops.cli.admin.main import admin
 
         below = admin
     else:
-        below = typer.Typer(help="Operator commands.")
+        below = typer.Typer(help="Inspect and administer a store.")
     app.registered_groups.clear()
     app.add_typer(below, name="admin")
     return typer.main.get_command(app)
 
 
 def run(words: Sequence[str]) -> int:
-    """Run a command line; the exit status."""
+    """Run a command line and return its exit status."""
     try:
         status = parser(with_admin="admin" in words[:1])(
             words, prog_name="ostraka", standalone_mode=False
@@ -178,14 +196,14 @@ def run(words: Sequence[str]) -> int:
     except typer.Abort:
         typer.echo("ostraka: stopped", err=True)
         return 1
-    except BrokenPipeError:  # its reader has left, as `head` does
-        sys.stdout = open(os.devnull, "w")  # noqa: SIM115 - what is left to be flushed goes there
+    except BrokenPipeError:  # the reader has exited, as `head` does
+        sys.stdout = open(os.devnull, "w")  # noqa: SIM115 - takes the final flush
         return 1
     return status if isinstance(status, int) else 0
 
 
 def _elsewhere(words: Sequence[str]) -> dict[str, str]:
-    """Commands of `admin`, for who leaves that word out."""
+    """Return full commands to suggest, by the name that a user may type without `admin` or `up`."""
     if "admin" in words[:1]:
         return {}
     found = parser(with_admin=True).commands["admin"].commands

@@ -1,4 +1,4 @@
-"""Options that several commands share: a dataclass, of which each field is the option of that name."""
+"""Lets commands share options, by declaring them as the fields of a dataclass."""
 
 import functools
 import inspect
@@ -10,8 +10,11 @@ T = TypeVar("T")
 
 
 def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
-    """The command for typer: each parameter whose type is a dataclass becomes the options of its fields, after
-    the command's own."""
+    """Decorate a typer command so that each dataclass parameter is replaced by one option per
+    field.
+
+    These options are listed after the command's own.
+    """
     parameters = inspect.signature(command).parameters.values()
     groups: dict[str, Any] = {
         p.name: p.annotation for p in parameters if is_dataclass(p.annotation)
@@ -43,5 +46,5 @@ def with_option_groups(command: Callable[..., T]) -> Callable[..., T]:
 
 
 def _default_of(default: object) -> object:
-    """As a signature says that there is none."""
+    """Convert a dataclass field's default into a parameter's default."""
     return inspect.Parameter.empty if default is MISSING else default

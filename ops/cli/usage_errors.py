@@ -1,4 +1,4 @@
-"""Says in one sentence what was typed wrongly, and what to type instead."""
+"""Turns typer's usage errors into one-line messages that suggest a correction."""
 
 import difflib
 import os
@@ -10,23 +10,25 @@ import typer
 UsageError: Final[type[Exception]] = next(
     kind for kind in typer.BadParameter.__mro__ if kind.__name__ == "UsageError"
 )
-"""What a command line that cannot be read raises. Typer has no public name for it."""
+"""The exception for a command line that cannot be parsed. Typer has no public name for it."""
 
 _KINDS: Final = {"integer": "a whole number", "number": "a number", "float": "a number"}
 
 
 def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
-    """`error` is a UsageError; `elsewhere` tells of commands below another one how they are called."""
+    """Return a one-line message for a UsageError. `elsewhere` maps mistaken command names to full
+    commands.
+    """
     context = error.ctx
     path = context.command_path if context else "ostraka"
-    more = f"`{path} --help` says more"
+    more = f"see `{path} --help`"
     commands = list(getattr(getattr(context, "command", None), "commands", ()))
     if hasattr(error, "possibilities"):
         near = difflib.get_close_matches(error.option_name, error.possibilities or (), n=1)
         if commands:
             more = f"options go after the command; {more}"
         return f"{path} has no option {error.option_name}{_meant(near, more)}"
-    if hasattr(error, "param_type"):  # of a parameter that is missing
+    if hasattr(error, "param_type"):  # a required parameter is missing
         names = error.param.get_error_hint().strip("'[]") if error.param else "more"
         return f"{path} needs {names}: {more}"
     if hasattr(error, "param") and error.param is not None:
@@ -43,9 +45,11 @@ def sentence_of(error: Any, elsewhere: dict[str, str]) -> str:
         extra = error.message.rpartition("(")[2].rstrip(")")
         if path.endswith((" up", " serve", " node")) and any(map(os.path.isdir, extra.split())):
             return f"{path} takes drives as --drive {' --drive '.join(extra.split())}"
-        if path.endswith(" up"):  # what is typed may be a token, which is a secret
+        if path.endswith(" up"):  # do not echo the argument: it may be a secret token
             return f"{path} takes a token as --join, and drives as --drive: {more}"
-        return f"{path} does not know what to do with {extra!r}: quote names with spaces; {more}"
+        return (
+            f"{path} got the unexpected argument {extra!r}. Quote names that contain spaces; {more}"
+        )
     return f"{_plain(error.message)} ({more})"
 
 
@@ -57,5 +61,5 @@ def _plain(message: str) -> str:
     message = " ".join(message.split()).rstrip(".")
     for kind, words in _KINDS.items():
         if f"a valid {kind}" in message:
-            return f"this takes {words}"
+            return f"must be {words}"
     return message

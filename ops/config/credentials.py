@@ -12,7 +12,7 @@ _SECRET_KEY = re.compile(r"[!-~]{8,128}")
 
 
 class Secret(str):
-    """Text that no `repr` shows."""
+    """A string whose `repr` hides its value."""
 
     __slots__ = ()
 
@@ -32,20 +32,23 @@ class Credentials:
 
 
 def credentials_from(environ: Mapping[str, str]) -> Credentials | None:
-    """Root credentials from the environment, if both are set; ConfigError for anything odd."""
+    """Return root's credentials from the environment, or None if they are not set.
+
+    Raises ConfigError if they are invalid, or if there is an unknown `OSTRAKA_` variable.
+    """
     reject_unknown_variables(environ)
     access_key, secret_key = environ.get(ROOT_ACCESS_KEY), environ.get(ROOT_SECRET_KEY)
     if access_key is None and secret_key is None:
         return None
     if access_key is None or secret_key is None:
-        raise ConfigError(f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} go together")
+        raise ConfigError(f"{ROOT_ACCESS_KEY} and {ROOT_SECRET_KEY} must be set together")
     return checked_credentials(access_key, secret_key)
 
 
 def checked_credentials(access_key: object, secret_key: object) -> Credentials:
-    """A key pair from outside; ConfigError for one that could not be signed with."""
+    """Validate root's key pair. Raises ConfigError if requests could not be signed with it."""
     if not isinstance(access_key, str) or not isinstance(secret_key, str):
-        raise ConfigError("access key and secret key must be text")
+        raise ConfigError("the access key and the secret key must be strings")
     if not (3 <= len(access_key) <= 128 and access_key.isalnum() and access_key.isascii()):
         raise ConfigError(f"{ROOT_ACCESS_KEY} must be 3 to 128 letters and digits")
     if not _SECRET_KEY.fullmatch(secret_key):
@@ -56,13 +59,15 @@ def checked_credentials(access_key: object, secret_key: object) -> Credentials:
 
 
 def read_authorization(file: Path | None) -> Secret:
-    """The one line of a file with a secret; "" for none. Raises ConfigError."""
+    """Read an Authorization header from a one-line file, or return "" without a file. Raises
+    ConfigError.
+    """
     if file is None:
         return NO_SECRET
     try:
         text = file.read_text().strip()
     except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "it is no text"
+        reason = getattr(error, "strerror", None) or "it is not UTF-8 text"
         raise ConfigError(f"{file} cannot be read: {reason}") from None
     if not text or not text.isprintable() or not text.isascii():
         raise ConfigError(f"{file} must hold one line, like: Bearer TOKEN")

@@ -101,19 +101,22 @@ def require_key_pair(certificate: Path | None, key: Path | None) -> None:
 
 
 def own_url(bind: str, port: int, *, secure: bool) -> str:
-    """Of a port that is bound to an address, for who is on this machine. What stands for all addresses
-    of a family cannot be asked; and not everywhere does that of IPv6 take IPv4's connections, too."""
+    """Return the URL at which a client on this machine reaches a port that is bound to `bind`.
+
+    A wildcard address becomes the loopback address of the same family, because an IPv6 socket does
+    not always accept IPv4 connections.
+    """
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(bind, bind)  # noqa: S104
     return f"{'https' if secure else 'http'}://{format_address(host, port)}"
 
 
 def check_address(option: str, url: str) -> None:
-    """That a server could be there, or that it is "". Raises ConfigError."""
+    """Raise ConfigError unless `url` is empty, or an HTTP(S) URL without a path or credentials."""
     try:
         parts = urlsplit(url)
         is_one = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
         is_one = is_one and "@" not in parts.netloc
-    except ValueError:  # of the port
+    except ValueError:  # the port is invalid
         is_one = False
     if url and (not is_one or f"{parts.scheme}://{parts.netloc}" != url.rstrip("/")):
         raise ConfigError(f"{option} must be like https://s3.example.com, not {url!r}")
@@ -124,7 +127,7 @@ def _check_certificate(certificate: Path | None, key: Path | None) -> None:
         return
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        # A password would be asked for at the terminal, of every process.
+        # Without the empty password, every process would prompt for one on the terminal.
         context.load_cert_chain(certificate, key, password="")
     except (OSError, ValueError) as error:
         reason = getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)
@@ -132,7 +135,7 @@ def _check_certificate(certificate: Path | None, key: Path | None) -> None:
 
 
 def is_webhook(place: str) -> bool:
-    """Whether an audit log goes to a server, and not to a file."""
+    """Return whether an `--audit-log` value is a URL rather than a file."""
     return place.startswith(("http://", "https://"))
 
 
@@ -140,10 +143,12 @@ def _check_webhook(url: str) -> None:
     try:
         parts = urlsplit(url)
         is_one = bool(parts.hostname) and parts.port != 0 and "@" not in parts.netloc
-    except ValueError:  # of the port
+    except ValueError:  # the port is invalid
         is_one = False
     if not is_one or not url.isascii() or not url.isprintable() or " " in url:
-        raise ConfigError("--audit-log must be a file, or like https://logs.example.com/ostraka")
+        raise ConfigError(
+            "--audit-log must be a file, or a URL like https://logs.example.com/ostraka"
+        )
 
 
 def _check_log_file(option: str, path: str) -> None:

@@ -1,5 +1,6 @@
-"""Finds out that a folder is named by mistake: a slip of the keyboard, a mount that is not there, or the
-notation of another program."""
+"""Detects mistakes in paths: typos, missing mounts, and range notation that the shell did not
+expand.
+"""
 
 import itertools
 import os
@@ -10,27 +11,30 @@ from pathlib import Path
 from ops.runtime.mounts import is_mount_point, unescape
 
 ENTRIES_MAX = 10_000
-"""So many neighbours of a folder are looked at."""
+"""The maximum number of directory entries to search for a similar name."""
 FILESYSTEMS = Path("/etc/fstab")
 _RANGE = re.compile(r"\{(\d{1,6})\.{2,3}(\d{1,6})\}")
 _NO_RANGE = re.compile(r"\{[^{}]*\.\.[^{}]*\}")
 
 
 def expand_ranges(path: str, count_max: int) -> list[str]:
-    """`/mnt/d{1...6}`, as users of MinIO write drives, as six paths; `{1..6}`, which a service's unit does
-    not expand, too. A folder that has the name as it stands is taken for itself. Raises ValueError."""
+    """Expand MinIO's notation `/mnt/d{1...6}`, or the shell's `{1..6}`, into a list of paths.
+
+    A path that exists under its literal name is not expanded. Raises ValueError.
+    """
     if "{" not in path or os.path.lexists(path):
         return [path]
     pieces = _RANGE.split(path)
     if len(pieces) == 1:
         if _NO_RANGE.search(path):
-            raise ValueError(f"{path!r} has no range like {{1...6}} in it")
+            raise ValueError(f"{path!r} has an invalid range. Write ranges like {{1...6}}")
         return [path]
     ranges = []
     for first, last in zip(pieces[1::3], pieces[2::3], strict=True):
         if not 0 <= int(last) - int(first) < count_max:
             raise ValueError(
-                f"{{{first}...{last}}} in {path!r} must count upwards, to {count_max} at most"
+                f"{{{first}...{last}}} in {path!r} must count upwards and cover at most "
+                f"{count_max} numbers"
             )
         width = len(first) if first.startswith("0") else 0
         ranges.append([f"{number:0{width}}" for number in range(int(first), int(last) + 1)])
@@ -41,8 +45,11 @@ def expand_ranges(path: str, count_max: int) -> list[str]:
 
 
 def is_slip(typed: str, meant: str) -> bool:
-    """Whether one name is the other with a letter too few, one too many, two swapped, or another case.
-    Digits are no slip: `store1` and `store2` are two stores."""
+    """Return whether the names differ only in case, by one missing or extra letter, or by two
+    swapped letters.
+
+    A difference in digits is not a typo: `store1` and `store2` are two stores.
+    """
     if typed == meant:
         return False
     if typed.lower() == meant.lower():
@@ -61,7 +68,9 @@ def is_slip(typed: str, meant: str) -> bool:
 
 
 def neighbour_meant(path: Path, marker: str) -> Path | None:
-    """Where `path` is not there: the folder with that marker whose path is a slip away."""
+    """If `path` does not exist, return a directory that contains `marker` and differs from it by
+    one typo.
+    """
     there = next((parent for parent in path.parents if parent.is_dir()), None)
     if there is None or path.exists():
         return None
@@ -79,8 +88,7 @@ def neighbour_meant(path: Path, marker: str) -> Path | None:
 
 
 def missing_mount(path: Path, filesystems: Path = FILESYSTEMS) -> str | None:
-    """The mount point at or above `path` that the machine's list of filesystems names, and where nothing
-    is mounted."""
+    """Return a mount point at or above `path` that is listed in fstab but not mounted, or None."""
     wanted = Path(os.path.realpath(path))
     for point in _mount_points(filesystems):
         if Path(point) in (wanted, *wanted.parents) and not is_mount_point(point):

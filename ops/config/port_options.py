@@ -1,4 +1,4 @@
-"""Options that the commands share which serve S3."""
+"""The options that are shared by the commands that serve S3."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,17 +11,20 @@ from ops.config.environment import TRUSTED_PROXIES
 from ops.config.gateway import GatewayConfig, default_workers
 
 Port = Annotated[int, typer.Option(help="S3 port.")]
-AdminPort = Annotated[int, typer.Option(help="Health, metrics and admin API.")]
+AdminPort = Annotated[int, typer.Option(help="Port for health checks, metrics and the admin API.")]
 WebsitePort = Annotated[
-    int | None, typer.Option(help="Buckets' websites, for browsers. Default: none.")
+    int | None, typer.Option(help="Port that serves buckets as static websites (default: none).")
 ]
-Bind = Annotated[str, typer.Option(help="Address of all ports.")]
-Region = Annotated[str, typer.Option(help="Region that clients sign for.")]
+Bind = Annotated[str, typer.Option(help="Address to listen on, for all ports.")]
+Region = Annotated[str, typer.Option(help="Region that clients use in their signatures.")]
 Workers = Annotated[
-    int | None, typer.Option(help="Gateway processes (default: one per usable CPU, at most 16).")
+    int | None,
+    typer.Option(help="Number of S3 worker processes (default: one per usable CPU, at most 16)."),
 ]
-TlsCert = Annotated[Path | None, typer.Option(help="Certificate chain, PEM.")]
-TlsKey = Annotated[Path | None, typer.Option(help="Private key, PEM.")]
+TlsCert = Annotated[Path | None, typer.Option(help="TLS certificate chain, in PEM format.")]
+TlsKey = Annotated[
+    Path | None, typer.Option(help="Private key of the TLS certificate, in PEM format.")
+]
 Domain = Annotated[
     list[str] | None,
     typer.Option(help="Accept virtual-host requests for BUCKET.DOMAIN; repeatable."),
@@ -35,25 +38,36 @@ TrustedProxy = Annotated[
     ),
 ]
 AccessLog = Annotated[
-    str, typer.Option(metavar="FILE", help="Append one line for each request; '-' for stdout.")
+    str,
+    typer.Option(
+        metavar="FILE", help="File that gets one line for each request; '-' for standard output."
+    ),
 ]
 AuditLog = Annotated[
     str,
     typer.Option(
         metavar="FILE|URL",
-        help="Append who did what, from where, as JSON lines; or post them to a webhook.",
+        help="File or webhook that gets a JSON audit record for each request.",
     ),
 ]
 AuditAuthorizationFile = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", help="What the webhook is told in the Authorization header."),
+    typer.Option(
+        metavar="FILE", help="File with the Authorization header to send to the audit webhook."
+    ),
 ]
 EncryptAtRest = Annotated[
-    bool, typer.Option(help="Encrypt new objects also when no client or rule asks for it.")
+    bool,
+    typer.Option(
+        help="Encrypt all new objects, even if neither the client nor the bucket requests it."
+    ),
 ]
 Vault = Annotated[
     Path | None,
-    typer.Option(metavar="FILE", help="JSON: HashiCorp Vault's transit keys for SSE-KMS."),
+    typer.Option(
+        metavar="FILE",
+        help="JSON file that configures HashiCorp Vault's transit engine for SSE-KMS.",
+    ),
 ]
 
 SignInFile = Annotated[
@@ -61,14 +75,16 @@ SignInFile = Annotated[
     typer.Option(
         "--sign-in",
         metavar="FILE",
-        help="JSON: an OpenID Connect provider that people sign in to the console with.",
+        help="JSON file that configures an OpenID Connect provider for signing in to the console.",
     ),
 ]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class S3Options:
-    """Of each command that runs gateways; each field is an option of that name."""
+    """The options of every command that serves S3. Each field becomes the option of the same
+    name.
+    """
 
     website_port: WebsitePort = None
     region: Region = "us-east-1"
@@ -83,7 +99,9 @@ class S3Options:
     encrypt_at_rest: EncryptAtRest = False
     customer_keys_over_http: Annotated[
         bool,
-        typer.Option(help="Accept SSE-C keys without TLS: for use behind a proxy that ends it."),
+        typer.Option(
+            help="Accept SSE-C keys over plain HTTP. Use this behind a proxy that terminates TLS."
+        ),
     ] = False
     vault: Vault = None
 

@@ -12,11 +12,15 @@ from ops.config.sign_in_settings import SignInSettings
 NODE = "local"
 """The name of the one node of `serve`."""
 BUSY = b"busy "
-"""So begins what a process says that has more to do before it is ready: it is given as long again."""
+"""The prefix of a starting child's progress message, which restarts the supervisor's start
+timeout.
+"""
 
 
 class DriveEntry(msgspec.Struct, frozen=True):
-    """A drive in slot order: see `ops.config.serve.DriveSetting`."""
+    """A drive as it is passed to the storage process. `ops.config.serve.DriveSetting` describes the
+    fields.
+    """
 
     path: str
     may_adopt: bool
@@ -27,27 +31,28 @@ class DriveEntry(msgspec.Struct, frozen=True):
 
 
 def drive_entries(drives: Iterable[DriveSetting]) -> list[DriveEntry]:
-    """Of a store's drives."""
+    """Convert a store's drives into the form that is passed to its processes."""
     return [DriveEntry(d.path, d.may_adopt, d.slot, d.is_gone) for d in drives]
 
 
 class ClusterSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What the options of a cluster's commands say. Certificates are paths of PEM files."""
+    """How a process reaches its cluster. Certificates and TLS keys are paths of PEM files."""
 
     etcd: list[str]
     cluster_key: bytes
     etcd_file: str = ""
-    """Lists the members anew when they are replaced."""
+    """A file that lists etcd's members. It is reread when members are replaced."""
     etcd_ca: str = ""
     etcd_cert: str = ""
     etcd_key: str = ""
     node_ca: str = ""
-    """Who signs the certificates of nodes that speak TLS; empty: the system's authorities."""
+    """The CA of the nodes' TLS certificates. If empty, the system's CAs are used."""
 
 
 class EncryptionSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """How a process that writes objects encrypts them. `vault` is the key service of SSE-KMS; None: the
-    local key ring."""
+    """How a process encrypts the objects that it writes. If `vault` is None, SSE-KMS uses the local
+    key ring.
+    """
 
     at_rest: bool = False
     customer_keys_over_http: bool = False
@@ -55,14 +60,14 @@ class EncryptionSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 NO_ENCRYPTION = EncryptionSettings()
-"""But for what requests and buckets ask for."""
+"""The default: objects are encrypted only if the request or the bucket specifies it."""
 
 
 class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of one process; what its role does not need is left out."""
+    """The settings of one process. Fields that its role does not need keep their defaults."""
 
     role: str  # storage, worker, keeper, admin, console
-    number: int = 0  # of a worker
+    number: int = 0  # the index of a worker
     directory: str = ""
     run: str = ""
     cluster_id: bytes = b""
@@ -70,7 +75,9 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     is_new: bool = False
     drives: list[DriveEntry] = []
     scheme: tuple[int, int] | None = None
-    """Of a new store; told to the keeper, of one that is there."""
+    """The `--scheme` to apply. The storage process gets it for a new store, and the keeper for an
+    existing one.
+    """
     less_redundancy: bool = False
     region: str = ""
     domains: list[str] = []
@@ -81,17 +88,17 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     workers: int = 0
     listen_fd: int = -1
     listen_fds: list[int] = []
-    """The sockets of all workers of the port, by number."""
+    """The S3 sockets of all workers, indexed by worker number."""
     admin_fd: int = -1
     website_fd: int = -1
     console_fd: int = -1
     endpoint: str = ""
-    """Of S3; told to the console, as are the next three."""
+    """The S3 URL. Only the console uses this and the next three fields."""
     admin_url: str = ""
     public_endpoint: str = ""
     sign_in: SignInSettings | None = None
     counts_fd: int = -1
-    """Where workers tell each other how many connections they hold."""
+    """Shared memory in which each worker publishes its number of connections."""
     status_fd: int = -1
     tls_cert: str = ""
     tls_key: str = ""
@@ -100,30 +107,34 @@ class ProcessSettings(msgspec.Struct, frozen=True, kw_only=True):
     audit_authorization: str = ""
     encryption: EncryptionSettings = NO_ENCRYPTION
     cluster: ClusterSettings | None = None
-    """Of a gateway of a cluster; None inside `serve`."""
+    """The cluster that the process belongs to, or None under `serve`."""
 
     @property
     def log_files(self) -> list[str]:
-        """Those of requests, which a process opens again when it is asked to."""
+        """The paths of the access log and the audit log, as far as they are files that SIGHUP
+        reopens.
+        """
         logs = (self.access_log, self.audit_log)
         return [log for log in logs if log not in ("", "-") and not is_webhook(log)]
 
     @property
     def storage_socket(self) -> str:
-        """Where the storage process answers."""
+        """The path of the storage process's RPC socket."""
         return self.run + "/storage.sock"
 
     def worker_socket(self, number: int) -> str:
-        """Where a worker answers the keeper's questions (metrics)."""
+        """Return the path of the RPC socket on which a worker reports its metrics."""
         return f"{self.run}/worker-{number}.sock"
 
     def door_socket(self, number: int) -> str:
-        """Where a worker is given connections by others."""
+        """Return the path of the socket on which a worker receives connections from other
+        workers.
+        """
         return f"{self.run}/worker-{number}.door"
 
 
 def process_settings(config: GatewayConfig, role: str, cluster_key: bytes) -> ProcessSettings:
-    """What the options of `serve` and `gateway` say to all their processes."""
+    """Return the settings that all processes of a `serve`, `gateway` or `keeper` command share."""
     return ProcessSettings(
         role=role,
         cluster_key=cluster_key,

@@ -17,10 +17,13 @@ DRIVES_MAX = 64
 
 @dataclass(frozen=True, slots=True)
 class DriveSetting:
-    """One drive in slot order. `may_adopt`: a folder that `--drives N` made and that may come back
-    empty; a mount given by `--drive` may not. `is_gone`: it is not there, and an operator said that it
-    never will be again. `by_command`: it was added while the store ran, so `--drive` need not name it.
-    `slot`: its place in the store's list; -1 while it has none."""
+    """One drive of a `serve` store.
+
+    `may_adopt` is set for a directory that `--drives N` created, which is initialized again if it
+    is found empty. A mount given by `--drive` never is. `is_gone` means that an operator declared
+    the drive permanently lost. `by_command` means that it was added while the store ran, so
+    `--drive` need not name it. `slot` is its index in the store's list, or -1 before it has one.
+    """
 
     path: str
     may_adopt: bool
@@ -30,7 +33,7 @@ class DriveSetting:
 
 
 def numbered(drives: Iterable[DriveSetting], first: int = 0) -> tuple[DriveSetting, ...]:
-    """With their places in a store's list, in which `first` are before them."""
+    """Return the drives with consecutive slots, starting at `first`."""
     return tuple(replace(drive, slot=slot) for slot, drive in enumerate(drives, first))
 
 
@@ -66,22 +69,26 @@ class ServeConfig:
 
 
 def scheme_for(asked: Scheme | None, drives: int) -> Scheme:
-    """The scheme of new objects on that many drives; ConfigError when the one asked is too wide."""
+    """Return the requested scheme, or the default for this many drives. Raises ConfigError if it is
+    too wide.
+    """
     if asked is None:
         return default_scheme(drives)
     if asked.width > drives:
-        raise ConfigError(f"scheme {asked} needs {asked.width} drives, there are {drives}")
+        raise ConfigError(f"scheme {asked} needs {asked.width} drives, but there are only {drives}")
     return asked
 
 
 def drive_settings(
     directory: Path, count: int | None, paths: tuple[str, ...]
 ) -> tuple[DriveSetting, ...]:
-    """The drives of `--drives N` or of repeated `--drive PATH`, not both; () for neither."""
+    """Return the drives from `--drives N` or from `--drive PATH`, or none if neither is given.
+    Raises ConfigError.
+    """
     if paths and count is not None:
         raise ConfigError("give either --drives N or --drive PATH, not both")
     if any(not path or "\0" in path for path in paths):
-        raise ConfigError("--drive must name a folder")
+        raise ConfigError("--drive must name a directory")
     if paths:
         try:
             named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
@@ -96,7 +103,9 @@ def drive_settings(
 
 
 def own_folders(directory: Path, count: int) -> tuple[DriveSetting, ...]:
-    """`drive1` … `driveN` under DIR: folders that may come back empty."""
+    """Return the drives DIR/drive1 to DIR/driveN, which are initialized again if they are found
+    empty.
+    """
     return tuple(
         DriveSetting(str(directory / f"drive{number}"), may_adopt=True)
         for number in range(1, count + 1)

@@ -36,7 +36,7 @@ class _SignInFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_sign_in_file(path: Path | None) -> SignInSettings | None:
-    """The settings in the file; None without one. Raises ConfigError."""
+    """Read and validate the `--sign-in` file, or return None without a path. Raises ConfigError."""
     if path is None:
         return None
     option = f"--sign-in {path}"
@@ -50,14 +50,19 @@ def read_sign_in_file(path: Path | None) -> SignInSettings | None:
     for name, url in (("issuer", found.issuer), ("console_url", found.console_url)):
         parts = urlsplit(url)
         if parts.scheme != "https" and not is_loopback_http(parts):
-            raise ConfigError(f"{option}: {name} must begin with https, unless it is this machine")
+            raise ConfigError(
+                f"{option}: {name} must begin with https, unless its host is this machine"
+            )
     if not found.client_id or not found.client_id.isprintable():
-        raise ConfigError(f"{option}: client_id is the console's name at the provider")
+        raise ConfigError(
+            f"{option}: client_id must be the ID under which the console is registered at the "
+            "provider"
+        )
     for role in found.roles:
         if role_in_arn(role) is None:
             raise ConfigError(f"{option}: {role!r} is not the ARN of a role")
     if not found.roles:
-        raise ConfigError(f"{option}: roles must name one that trusts the provider")
+        raise ConfigError(f"{option}: roles must list at least one role that trusts the provider")
     if "openid" not in found.scopes or not all(map(_SCOPE.fullmatch, found.scopes)):
         raise ConfigError(
             f'{option}: scopes must include "openid" and have one scope in each string.'

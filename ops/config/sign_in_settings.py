@@ -1,15 +1,19 @@
-"""What the console knows of the OpenID Connect provider that people sign in with."""
+"""The settings of the OpenID Connect provider with which users sign in to the console."""
 
 from typing import Final, NamedTuple
 
 RETURN_PATH: Final = "/login/return"
-"""Of the console's own address: providers lead people back to nothing else."""
+"""The console's path to which the provider redirects users after they sign in."""
 DEFAULT_SCOPES: Final = ("openid", "profile", "email")
 
 
 class SignInSettings(NamedTuple):
-    """`name` stands on the button. The secret is read from its file for each sign-in; "" means that the
-    provider asks for none. Of the `roles` (ARNs) people get the first that trusts them."""
+    """The console's OpenID Connect provider.
+
+    `name` is the label of the sign-in button. `client_secret_file` is read at each sign-in, and is
+    "" if the provider needs no secret. Users get the first of the `roles` (ARNs) whose trust policy
+    accepts them.
+    """
 
     name: str
     issuer: str
@@ -21,5 +25,5 @@ class SignInSettings(NamedTuple):
 
     @property
     def redirect(self) -> str:
-        """Where the provider leads people back to."""
+        """The redirect URI that must be registered at the provider."""
         return self.console_url + RETURN_PATH

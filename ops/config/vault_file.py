@@ -24,7 +24,7 @@ class _VaultFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_vault_file(path: Path | None) -> VaultSettings | None:
-    """The settings in the file; None without one. Raises ConfigError."""
+    """Read and validate the `--vault` file, or return None without a path. Raises ConfigError."""
     if path is None:
         return None
     try:
@@ -39,9 +39,12 @@ def read_vault_file(path: Path | None) -> VaultSettings | None:
     if parts.scheme not in ("http", "https") or not host:
         raise ConfigError(f"--vault {path}: {found.url!r} is not an http or https address")
     if parts.scheme == "http" and not is_loopback_http(parts):
-        raise ConfigError(f"--vault {path}: data keys go to another host over https only")
+        raise ConfigError(
+            f"--vault {path}: url must use https unless Vault runs on this machine, because it "
+            "carries data keys"
+        )
     if not found.mount.strip("/"):
-        raise ConfigError(f"--vault {path}: the mount has no name")
+        raise ConfigError(f"--vault {path}: mount must not be empty")
     folder = path.absolute().parent
     token, ca = folder / found.token_file, folder / found.ca_file if found.ca_file else None
     for file in (token, ca):

@@ -1,1 +1,1 @@
-"""`ostraka up`: all that one machine of a cluster runs."""
+"""`ostraka up`: sets up and runs everything that one machine of a cluster needs."""

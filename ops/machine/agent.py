@@ -1,8 +1,8 @@
-"""The agent of a machine: lets others in, keeps etcd's members right, brings the drives into the map and renews
-the certificate.
+"""The agent, which reconciles one machine with its cluster.
 
-Each look compares what is with what should be and does the next thing, so it does not matter in which order
-machines start or when one was killed.
+The agent admits new machines, manages the etcd member, adds drives to the map and renews the
+certificate. Each round compares the actual state with the desired state and takes the next step. So
+it does not matter in which order machines start, or when one is killed.
 """
 
 import asyncio
@@ -60,12 +60,14 @@ from placement.schemes import Scheme
 
 LOOK_SECONDS = 0.3
 CALM_SECONDS = 3.0
-"""Between looks when there was nothing to do."""
+"""The interval between rounds when there was nothing to do."""
 REACH_SECONDS = 60.0
-"""Between looks at the certificate while etcd does not answer."""
+"""The interval between checks of the certificate while etcd is unreachable."""
 INIT_SECONDS = 30.0
 TROUBLE_SECONDS = 10.0
-"""So long a refusal may last, such as that of a move while another one runs, before it is told."""
+"""An error is logged only after it has lasted this long. Many are transient, such as a move in
+progress.
+"""
 _log = logging.getLogger("ostraka.machine")
 
 
@@ -118,8 +120,10 @@ def _record_key_hash(folder: MachineFolder, cluster: ClusterRecord) -> None:
 async def _reach_cluster(
     folder: MachineFolder, settings: MachineSettings, clock: SystemClock
 ) -> tuple[EtcdMetastore, ClusterRecord]:
-    """As long as it takes. Meanwhile the clock may be set, and the certificate be too old all at once. Raises
-    Refused."""
+    """Connect to etcd, waiting as long as necessary. Raises Refused.
+
+    The certificate is renewed between attempts, because a change of the clock can invalidate it.
+    """
     cluster_id, is_told = await cluster_of(settings.drives), False
     while True:
         renew_certificate(folder, settings, clock.now_ns())
@@ -137,7 +141,7 @@ async def _reach_cluster(
 
 
 class Agent:
-    """Its duties, done in turn."""
+    """Reconciles this machine's record, etcd member and drives with the cluster, in rounds."""
 
     def __init__(
         self,
@@ -181,21 +185,21 @@ class Agent:
             await asyncio.sleep(LOOK_SECONDS if busy else CALM_SECONDS)
 
     def _complain(self, trouble: str) -> None:
-        """Of what does not pass by itself, once."""
+        """Log an error once, after it has lasted for `TROUBLE_SECONDS`."""
         now = self._clock.monotonic()
         if trouble != self._trouble:
             self._trouble, self._troubled_since = trouble, now
         elif now - self._troubled_since > TROUBLE_SECONDS:
             self._troubled_since = math.inf
-            _log.warning("trying on: %s", trouble)
+            _log.warning("still retrying after an error: %s", trouble)
 
     async def check_machine(self, ask: Ask) -> None:
-        """Whether it may join. Raises TokenRefused, NotYet."""
+        """Check whether a machine may join. Raises TokenRefused, or NotYet if it should retry."""
         if not ask.name or not ask.address:
-            raise TokenRefused("the machine has no name or no address")
+            raise TokenRefused("the join request lacks the machine's name or address")
         if ask.cluster_id not in (b"", self._cluster_id):
             raise TokenRefused(
-                "a drive of this machine belongs to another cluster or store: name empty drives"
+                "a drive of this machine belongs to another cluster or store. Use empty drives"
             )
         if ask.etcd_version:
             running = cluster_version(await self._metastore.maintenance.statuses())
@@ -204,7 +208,7 @@ class Agent:
         try:
             await self._demand_free(ask)
         except PlacementError as error:
-            raise NotYet("the cluster's etcd does not answer") from error
+            raise NotYet("the cluster's etcd does not respond") from error
 
     async def _demand_free(self, ask: Ask) -> None:
         """Raise TokenRefused if the name is in use. The name of a lost machine passes to its replacement."""
@@ -220,11 +224,11 @@ class Agent:
                     f"there is a machine {ask.name} at {known.address} already: choose another --name. To replace"
                     f" that machine, try again when it has been offline for {self._settings.grace:g} seconds (--grace)"
                 )
-        if is_other or known.leaving:  # a machine that was leaving starts afresh
+        if is_other or known.leaving:  # a machine that was leaving joins as a new one
             await forget_machine(self._metastore, ask.name)
 
     async def _look(self) -> bool:
-        """Do what is due; whether there may soon be more."""
+        """Run one round, and return whether more work may be due soon."""
         self._renew_certificate()
         require_own_address(self._settings)
         machines = await machines_of(self._metastore)
@@ -233,7 +237,8 @@ class Agent:
             if self._has_begun or self._folder.has_left():
                 return False
             print_status(
-                "it was to leave, and stays; `ostraka admin drive add` takes its drives into use"
+                "this machine was restarted while leaving, so it stays in the cluster. Run "
+                "`ostraka admin drive add` to use its drives again"
             )
         own = await self._register(own)
         self._has_begun = True
@@ -241,7 +246,7 @@ class Agent:
         if (others := machine_addresses(machines.values(), own.name)) != self._state.others:
             self._write(others=others)
         await self._view.load()
-        # Neither waits for the other: etcd may refuse a change for minutes, the map for hours.
+        # Run both concurrently: etcd may reject a change for minutes, and the map for hours.
         done = await gather_all((self._keep_member(own, machines), self._place_drives(machines)))
         return not await self._tell_ready() or any(done)
 
@@ -287,7 +292,7 @@ class Agent:
     # -- etcd -----------------------------------------------------------------------------------
 
     async def _keep_member(self, own: MachineRecord, machines: dict[str, MachineRecord]) -> bool:
-        """Do the next thing about this machine's member of etcd; whether there was one."""
+        """Take the next step for this machine's etcd member, and return whether there was one."""
         api = self._metastore.member_api
         members = await api.all()
         self._folder.write_endpoints(voters(members) or self._folder.endpoints.read_text().split())
@@ -300,7 +305,7 @@ class Agent:
             members_max=self._settings.etcd_members,
         )
         if step.action in (Action.ADD, Action.START) and (advice := self._folder.unmounted_etcd()):
-            raise Refused(advice)  # its data may come back
+            raise Refused(advice)  # the member's data may return with the mount
         if step.action is Action.ADD:
             statuses = await self._metastore.maintenance.statuses()
             await require_compatible_program(self._settings.etcd_program, statuses)
@@ -312,7 +317,7 @@ class Agent:
             self._write(etcd=EtcdStart(state="existing", members=initial_cluster(own, members)))
         elif step.action is Action.FORGET:
             self._write(etcd=None)
-            # The supervisor ends the member before its data is moved: with the next ADD.
+            # The supervisor stops the member. Its data is moved aside later, by the next ADD.
         elif step.action is Action.REMOVE:
             await api.remove(step.remove)
         elif step.action is Action.PROMOTE:
@@ -321,7 +326,7 @@ class Agent:
         return step.action is not Action.NOTHING
 
     def _has_member(self) -> bool:
-        """Whether this machine's member of etcd can run; remembers that it has."""
+        """Return whether this machine's etcd member can run, and record when it first has data."""
         start = self._state.etcd
         if start is not None and not start.has_run and self._folder.has_etcd_data():
             self._write(etcd=msgspec.structs.replace(start, has_run=True))
@@ -332,7 +337,9 @@ class Agent:
         return self._absences.lost(machines, there)
 
     def _put_data_aside(self) -> None:
-        """Only the last is kept: each may be as large as etcd's quota."""
+        """Move the etcd data aside. Earlier copies are deleted, because each can be as large as the
+        quota.
+        """
         if self._folder.has_etcd_data():
             self._folder.drop_former_etcd()
         self._folder.put_etcd_aside(self._clock.now_ns())
@@ -340,7 +347,9 @@ class Agent:
     # -- the map --------------------------------------------------------------------------------
 
     async def _place_drives(self, machines: dict[str, MachineRecord]) -> bool:
-        """Make the first map, or add this machine's new drives to it; whether there was anything to do."""
+        """Create the first map or add this machine's new drives to it. Return whether there was
+        work to do.
+        """
         now, _ = await self._maps.current()
         if now is None:
             await self._begin(machines)
@@ -355,7 +364,8 @@ class Agent:
         if new:
             await self._maps.change(partial(add_drives, records=new))
             print_status(
-                f"new drives take their share of what is stored: {', '.join(d.path for d in new)}"
+                "added new drives, and shards will be moved to them: "
+                f"{', '.join(d.path for d in new)}"
             )
         placed = sorted({drive.drive.hex() for drive in own} | set(self._state.placed))
         if placed != self._state.placed:
@@ -363,7 +373,9 @@ class Agent:
         return bool(new)
 
     async def _begin(self, machines: dict[str, MachineRecord]) -> None:
-        """The first machine makes the first map, once all are there with their drives."""
+        """On the first machine, create the first map once all machines have registered their
+        drives.
+        """
         settings = self._settings
         if not settings.machines:
             return
@@ -374,10 +386,13 @@ class Agent:
             if sum(record.host == name for record in records) >= machine.drives
         ]
         if there:
-            self._tell(f"{len(there)} of {settings.machines} machines are here: {', '.join(there)}")
+            self._tell(
+                f"{len(there)} of {settings.machines} machines have joined: {', '.join(there)}"
+            )
         if len(there) < settings.machines:
             return
-        # From the first object on the metadata survives the loss of a machine.
+        # Wait for all etcd members, so that the metadata is redundant before the first object is
+        # stored.
         voting = len(voters(await self._metastore.member_api.all()))
         if voting < wanted_members(len(there), settings.etcd_members):
             return
@@ -393,7 +408,7 @@ class Agent:
         )
         print_status(f"new cluster: {len(made.drives)} drives, scheme {made.scheme}")
         if len(there) > 1 and max_shards_per_domain(made) <= made.scheme.m:
-            print_status("any one machine may be lost: reads and writes go on")
+            print_status("reads and writes continue if any one machine fails")
             return
         for warning in map_warnings(made):
             print_status(f"warning: {warning.message}")
@@ -404,7 +419,7 @@ class Agent:
             print_status(words)
 
     async def _tell_ready(self) -> bool:
-        """Say once that the gateway serves."""
+        """Return whether the gateway has become ready, and print its URL the first time."""
         if not self._ready and (url := await find_ready_url(self._settings)):
             self._ready = True
             print_status(f"ready {url}")
@@ -412,29 +427,34 @@ class Agent:
 
 
 def voters(members: list[EtcdMember]) -> list[str]:
-    """Where the members answer that serve clients."""
+    """Return the client URLs of the etcd members that are not learners."""
     return sorted(url for member in members if not member.learner for url in member.client_urls)
 
 
 def machine_key(name: str) -> bytes:
-    """Key of a machine's record."""
+    """Return the etcd key of a machine's record."""
     return MACHINES + name.encode()
 
 
 async def forget_machine(metastore: EtcdMetastore, name: str) -> None:
-    """It is none of the cluster's any more. Raises MetastoreUnavailable."""
+    """Delete a machine's record from the cluster. Raises MetastoreUnavailable."""
     await metastore.txn(Txn((), (DeleteRange(machine_key(name)),)))
 
 
 async def machines_of(metastore: EtcdMetastore) -> dict[str, MachineRecord]:
-    """The cluster's machines by name. Raises MetastoreUnavailable, MembershipRefused."""
+    """Return the records of the cluster's machines, by name. Raises MetastoreUnavailable or
+    MembershipError.
+    """
     found = await metastore.range(Range(MACHINES, prefix_end(MACHINES)))
     records = [decode(MachineRecord, kv.value) for kv in found.kvs]
     return {record.name: record for record in records}
 
 
 def renew_certificate(folder: MachineFolder, settings: MachineSettings, now_ns: int) -> None:
-    """Where it is time, or there is none. The key stays, so the two files fit at every moment."""
+    """Issue this machine's certificate if it is missing, due for renewal or for another address.
+
+    The private key is kept, so the two files match at every moment.
+    """
     if folder.certificate.exists():
         current = folder.certificate.read_bytes()
         if certificates.is_for_address(current, settings.address) and not certificates.is_due(
@@ -467,7 +487,7 @@ async def find_ready_url(settings: MachineSettings) -> str:
 
 
 async def _is_ready_at(settings: MachineSettings, host: str) -> bool:
-    """Ask the gateway's admin port, which uses TLS if the S3 port does."""
+    """Return whether the gateway at `host` passes its readiness check."""
     certificate = settings.s3.tls_cert
     writer = None
     try:

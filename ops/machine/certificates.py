@@ -1,7 +1,7 @@
-"""The cluster's own certificate authority, and the machines' certificates.
+"""Creates and verifies the cluster's own CA and the machines' certificates.
 
-Every machine has the authority's key, so that each renews its own certificate, whichever others are there.
-Extensions are those that Python 3.13 and etcd demand.
+Every machine has the CA's key, so it can renew its certificate while the others are offline. The
+certificates have the extensions that Python 3.13 and etcd require.
 """
 
 import base64
@@ -19,24 +19,26 @@ _ALWAYS: Final = (
     datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
     datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC),
 )
-"""Nobody renews the authority: the clock of the first machine may have been wrong."""
+"""The CA's validity is unlimited: it is never renewed, and the first machine's clock may be
+wrong.
+"""
 LIFETIME_SECONDS = 90 * 86_400.0
 RENEWED_SHARE = 1 / 3
-"""A certificate is renewed once this share of its life is over."""
+"""A certificate is renewed after this fraction of its lifetime."""
 _EARLIER_SECONDS = 3600.0
-"""Another machine's clock may be behind."""
+"""Certificates are backdated by this much, because another machine's clock may be behind."""
 _PEM = serialization.Encoding.PEM
 
 
 def new_key() -> bytes:
-    """A private key, PEM."""
+    """Generate a P-256 private key in PEM format."""
     return ec.generate_private_key(ec.SECP256R1()).private_bytes(
         _PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
 
 def new_authority(key: bytes) -> bytes:
-    """A self-signed authority with that key, PEM."""
+    """Create a self-signed CA certificate for `key`, in PEM format."""
     private = _private(key)
     name = _named("Ostraka cluster")
     usage = x509.KeyUsage(
@@ -69,7 +71,9 @@ def new_certificate(
     *,
     for_loopback: bool = True,
 ) -> bytes:
-    """For a machine, which is server and client, PEM."""
+    """Issue a machine's certificate in PEM format. It is valid for both TLS servers and TLS
+    clients.
+    """
     signer, private = x509.load_pem_x509_certificate(authority), _private(key)
     hosts = ("127.0.0.1", address, name) if for_loopback else (address, name)
     names = [_general_name(text) for text in dict.fromkeys(hosts)]
@@ -96,12 +100,12 @@ def new_certificate(
 
 
 def fingerprint(authority: bytes) -> bytes:
-    """SHA-256 of a certificate. Raises ValueError for what is none."""
+    """Return the SHA-256 fingerprint of a PEM certificate. Raises ValueError if it is malformed."""
     return x509.load_pem_x509_certificate(authority).fingerprint(hashes.SHA256())
 
 
 def verify_issuer(certificate: bytes, authority: bytes) -> None:
-    """Raise ValueError unless the certificate is intact and signed by the authority."""
+    """Raise ValueError unless the certificate is intact and signed by the CA."""
     der = _decode_pem(certificate, b"CERTIFICATE")
     try:
         signer = x509.load_pem_x509_certificate(authority)
@@ -145,7 +149,11 @@ def _verify_bit_string(der: bytes, content: bytes) -> None:
 
 
 def is_due(certificate: bytes, now_ns: int) -> bool:
-    """Whether it is time to renew it, or it was made while the clock was ahead: others refuse it until then."""
+    """Return whether the certificate should be renewed.
+
+    This includes a certificate that is not valid yet, because it was issued while the clock was
+    ahead.
+    """
     found = x509.load_pem_x509_certificate(certificate)
     life = (found.not_valid_after_utc - found.not_valid_before_utc).total_seconds()
     life -= _EARLIER_SECONDS

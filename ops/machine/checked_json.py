@@ -11,13 +11,15 @@ _Value = TypeVar("_Value")
 
 
 def encode_checked(value: object) -> bytes:
-    """Return indented JSON. Paths are written as strings."""
+    """Encode a value as indented JSON with a checksum. Paths are written as strings."""
     fields = json.loads(msgspec.json.encode(value, enc_hook=str))
     return json.dumps(with_checksum(fields), indent=2).encode() + b"\n"
 
 
 def decode_checked(data: bytes, kind: type[_Value]) -> _Value:
-    """Raise ValueError if the data is damaged. Files of earlier releases, which have no checksum, are accepted."""
+    """Decode JSON, raising ValueError if it is damaged. Older files without a checksum are
+    accepted.
+    """
     try:
         value = msgspec.json.decode(data, type=kind, dec_hook=_construct)
     except msgspec.MsgspecError as error:

@@ -169,8 +169,11 @@ class Machine:
         return self._state
 
     def _has_member(self, state: MachineState) -> bool:
-        """Whether etcd is to run. Where its data are gone it does not start, but goes on if it runs: it knows all, and
-        the others may need its vote."""
+        """Return whether etcd should run.
+
+        A member that has lost its data is not started. If it is still running it may continue,
+        because it still has the data open and the other members may need its vote.
+        """
         if state.etcd is None or self._folder.has_member(state):
             self._advice = ""
             return state.etcd is not None
@@ -184,21 +187,23 @@ class Machine:
         folder = self._folder
         is_alone = folder.endpoints.read_text().split() == [self._settings.etcd_url()]
         if is_alone:
-            self._tells_at = math.inf  # there is nobody to wait for
+            self._tells_at = math.inf  # there is no other member to wait for
         if advice := folder.unmounted_etcd():
             return advice
-        gone = f"etcd's data are gone from {folder.etcd_data}"
+        gone = f"etcd's data is missing from {folder.etcd_data}"
         if not is_alone:
-            return f"{gone}: the other members give them again"
+            return f"{gone}; copying it from the other members"
         if runs:
             return (
-                f"{gone}, and no other machine has them. Until etcd ends they can be saved: run `ostraka admin backup"
-                " create FILE` now, and do not stop this machine before"
+                f"{gone}, and no other machine has a copy. It can be saved only while etcd is "
+                "running: run `ostraka admin backup create FILE` now, before you stop this "
+                "machine"
             )
         return (
-            f"{gone}, and no other machine has them. Put them back, or mount their disk, and it goes on. Else stop this"
-            f" machine, move {folder.path} away and begin again with the same drives: `ostraka up --restore FILE"
-            f" --drive …`, where FILE is a backup or the {folder.cluster_key.name} that was in {folder.path}"
+            f"{gone}, and no other machine has a copy. Put it back or mount its disk, and the "
+            f"machine continues. Otherwise stop this machine, move {folder.path} away and run "
+            "`ostraka up --restore FILE --drive …` with the same drives. FILE is a backup, or "
+            f"the {folder.cluster_key.name} that was in {folder.path}"
         )
 
     def _etcd_listens(self) -> bool:

@@ -1,4 +1,4 @@
-"""The command lines and the environment of a machine's processes."""
+"""Builds the command line of a machine's etcd member."""
 
 import contextlib
 from ipaddress import ip_address
@@ -15,7 +15,9 @@ def etcd_command(
     *,
     client_port_certificate: Path | None = None,
 ) -> list[str]:
-    """Return etcd's command line. etcd accepts clients and peers with a certificate of the cluster's authority."""
+    """Return etcd's command line. Clients and peers must present a certificate from the cluster's
+    CA.
+    """
     assert state.etcd is not None
     options = {
         "name": settings.name,
@@ -45,7 +47,9 @@ def _listen_url(settings: MachineSettings, purpose: str) -> str:
 
 
 def etcd_host(settings: MachineSettings) -> str:
-    """Where etcd listens: on an address, not a name."""
+    """Return the host that etcd listens on: the machine's address if it is an IP address, otherwise
+    `bind`.
+    """
     host = settings.bind
     with contextlib.suppress(ValueError):
         host = str(ip_address(settings.address))

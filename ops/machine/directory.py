@@ -1,19 +1,19 @@
-"""The folder of `ostraka up`: what it was told, what it has learned, keys and certificates.
+"""The directory in which `ostraka up` keeps a machine's settings, state, keys and certificates.
 
-DIR/machine.json       what `up` was told (its options)
-DIR/machine.moving.json  the same, while the store of `serve` in DIR is made a machine
-DIR/state.json         what the machine has learned since, written by its agent
-DIR/etcd.members       the members of etcd, a URL a line
-DIR/etcd.members.json  a copy of that list, with a checksum
-DIR/spare.json         copies of the settings, the state and the keys, to repair them from
-DIR/cluster.key        the key that all processes of the cluster share
-DIR/credentials.json   root's keys, on the first machine
-DIR/tls/               the authority with its key, this machine's certificate with its own
-DIR/tls/etcd.crt       the certificate of etcd's client port (etcd_gate.py)
-DIR/etcd/              the data of this machine's member of etcd; may be a disk of its own
-DIR/invitations/       which tokens let a machine in, and until when
-DIR/log                what the processes report, when `up` runs in a terminal
-DIR/left               the machine has left its cluster
+DIR/machine.json         the stored options of `up`
+DIR/machine.moving.json  the options, while a `serve` store in DIR is being converted
+DIR/state.json           the state that the agent maintains
+DIR/etcd.members         the client URLs of etcd's members, one per line
+DIR/etcd.members.json    a copy of that list, with a checksum
+DIR/spare.json           copies of the settings, the state and the keys, for repairs
+DIR/cluster.key          the key that all processes of the cluster share
+DIR/credentials.json     root's keys, on the first machine
+DIR/tls/                 the cluster's CA and this machine's certificate, with their keys
+DIR/tls/etcd.crt         the certificate of etcd's client port (etcd/gate.py)
+DIR/etcd/                the data of this machine's etcd member; may be a separate disk
+DIR/invitations/         the hashes and expiry times of join tokens
+DIR/log                  the children's log, when `up` runs in a terminal
+DIR/left                 exists once the machine has left its cluster
 """
 
 import contextlib
@@ -40,7 +40,7 @@ ETCD_QUOTA_DEFAULT: Final = 8 << 30
 
 
 class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """What `ostraka up` was told."""
+    """The stored options of `ostraka up`, in DIR/machine.json."""
 
     name: str
     address: str
@@ -48,21 +48,23 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Addresses under which the cluster may still know this machine. Empty unless an address change is unfinished."""
     drives: list[str]
     zone: str = "default"
-    bind: str = "0.0.0.0"  # noqa: S104 - clients come from other machines
+    bind: str = "0.0.0.0"  # noqa: S104 - clients connect from other machines
     port: int = 9000
     admin_port: int = 9001
     cluster_port: int = CLUSTER_PORT_DEFAULT
     machines: int = 0
-    """On the first machine: how many there shall be before the first map is made."""
+    """The number of machines to wait for before the first map is created. It is 0 except on the
+    first machine.
+    """
     scheme: str = ""
     etcd_members: int = 3
     grace: float = 600.0
-    """Seconds after which a machine that is away counts as lost."""
+    """The seconds after which an offline machine counts as lost."""
     etcd_program: str = ""
     etcd_quota: int = ETCD_QUOTA_DEFAULT
     """Maximum size of etcd's database, in bytes."""
     s3: S3Options = S3Options()
-    """What the gateway is told beyond its ports."""
+    """The gateway's options, other than its address and its S3 and admin ports."""
 
     def s3_url(self, host: str) -> str:
         """Return the URL of this machine's gateway at one of its addresses."""
@@ -70,35 +72,41 @@ class MachineSettings(msgspec.Struct, frozen=True, kw_only=True):
         return f"{scheme}://{format_address(host, self.port)}"
 
     def inner_port(self, purpose: str) -> int:
-        """One of the ports between the machines."""
+        """Return the number of the cluster-internal port for `purpose`, which is one of `PORTS`."""
         return self.cluster_port + PORTS.index(purpose)
 
     def etcd_url(self, purpose: str = "etcd") -> str:
-        """Where clients, or other members, reach this machine's member."""
+        """Return the client URL of this machine's etcd member, or its peer URL for "etcd peers"."""
         return f"https://{format_address(self.address, self.inner_port(purpose))}"
 
 
 class EtcdStart(msgspec.Struct, frozen=True, kw_only=True):
-    """What a member of etcd is told of its cluster when it starts for the first time."""
+    """The `--initial-cluster-state` and `--initial-cluster` values for an etcd member's first
+    start.
+    """
 
     state: str
     members: str
     has_run: bool = False
-    """Its data were there since."""
+    """Whether the member has ever had data on this machine."""
 
 
 class MachineState(msgspec.Struct, frozen=True, kw_only=True):
-    """What this machine has learned. `etcd` None: it has no member of etcd."""
+    """What the agent has learned, in DIR/state.json. `etcd` is None if the machine has no etcd
+    member.
+    """
 
     etcd: EtcdStart | None = None
     mapped: bool = False
-    """There is a cluster map: gateway and keeper have something to do."""
+    """Whether the cluster has a map, which the gateway and the keeper need."""
     placed: list[str] = []
-    """Drives that were put into the map once: an operator may have taken them out since."""
+    """The drives that were once added to the map. They are not added again if an operator removes
+    them.
+    """
     others: dict[str, str] = {}
-    """The other machines: their addresses by name."""
+    """The addresses of the other machines, by name."""
     goes_on_alone: bool = False
-    """`up --alone` has begun: whichever start comes next ends it."""
+    """Whether `up --alone` is unfinished. The next start completes it."""
     key_hash: str = ""
     """SHA-256 of the cluster key, recorded once the cluster has accepted the key."""
 
@@ -111,7 +119,7 @@ class EndpointsCopy(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MachineFolder:
-    """Paths and contents of one such folder."""
+    """Reads and writes the files in the `--dir` directory of `ostraka up`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path.absolute()
@@ -125,7 +133,7 @@ class MachineFolder:
         self.endpoints_copy = self.path / "etcd.members.json"
         self.spare = self.path / "spare.json"
         self.etcd_data = self.path / "etcd"
-        self._member_data = self.etcd_data / "member"  # as etcd names it
+        self._member_data = self.etcd_data / "member"  # etcd chooses this name
         self.invitations = self.path / "invitations"
         self.log = self.path / "log"
         self.settings_file = self.path / MACHINE_NAME
@@ -134,25 +142,30 @@ class MachineFolder:
         self.left_mark = self.path / "left"
 
     def make(self) -> None:
-        """Make it, open to nobody else. Raises ConfigError."""
+        """Create the directory. Its subdirectories are accessible only to the owner. Raises
+        ConfigError.
+        """
         try:
             self.path.mkdir(parents=True, exist_ok=True)
             for folder in (self.authority.parent, self.etcd_data, self.invitations):
                 folder.mkdir(mode=0o700, exist_ok=True)
         except OSError as error:
             raise ConfigError(
-                f"{self.path} cannot be used: {error.strerror}; --dir names another folder"
+                f"{self.path} cannot be used: {error.strerror}. Choose another directory with --dir"
             ) from error
 
     def lock(self) -> int:
-        """Held by whoever runs the machine, for as long as the descriptor is open. Raises ConfigError."""
+        """Lock the directory until the returned descriptor is closed. Raises ConfigError if it is
+        in use.
+        """
         descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             os.close(descriptor)
             raise ConfigError(
-                f"`ostraka up` runs already in {self.path}: stop it first, to change its settings"
+                f"`ostraka up` is already running in {self.path}. Stop it first if you want to "
+                "change its settings"
             ) from None
         return descriptor
 
@@ -165,15 +178,19 @@ class MachineFolder:
         return False
 
     def settings(self) -> MachineSettings | None:
-        """None: no machine was set up here. Raises ConfigError."""
+        """Read the machine's settings, or return None if no machine is set up here. Raises
+        ConfigError.
+        """
         return _read_settings(self.settings_file)
 
     def planned(self) -> MachineSettings | None:
-        """Of the machine that the store in this folder is being made; None: of none. Raises ConfigError."""
+        """Read the settings of an unfinished conversion from `serve`, or return None. Raises
+        ConfigError.
+        """
         return _read_settings(self._planned)
 
     def write_settings(self, settings: MachineSettings) -> None:
-        """Durably; with them the machine exists."""
+        """Write the settings durably. The machine counts as set up once this file exists."""
         write_durably(self.settings_file, encode_checked(settings))
 
     def finish_move(self, address: str) -> None:
@@ -183,21 +200,29 @@ class MachineFolder:
             self.write_settings(msgspec.structs.replace(settings, former_addresses=[]))
 
     def plan(self, settings: MachineSettings) -> None:
-        """Durably: the store in this folder shall be this machine."""
+        """Record durably that the `serve` store in this directory is to become a machine with these
+        settings.
+        """
         write_durably(self._planned, encode_checked(settings))
 
     def carry_out(self) -> None:
-        """The machine that was planned exists."""
+        """Complete the conversion from `serve` by making the planned settings the machine's
+        settings.
+        """
         self._planned.rename(self.settings_file)
         flush_directory(self.path)
 
     def drop_plan(self) -> None:
-        """The store in this folder stays one."""
+        """Cancel the conversion, so that the directory remains a `serve` store."""
         self._planned.unlink()
         flush_directory(self.path)
 
     def has_etcd_data(self) -> bool:
-        """Whether a member of etcd has run here. What cannot be read may be whole: etcd says what it lacks."""
+        """Return whether an etcd member has data here.
+
+        An unreadable directory counts as data, because it may be intact. etcd then reports the
+        error.
+        """
         try:
             return any(name.endswith(".wal") for name in os.listdir(self._member_data / "wal"))
         except (FileNotFoundError, NotADirectoryError):
@@ -206,40 +231,45 @@ class MachineFolder:
             return True
 
     def has_member(self, state: MachineState) -> bool:
-        """Whether this machine's member of etcd can run. One whose data are gone may not: it would answer as a cluster
-        in which nothing is stored, and break its promises to the others."""
+        """Return whether this machine has an etcd member that may be started.
+
+        A member that has lost its data must not start. It would act as an empty cluster, and forget
+        the votes and writes that it had acknowledged.
+        """
         return state.etcd is not None and (not state.etcd.has_run or self.has_etcd_data())
 
     def put_etcd_aside(self, now_ns: int) -> None:
-        """The next member of etcd begins with nothing. What was there is kept, for whoever loses everything else."""
+        """Move the member's data aside, so that the next member starts empty. It is kept as a last
+        resort.
+        """
         with contextlib.suppress(FileNotFoundError):
             self._member_data.rename(self.etcd_data / f"removed-{now_ns // 10**9}")
 
     def drop_former_etcd(self) -> None:
-        """What was put aside."""
-        beside = self.path.glob("etcd.removed-*")  # where it was put at first
+        """Delete the etcd data that was moved aside."""
+        beside = self.path.glob("etcd.removed-*")  # the location in earlier releases
         for former in (*self.etcd_data.glob("removed-*"), *beside):
             shutil.rmtree(former, ignore_errors=True)
 
     def unmounted_etcd(self) -> str:
-        """What to do where the disk of etcd's data is not mounted; empty where it is."""
+        """Return an error message if the disk for etcd's data is not mounted, or "" if it is."""
         point = missing_mount(self.etcd_data)
         if point is None:
             return ""
         return (
-            f"{point} is not mounted, where etcd's data are: `mount {point}`, or take it out of {FILESYSTEMS} if"
-            " that disk is gone for good"
+            f"{point} is not mounted, but it holds etcd's data. Run `mount {point}`, or remove it "
+            f"from {FILESYSTEMS} if that disk is permanently lost"
         )
 
     def drop_etcd_data(self) -> None:
-        """For good. Raises OSError."""
+        """Delete the etcd member's data permanently. Raises OSError."""
         if self._member_data.exists():
             shutil.rmtree(self._member_data)
-        with contextlib.suppress(OSError):  # a disk of its own
+        with contextlib.suppress(OSError):  # the directory may be a mount point
             self.etcd_data.rmdir()
 
     def state(self) -> MachineState:
-        """What was learned so far. Raises ConfigError."""
+        """Read state.json, or return an empty state if the file is missing. Raises ConfigError."""
         try:
             return decode_checked(self.state_file.read_bytes(), MachineState)
         except FileNotFoundError:
@@ -248,7 +278,7 @@ class MachineFolder:
             raise ConfigError(f"{self.state_file} cannot be read: {error}") from error
 
     def state_stamp(self) -> tuple[int, int] | None:
-        """Changes when the state is written."""
+        """Return a value that changes whenever state.json is written."""
         try:
             found = self.state_file.stat()
         except OSError:
@@ -256,24 +286,26 @@ class MachineFolder:
         return found.st_ino, found.st_mtime_ns
 
     def has_left(self) -> bool:
-        """Whether the machine has left its cluster: nothing runs here any more."""
+        """Return whether the machine has left its cluster, after which it never starts again."""
         return self.left_mark.exists()
 
     def leave(self) -> None:
-        """It has."""
+        """Record that this machine has left its cluster."""
         write_durably(self.left_mark, b"")
 
     def write_state(self, state: MachineState) -> None:
-        """Durably."""
+        """Write state.json durably."""
         write_durably(self.state_file, encode_checked(state))
 
     def write_endpoints(self, urls: list[str]) -> None:
-        """Processes read them again when a member fails."""
+        """Store the client URLs of etcd's members. Processes reread the file when a member
+        fails.
+        """
         listed = urls
         with contextlib.suppress(OSError, ValueError):  # missing or damaged
             if (listed := self.endpoints.read_text().split()) == urls:
                 return
-        # Only a list that the copy vouches for may be accepted as the previous one.
+        # Accept the current list as the previous one only if the checksummed copy confirms it.
         previous: list[str] = []
         with contextlib.suppress(OSError, ValueError):
             copy = decode_checked(self.endpoints_copy.read_bytes(), EndpointsCopy)
@@ -284,11 +316,15 @@ class MachineFolder:
         write_durably(self.endpoints, "".join(f"{url}\n" for url in urls).encode())
 
     def add_endpoints(self, urls: list[str]) -> None:
-        """Add places to look for etcd. The agent drops the wrong ones once it has read the member list."""
+        """Add URLs at which to look for etcd. The agent removes wrong ones once it has read the
+        member list.
+        """
         self.write_endpoints(list(dict.fromkeys([*urls, *self.endpoints.read_text().split()])))
 
     def cluster_settings(self) -> ClusterSettings:
-        """How this machine's processes reach the cluster. Raises ConfigError."""
+        """Return the settings with which this machine's processes reach the cluster. Raises
+        ConfigError.
+        """
         from ops.store.cluster_settings import cluster_settings
 
         settings = cluster_settings(
@@ -298,7 +334,7 @@ class MachineFolder:
 
 
 def decode_settings(data: bytes) -> MachineSettings:
-    """Raise ValueError if the data is damaged."""
+    """Decode the contents of machine.json. Raises ValueError if they are damaged."""
     return decode_checked(data, MachineSettings)
 
 

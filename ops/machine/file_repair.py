@@ -41,7 +41,9 @@ _COPY_FROM_PEER: Final = (
 
 Report = Callable[[str], None]
 Verify = Callable[[bytes], object]
-"""Raises ValueError if the content is damaged. For a JSON file it returns the decoded value."""
+"""A function that raises ValueError if a file's content is damaged. For JSON it returns the decoded
+value.
+"""
 
 
 class _Spare(msgspec.Struct, frozen=True):
@@ -79,7 +81,7 @@ class FileWatch:
         self._problem = ""
 
     def check(self, *, now: bool = False) -> None:
-        """Look at the files if `now` is set or a check is due. Report a lasting problem once."""
+        """Check the files if `now` is set or a check is due. A lasting problem is reported once."""
         if not now and self._clock.monotonic() < self._check_at:
             return
         self._check_at = self._clock.monotonic() + CHECK_SECONDS
@@ -199,7 +201,9 @@ class _Repair:
             folder.write_endpoints(copy.urls)
 
     def _repair_credentials(self) -> None:
-        """The operator may delete credentials.json. Only a damaged file is restored."""
+        """Restore credentials.json if it is damaged. A missing file is fine: the operator may
+        delete it.
+        """
         path = self._folder.credentials
         if (
             path.exists()

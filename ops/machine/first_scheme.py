@@ -1,4 +1,6 @@
-"""Chooses the scheme of a new cluster: the widest usual one that survives the loss of a whole machine."""
+"""Chooses the scheme of a new cluster: the widest scheme that survives the loss of a whole
+machine.
+"""
 
 from collections.abc import Sequence
 
@@ -10,8 +12,11 @@ from placement.schemes import Scheme, default_scheme
 
 
 def scheme_for_machines(records: Sequence[DriveRecord]) -> Scheme:
-    """The default for so many drives, or one with fewer data shards where machines would hold more shards of an
-    object than may be lost. Where nothing survives a machine, the default."""
+    """Return the default scheme for these drives, with fewer data shards if needed to survive a
+    lost machine.
+
+    If no scheme survives the loss of a machine, return the default unchanged.
+    """
     usual = default_scheme(len(records))
     if len({record.host for record in records}) < 2:
         return usual

@@ -1,8 +1,9 @@
-"""The exchange by which a machine joins: one question and one answer, each a line of JSON, over TLS 1.3.
+"""The protocol by which a machine joins a cluster: one request and one response, as JSON lines over
+TLS 1.3.
 
-The machine that joins knows the authority's fingerprint from its token. It asks for the authority first and
-believes it only when the fingerprint is right; then it connects again, trusting that authority alone, and shows
-the token's secret. So neither side tells anything to a stranger.
+The token contains the fingerprint of the cluster's CA. The joining machine first requests the CA
+certificate and checks its fingerprint. It then reconnects, trusting only that CA, and sends the
+token's secret. So neither side reveals a secret to an unauthenticated peer.
 """
 
 import asyncio
@@ -33,13 +34,13 @@ _log = logging.getLogger("ostraka.machine")
 
 
 class Ask(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Without a secret it asks for the authority alone."""
+    """A machine's request to join. Without a secret, it requests only the CA certificate."""
 
     secret: bytes = b""
     name: str = ""
     address: str = ""
     cluster_id: bytes = b""
-    """Of the machine's drives; empty when they are new."""
+    """The cluster that the machine's drives belong to, or empty if they are new."""
     former_addresses: list[str] = []
     """Set by a machine of the cluster that is changing its address."""
     etcd_version: str = ""
@@ -47,7 +48,9 @@ class Ask(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
-    """`refused`, `wait`: why not, or not yet."""
+    """The response to a join request. `refused` is a permanent error, and `wait` is a reason to
+    retry.
+    """
 
     refused: str = ""
     wait: str = ""
@@ -61,7 +64,7 @@ class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
     """The responding machine's clock. Earlier releases do not send it."""
     etcd_quota: int = 0
     etcd_version: str = ""
-    """The cluster's etcd version, if that is the reason for the refusal."""
+    """The cluster's etcd version, if that is the reason for the rejection."""
 
 
 class EtcdMismatch(TokenRefused):
@@ -73,15 +76,15 @@ class EtcdMismatch(TokenRefused):
 
 
 class NotYet(Exception):
-    """The other machine cannot let anybody in now; it may soon."""
+    """The cluster cannot admit the machine at the moment. The request should be retried."""
 
 
 Check = Callable[[Ask], Awaitable[None]]
-"""Whether that machine may be one of the cluster. Raises TokenRefused, NotYet."""
+"""A function that checks whether a machine may join. It raises TokenRefused or NotYet if not."""
 
 
 class Door:
-    """Lets machines in that have a token."""
+    """The server that admits machines with a valid token, and sends them the cluster's keys."""
 
     def __init__(self, folder: MachineFolder, clock: Clock, check: Check) -> None:
         self._folder = folder
@@ -91,7 +94,7 @@ class Door:
         self._connections = 0
 
     async def open(self, host: str, port: int) -> None:
-        """Listen. Raises OSError."""
+        """Start listening for join requests. Raises OSError."""
         context = server_context(str(self._folder.certificate), str(self._folder.key))
         self._server = await asyncio.start_server(
             self._serve,
@@ -103,7 +106,7 @@ class Door:
         )
 
     async def close(self) -> None:
-        """Listen no more."""
+        """Stop listening for join requests."""
         if self._server is not None:
             self._server.close()
 
@@ -118,7 +121,7 @@ class Door:
                 writer.write(msgspec.json.encode(answer) + b"\n")
                 await writer.drain()
         except (OSError, ValueError, TimeoutError):
-            return  # a stranger, or one who gave up
+            return  # the client sent an invalid request or disconnected
         finally:
             self._connections -= 1
             writer.close()
@@ -137,7 +140,7 @@ class Door:
             await self._check(ask)
             admit(folder.invitations, ask.secret, machine, self._clock.now_ns())
         except TokenRefused as refused:
-            _log.warning("a machine was not let in: %s", refused)
+            _log.warning("rejected a machine that tried to join: %s", refused)
             version = refused.cluster_version if isinstance(refused, EtcdMismatch) else ""
             return Answer(refused=str(refused), etcd_version=version)
         except NotYet as why:
@@ -154,18 +157,23 @@ class Door:
 
 
 def own_address_towards(token: Token) -> str:
-    """This machine's address as the token's machine sees it. Raises OSError while that does not answer."""
+    """Return the local address of a connection to the token's machine. Raises OSError if it is
+    unreachable.
+    """
     with socket.create_connection((token.host, token.port), TIMEOUT_SECONDS) as connection:
         return str(connection.getsockname()[0])
 
 
 def ask_to_join(token: Token, machine: Ask) -> Answer:
-    """What the cluster tells its machines; `machine` says which one this is. Raises TokenRefused, NotYet, and OSError while nobody answers."""
+    """Send a join request to the token's machine, and return the cluster's keys and settings.
+
+    Raises TokenRefused, NotYet, or OSError if that machine is unreachable.
+    """
     stranger = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     stranger.check_hostname = False
     stranger.verify_mode = (
         ssl.CERT_NONE
-    )  # it is asked for its authority only, which is checked here
+    )  # only the CA is requested, and its fingerprint is checked below
     greeting = _asked(token, stranger, Ask())
     authority = greeting.authority
     try:
@@ -175,8 +183,8 @@ def ask_to_join(token: Token, machine: Ask) -> Answer:
     if not is_it:
         where = format_address(token.host, token.port)
         raise TokenRefused(
-            f"what answers at {where} is not the cluster of this token: run `ostraka invite` there, and copy the whole"
-            " line that it prints"
+            f"the server at {where} does not belong to this token's cluster. Run `ostraka invite` "
+            "on a machine of the cluster, and copy the whole line that it prints"
         )
     if greeting.now_ns:
         _require_same_time(token.host, SystemClock().now_ns() - greeting.now_ns)
@@ -213,8 +221,13 @@ def _asked(token: Token, context: ssl.SSLContext, ask: Ask) -> Answer:
         secured.sendall(msgspec.json.encode(ask) + b"\n")
         line = answers.readline(LINE_SIZE_BYTES_MAX + 1)
     if not line.endswith(b"\n"):
-        raise NotYet(f"{format_address(*address)} does not answer as a machine of a cluster")
+        raise NotYet(
+            f"{format_address(*address)} did not send a complete response to the join request"
+        )
     try:
         return msgspec.json.decode(line, type=Answer)
     except msgspec.MsgspecError as error:
-        raise NotYet(f"{format_address(*address)} answers in words of another version") from error
+        raise NotYet(
+            f"{format_address(*address)} sent an unreadable response; it may run another version "
+            "of Ostraka"
+        ) from error

@@ -1,4 +1,6 @@
-"""Takes a machine out of its cluster: empties its drives, hands on its place in etcd, ends its processes."""
+"""Removes a machine from its cluster: drains its drives, hands over its etcd member and stops
+it.
+"""
 
 import asyncio
 import contextlib
@@ -66,14 +68,17 @@ class DrainProgress:
 async def leave_cluster(
     folder: MachineFolder, settings: MachineSettings, say: Callable[[str], None]
 ) -> None:
-    """Each step is found done when the command is run again. Raises Refused, MapRefused,
-    MetastoreUnavailable."""
+    """Remove this machine from its cluster. An interrupted run can be repeated.
+
+    Raises Refused, MapChangeError or MetastoreUnavailable.
+    """
     async with cluster_session(folder.cluster_settings()) as clients:
         assert isinstance(clients.metastore, EtcdMetastore)
         metastore = clients.metastore
         own = (await machines_of(metastore)).get(settings.name)
-        if own is None or (folder.has_left() and not own.leaving):  # another one may have its name
-            raise Refused(f"the cluster knows no machine {settings.name}")
+        # another machine may have taken the name
+        if own is None or (folder.has_left() and not own.leaving):
+            raise Refused(f"the cluster has no machine named {settings.name}")
         await _empty_drives(clients, settings, say)
         leaving = msgspec.structs.replace(own, leaving=True)
         await _mark(metastore, leaving)
@@ -81,11 +86,13 @@ async def leave_cluster(
         folder.leave()
         await _ended(folder)
         await forget_machine(metastore, own.name)
-    say(f"{settings.name} has left; its drives and {folder.path} may be emptied")
+    say(f"{settings.name} has left the cluster. You can now erase its drives and {folder.path}")
 
 
 async def _mark(metastore: EtcdMetastore, leaving: MachineRecord) -> None:
-    """Until its next start: that takes the machine back."""
+    """Store the record that marks this machine as leaving. Restarting the machine clears the
+    mark.
+    """
     await metastore.txn(Txn((), (Put(machine_key(leaving.name), encode(leaving)),)))
 
 
@@ -120,7 +127,7 @@ async def _empty_drives(
 
 
 async def _drain(clients: Clients, drives: Sequence[DriveId], say: Callable[[str], None]) -> None:
-    """Start draining as soon as no earlier move is under way. Raises MapRefused."""
+    """Start draining as soon as no earlier move is in progress. Raises MapChangeError."""
     said = ""
     while True:
         await clients.topology.refresh()
@@ -147,22 +154,25 @@ async def _hand_on(
     settings: MachineSettings,
     say: Callable[[str], None],
 ) -> None:
-    """Until this machine has no member of etcd any more, and another one has its place where it is needed."""
+    """Remove this machine's etcd member, after another machine has replaced it if that is
+    needed.
+    """
     assert clients.member is not None
     absences, said = Absences(clients.clock, settings.grace), False
     while True:
         members = await metastore.member_api.all()
-        # The agent of a machine that leaves looks no more, and this one's member may be all that is known here.
+        # The agent of a leaving machine no longer updates the list, which may name only its own
+        # member.
         if others := voters([m for m in members if own.etcd_peer_url not in m.peer_urls]):
             folder.write_endpoints(others)
         if not any(own.etcd_peer_url in member.peer_urls for member in members):
             return
         machines = await machines_of(metastore)
         if own.name in machines and not machines[own.name].leaving:
-            await _mark(metastore, own)  # its agent was started again meanwhile
+            await _mark(metastore, own)  # a restart of the agent cleared the mark
             continue
         if all(machine.leaving for machine in machines.values()):
-            raise Refused("this is the cluster's last machine")
+            raise Refused("this is the cluster's last machine, so it cannot leave")
         there = {node.host for node in clients.member.view.nodes.values()}
         removed = next_removal(
             own,
@@ -172,18 +182,18 @@ async def _hand_on(
             members_max=settings.etcd_members,
         )
         if removed:
-            # Or etcd refuses: too few others are there now.
+            # etcd may reject the removal while too few other members are online.
             with contextlib.suppress(OutcomeUnknown):
                 await metastore.member_api.remove(removed)
                 continue
         if not said:
             said = True
-            say("another machine takes over its part of the metadata")
+            say("waiting for another machine to take over this machine's etcd member")
         await asyncio.sleep(LOOK_SECONDS)
 
 
 async def _ended(folder: MachineFolder) -> None:
-    """Until nothing runs in the folder any more. Raises Refused."""
+    """Wait until the machine's processes have exited and released the directory. Raises Refused."""
     try:
         async with asyncio.timeout(_END_SECONDS):
             while True:
@@ -192,4 +202,6 @@ async def _ended(folder: MachineFolder) -> None:
                 except ConfigError:
                     await asyncio.sleep(LOOK_SECONDS / 4)
     except TimeoutError:
-        raise Refused("the machine's processes do not end: run the command again") from None
+        raise Refused(
+            "the machine's processes did not stop in time. Run `ostraka leave` again"
+        ) from None

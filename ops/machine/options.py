@@ -1,4 +1,4 @@
-"""What `ostraka up` can be told of a machine, and what that makes of its settings."""
+"""The options of `ostraka up`, and how they change a machine's stored settings."""
 
 import os
 import socket
@@ -23,12 +23,16 @@ _ETCD_MEMBERS: Final = (1, 3, 5)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StartOptions:
-    """How `up` is to start a machine; each field is an option of that name."""
+    """The options of `up` that affect only one start. Each field becomes the option of the same
+    name.
+    """
 
     join: Annotated[
         str | None,
         typer.Option(
-            metavar="TOKEN", help="Join a cluster; `-` reads the token from standard input."
+            metavar="TOKEN",
+            help="Join a cluster with a token from `ostraka invite`. `-` reads the token from "
+            "standard input.",
         ),
     ] = None
     peer: Annotated[
@@ -43,43 +47,58 @@ class StartOptions:
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="Begin the drives' cluster anew, whose machines lost the metadata: with a backup, or a copy of"
-            " the cluster key.",
+            help="Recreate the drives' cluster after all copies of its metadata were lost. FILE is "
+            "a backup or a copy of the cluster key.",
         ),
     ] = None
     alone: Annotated[
         bool,
         typer.Option(
             "--alone",
-            help="The other machines with the metadata are gone for good: go on with this one's copy.",
+            help="Continue with this machine's copy of the metadata, after the other etcd members "
+            "were permanently lost.",
         ),
     ] = False
     etcd_program: Annotated[
-        str | None, typer.Option(metavar="FILE", help="etcd (default: the one in PATH).")
+        str | None,
+        typer.Option(metavar="FILE", help="Path of the etcd program (default: the etcd in PATH)."),
     ] = None
     accept_faulty_etcd: Annotated[
         bool,
-        typer.Option("--accept-faulty-etcd", help="Run an etcd with known faults: for a trial."),
+        typer.Option(
+            "--accept-faulty-etcd", help="Allow an etcd version with known bugs. For testing only."
+        ),
     ] = False
     foreground: Annotated[
         bool,
-        typer.Option("--foreground", help="Run here, where root would start a service of systemd."),
+        typer.Option(
+            "--foreground",
+            help="Run in the foreground. Without this option, root installs and starts a systemd "
+            "service.",
+        ),
     ] = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineOptions:
-    """Each field is an option of that name; None: it was not said."""
+    """The options of `up` that are stored as settings. A field is None if its option was not
+    given.
+    """
 
     machines: Annotated[
         int | None,
         typer.Option(
-            help="On the first: how many are waited for before data is taken (default 3)."
+            help="On the first machine: number of machines to wait for before serving requests "
+            "(default 3)."
         ),
     ] = None
     scheme: Annotated[
         str | None,
-        typer.Option(metavar="K+M", help="Default: one that survives the loss of a machine."),
+        typer.Option(
+            metavar="K+M",
+            help="Data and parity shards per object (default: a scheme that survives the loss of a "
+            "machine).",
+        ),
     ] = None
     name: Annotated[
         str | None, typer.Option(help="The machine's name in the cluster (default: its host name).")
@@ -92,23 +111,29 @@ class MachineOptions:
         ),
     ] = None
     zone: Annotated[
-        str | None, typer.Option(help="Its failure domain, where there are several.")
+        str | None,
+        typer.Option(
+            help="Zone of this machine, if the cluster spans several failure domains such as racks."
+        ),
     ] = None
     bind: Annotated[
-        str | None, typer.Option(help="Address on which it listens (default: all).")
+        str | None, typer.Option(help="Address to listen on (default: all addresses).")
     ] = None
     port: Annotated[int | None, typer.Option(help="S3 (default 9000).")] = None
     admin_port: Annotated[
-        int | None, typer.Option(help="Health, metrics and admin API (default 9001).")
+        int | None,
+        typer.Option(help="Port for health checks, metrics and the admin API (default 9001)."),
     ] = None
     cluster_port: Annotated[
         int | None,
         typer.Option(
-            help="The first of six ports between the machines (default 9100). The seventh serves etcd's metrics."
+            help="First of six consecutive ports for traffic between the machines (default 9100). "
+            "The seventh serves etcd's metrics."
         ),
     ] = None
     etcd_members: Annotated[
-        int | None, typer.Option(help="How many machines keep the metadata: 1, 3 (default) or 5.")
+        int | None,
+        typer.Option(help="Number of machines that run an etcd member: 1, 3 (default) or 5."),
     ] = None
     etcd_quota: Annotated[
         str | None,
@@ -172,7 +197,7 @@ def _with_absolute_path(option: str, value: Any) -> Any:
 
 
 def new_machine(drives: Sequence[str]) -> MachineSettings:
-    """The settings of one that was told nothing else."""
+    """Return the default settings for a new machine with these drives."""
     return MachineSettings(name=socket.gethostname(), address="", drives=list(drives))
 
 
@@ -229,25 +254,25 @@ def apply_changes(settings: MachineSettings, changes: SettingChanges) -> Machine
 def _check_drives(said: Sequence[str]) -> None:
     for path in said:
         if not Path(path).is_dir():
-            raise ConfigError(f"drive {path} is not a folder: mount it first")
+            raise ConfigError(f"drive {path} is not a directory: mount it first")
 
 
 def _check_numbers(settings: MachineSettings, options: MachineOptions) -> None:
     if settings.grace < 0:
-        raise ConfigError("--grace is a number of seconds")
+        raise ConfigError("--grace must not be negative")
     if settings.etcd_members not in _ETCD_MEMBERS:
-        raise ConfigError("--etcd-members is 1, 3 or 5")
+        raise ConfigError("--etcd-members must be 1, 3 or 5")
     if settings.machines < 0 or options.machines == 0:
-        raise ConfigError("--machines is a number from 1 on")
+        raise ConfigError("--machines must be at least 1")
     for name in ("port", "admin_port", "cluster_port"):
         number = getattr(settings, name)
         if not 1 <= number <= 65_530:
             option = f"--{name.replace('_', '-')}"
-            raise ConfigError(f"{option} is between 1 and 65530, not {number}")
+            raise ConfigError(f"{option} must be between 1 and 65530, not {number}")
     inner = range(settings.cluster_port, settings.cluster_port + len(PORTS))
     for option, port in (("--port", settings.port), ("--admin-port", settings.admin_port)):
         if port in inner:
             raise ConfigError(
-                f"{option} {port} is one of the ports between the machines, {inner[0]} to {inner[-1]}:"
-                " --cluster-port N moves those"
+                f"{option} {port} is one of the ports between the machines, {inner[0]} to "
+                f"{inner[-1]}. Choose another port, or change --cluster-port"
             )

@@ -1,4 +1,4 @@
-"""Finds out which machines of a cluster still run, before others go on without them."""
+"""Determines which machines of a cluster are still running, and which count as lost."""
 
 import asyncio
 import contextlib
@@ -11,30 +11,38 @@ from placement.rpc.handshake import parse_address
 from placement.runtime.clock import Clock
 
 NOT_FOUND: Final = (
-    "waiting: too few of the members of etcd that this machine knows answer. If other machines have taken their"
-    " places, run `ostraka up --join TOKEN` here, with a token that `ostraka invite` prints on one of those."
-    " If their addresses have changed, run `ostraka up --peer NEW_ADDRESS`, with one --peer for each. Also check"
-    " this machine's clock: certificates are rejected when it is more than an hour off"
+    "waiting for etcd: too few of the members that this machine knows are responding. If other "
+    "machines have replaced them, run `ostraka invite` on one of those, then `ostraka up --join "
+    "TOKEN` here. If their addresses have changed, run `ostraka up --peer NEW_ADDRESS`, with one "
+    "--peer for each. Also check this machine's clock: certificates are rejected when it is more "
+    "than an hour off"
 )
 _ANSWER_SECONDS: Final = 3.0
 _NAMED_MAX: Final = 5
 _PAUSE_SECONDS_MAX: Final = 15.0
-"""Between two looks at who is there. In a longer one nobody could look, as without etcd."""
+"""A longer gap between two checks means that this process could not observe the machines, as during
+an etcd outage.
+"""
 
 
 class Absences:
-    """How long machines have been away, as far as this process has seen it. Time without etcd does not count: whoever
-    comes back with it needs a moment to be seen."""
+    """Tracks how long each machine has been offline, as observed by this process.
+
+    Time without etcd does not count, because machines need a moment to register again after an
+    outage.
+    """
 
     def __init__(self, clock: Clock, grace_seconds: float) -> None:
         self._clock = clock
         self._grace_seconds = grace_seconds
         self._seen: dict[str, float] = {}
-        """When each was last there, or first looked for."""
+        """The time at which each machine was last online, or was first checked."""
         self._looked = clock.monotonic()
 
     def lost(self, machines: Iterable[str], there: Collection[str]) -> set[str]:
-        """Those that have been away for too long; `there`: who is there now."""
+        """Return the machines that have been offline for longer than the grace period. `there` are
+        those online now.
+        """
         now = self._clock.monotonic()
         pause, self._looked = now - self._looked, now
         if pause > _PAUSE_SECONDS_MAX:
@@ -46,8 +54,10 @@ class Absences:
 
 
 def demand_gone(machines: Mapping[str, str], advice: str) -> None:
-    """`machines`: addresses by name. Whatever accepts a connection there lives, though it may serve nobody now.
-    Raises Refused, which ends with the advice."""
+    """Raise Refused, with `advice` appended, if any of the machines still accepts connections.
+
+    `machines` maps names to addresses. A machine counts as running even if it serves no clients.
+    """
     if living := asyncio.run(_living(machines)):
         named = ", ".join(f"{name} ({machines[name]})" for name in living[:_NAMED_MAX])
         if len(living) > _NAMED_MAX:
@@ -57,7 +67,7 @@ def demand_gone(machines: Mapping[str, str], advice: str) -> None:
 
 
 async def _living(machines: Mapping[str, str]) -> list[str]:
-    """Those of which any port answers."""
+    """Return the names of the machines that accept connections on any cluster port."""
 
     async def lives(address: str) -> bool:
         host, first = parse_address(address)

@@ -1,4 +1,4 @@
-"""Looks at what a new machine was told before anything is made: its drives, its ports and its address."""
+"""Checks a machine's drives, ports and address before `ostraka up` changes anything."""
 
 import errno
 import re
@@ -29,7 +29,9 @@ _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
 def demand_fit(start: Start) -> None:
-    """Of a new machine. Raises ConfigError, TokenRefused."""
+    """Validate the token, name, address, drives and ports of a new machine. Raises ConfigError or
+    TokenRefused.
+    """
     how, settings = start.how, start.settings
     if how.join not in (None, "-"):
         Token.parse(how.join)
@@ -37,7 +39,7 @@ def demand_fit(start: Start) -> None:
     if settings.address:
         _demand_address(settings.address)
     if (point := missing_mount(start.folder.etcd_data)) is not None:
-        raise ConfigError(f"nothing is mounted at {point}: `mount {point}` first")
+        raise ConfigError(f"nothing is mounted at {point}. Run `mount {point}` first")
     if not start.takes_over:
         _demand_drives(settings.drives, used=how.join is not None or how.restore is not None)
     _demand_ports(settings)
@@ -63,7 +65,9 @@ def check_restart(start: Start, known: MachineSettings) -> None:
 
 
 def _require_data_fits(folder: MachineFolder, quota_bytes: int) -> None:
-    """One member over its quota stops writes in the whole cluster."""
+    """Raise ConfigError if the database exceeds the new quota. One full member stops all writes in
+    the cluster.
+    """
     database = folder.etcd_data / "member" / "snap" / "db"
     size_bytes = database.stat().st_size if database.exists() else 0
     if size_bytes - _ETCD_PREALLOCATED_BYTES > write_limit_bytes(quota_bytes):
@@ -73,47 +77,54 @@ def _require_data_fits(folder: MachineFolder, quota_bytes: int) -> None:
 
 
 def _foreign_address_error(address: str) -> ConfigError:
-    return ConfigError(f"--address {address} is none of this machine's: `ip address` lists them")
+    return ConfigError(
+        f"--address {address} is not an address of this machine. `ip address` lists them"
+    )
 
 
 def _demand_name(name: str) -> None:
-    """One that etcd takes, too. Raises ConfigError."""
+    """Raise ConfigError unless the name is valid for a machine and its etcd member."""
     if not _NAME.fullmatch(name):
         raise ConfigError(
-            f"--name takes letters, digits, dots and hyphens, up to 63 of them, not {name!r}"
+            f"--name must be at most 63 letters, digits, dots and hyphens, not {name!r}"
         )
 
 
 def _demand_address(address: str) -> None:
-    """One that leads somewhere. Raises ConfigError."""
+    """Raise ConfigError unless the address can be resolved."""
     try:
         socket.getaddrinfo(address, None)
     except (OSError, UnicodeError):
         raise ConfigError(
-            f"--address {address} leads nowhere: it takes an IP address, or a name that all machines can look up"
+            f"--address {address} cannot be resolved. Give an IP address, or a name that all "
+            "machines can resolve"
         ) from None
 
 
 def _demand_drives(paths: Sequence[str], *, used: bool) -> None:
-    """Folders that are drives, or can be made some. `used`: those of a cluster may be among them. Raises
-    ConfigError."""
+    """Raise ConfigError unless every path is mounted and is a drive or can become one.
+
+    Drives that already belong to a store are accepted only if `used` is set.
+    """
     for path in paths:
         if (point := missing_mount(Path(path))) is not None:
-            raise ConfigError(f"drive {path} is not mounted: `mount {point}` first")
+            raise ConfigError(f"drive {path} is not mounted. Run `mount {point}` first")
         try:
             holds = holds_drive(Path(path))
         except StoreDirectoryError as error:
             raise ConfigError(str(error)) from error
         if holds and not used:
             raise ConfigError(
-                f"drive {path} belongs to a store already: name that store's folder with --dir, and no drives,"
-                " to make it a cluster's first machine; or say --join TOKEN, which `ostraka invite` prints on"
-                " a machine of its cluster"
+                f"drive {path} already belongs to a store. To turn that store into a cluster, "
+                "give its directory with --dir and omit --drive. To rejoin the drive's cluster, "
+                "add --join TOKEN with a token from `ostraka invite`"
             )
 
 
 def _demand_ports(settings: MachineSettings) -> None:
-    """Raise ConfigError with the option that moves a port which another program has."""
+    """Raise ConfigError, naming the option to change, if one of the machine's ports cannot be
+    opened.
+    """
     wanted = [("--port", settings.bind, settings.port)]
     wanted.append(("--admin-port", settings.bind, settings.admin_port))
     if settings.s3.website_port is not None:

@@ -1,5 +1,6 @@
-"""Begins a cluster of `ostraka up` again whose metadata is lost: from a backup, from the drives, or from the one
-copy that is left."""
+"""Recovers a cluster of `ostraka up` that lost its metadata: from a backup, the drives or the last
+etcd member.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -29,12 +30,12 @@ from placement.runtime.clock import SystemClock, SystemRandomness
 
 _ANSWER_SECONDS: Final = 60.0
 _ADVICE: Final = (
-    "start this machine by a plain `ostraka up`, and it takes part again; to give the others up, stop"
-    " `ostraka up` on them first"
+    "run `ostraka up` here without --alone to rejoin the cluster. To continue without the other "
+    "machines, stop `ostraka up` on them first"
 )
 _RESTORE_ADVICE: Final = (
-    "`ostraka invite` there prints the command that lets this machine in; to give them up, stop `ostraka up` on"
-    " them first"
+    "run `ostraka invite` there to let this machine rejoin. To restore without the other "
+    "machines, stop `ostraka up` on them first"
 )
 Say = Callable[[str], None]
 
@@ -42,16 +43,18 @@ Say = Callable[[str], None]
 def restore_machine(
     folder: MachineFolder, settings: MachineSettings, file: Path, say: Say
 ) -> MachineSettings:
-    """The first machine of the cluster to which its drives belong. `file` is a backup, or the cluster's key alone.
-    Raises ConfigError, Refused."""
+    """Set this machine up as the first machine of the cluster that its drives belong to.
+
+    `file` is a backup, or only the cluster key. Raises ConfigError or Refused.
+    """
     cluster_id = asyncio.run(cluster_of(settings.drives))
     if not cluster_id:
-        raise ConfigError("none of the drives belongs to a cluster: there is nothing to restore")
+        raise ConfigError("none of the drives belongs to a cluster, so there is nothing to restore")
     settings = msgspec.structs.replace(settings, address=settings.address or own_address())
     if file.stat().st_size == KEY_SIZE_BYTES:
         write_durably(folder.cluster_key, file.read_bytes())
         begin_cluster(folder, settings)
-        say("next read the metadata from all drives; the other machines join meanwhile:")
+        say("next, let the other machines join, and rebuild the metadata from all drives:")
         say(f"  ostraka admin rebuild cluster --drive {settings.drives[0]} --drives NUMBER")
     else:
         backup = BackupFile(file)
@@ -72,7 +75,9 @@ def _restore_backup(
     say: Say,
 ) -> None:
     if backup.manifest.cluster_id != cluster_id.hex():
-        raise ConfigError("the backup is that of another cluster than the drives are")
+        raise ConfigError(
+            "the backup and the drives belong to different clusters. Check --restore and --drive"
+        )
     demand_gone(backup.manifest.machines, _RESTORE_ADVICE)
     write_durably(folder.cluster_key, backup.read(KEY_NAME))
     if CREDENTIALS_NAME in backup.names():
@@ -81,38 +86,45 @@ def _restore_backup(
 
     def put() -> None:
         written = asyncio.run(restore_cluster(backup, folder.cluster_settings()))
-        say(f"{written:,} keys of the metadata are back")
+        say(f"restored {written:,} metadata keys")
 
     work_with_etcd(etcd_command(folder, settings, folder.state()), put)
 
 
 def go_on_alone(folder: MachineFolder, settings: MachineSettings, say: Say) -> None:
-    """Make this machine's member of etcd the only one of a cluster that is another for all who were in it. May be
-    broken off and run again. Raises Refused."""
+    """Make this machine's etcd member the only member, and lock the other machines out.
+
+    An interrupted run can be repeated. Raises Refused.
+    """
     state = folder.state()
     if state.etcd is None or not folder.has_etcd_data():
-        raise Refused("this machine has no copy of the metadata: say it on one that has")
+        raise Refused(
+            "this machine has no copy of the metadata. Use --alone on a machine that has an etcd "
+            "member"
+        )
     if not state.goes_on_alone:
         if folder.endpoints.read_text().split() == [settings.etcd_url()]:
-            say("this machine has the only copy of the metadata already")
+            say("this machine already has the only copy of the metadata")
             return
         demand_gone(state.others, _ADVICE)
         state = msgspec.structs.replace(state, goes_on_alone=True)
         folder.write_state(state)
-    # etcd keeps its ids: other members that could reach it would end, and their machines follow it.
+    # etcd keeps its IDs. An old member that could connect would exit, and its machine would rejoin.
     cut_off(folder, settings)
     command = [*etcd_command(folder, settings, state), "--force-new-cluster"]
     work_with_etcd(command, lambda: asyncio.run(_begin_anew(folder)))
     folder.write_state(msgspec.structs.replace(state, goes_on_alone=False, others={}))
     say(
-        "this machine's copy of the metadata is the only one now; the other machines join it with `ostraka invite`"
-        " and a new DIR"
+        "this machine now has the only copy of the metadata. Other machines can join with a token "
+        "from `ostraka invite` and an empty --dir"
     )
     say(DELETION_HELD_MESSAGE)
 
 
 async def _begin_anew(folder: MachineFolder) -> None:
-    """The others may have known more: nothing that only they knew of is deleted."""
+    """Delete the machine records, and suspend deletion of shards: the lost members may have had
+    newer metadata.
+    """
     try:
         async with asyncio.timeout(_ANSWER_SECONDS):
             metastore = await open_cluster_store(
@@ -124,4 +136,6 @@ async def _begin_anew(folder: MachineFolder) -> None:
             finally:
                 await metastore.close()
     except TimeoutError:
-        raise Refused(f"etcd does not answer: {folder.etcd_data} may be damaged") from None
+        raise Refused(
+            f"etcd does not respond. Its data in {folder.etcd_data} may be damaged"
+        ) from None

@@ -1,7 +1,7 @@
-"""Makes the machine a service of systemd, so that it starts with the machine.
+"""Installs `ostraka up` as a systemd service, so that it starts at boot.
 
-`ostraka up` does so when root runs it where systemd runs: it writes one unit and starts it. The processes belong to
-the user `ostraka`, or to whoever owns the machine's folder already. Anywhere else the machine runs in the foreground.
+This happens when root runs `up` on a machine with systemd. Otherwise `up` runs in the foreground.
+The service runs as the owner of the machine's directory, or as the user `ostraka` if root owns it.
 """
 
 import contextlib
@@ -24,15 +24,15 @@ _UNITS: Final = Path("/etc/systemd/system")
 _RUNS: Final = Path("/run/systemd/system")
 
 _UNIT: Final = """\
-# Written by `ostraka up`, which writes it anew.
+# Written by `ostraka up`, which overwrites any changes.
 [Unit]
 Description=Ostraka, a machine of a cluster
 After=network-online.target local-fs.target
 Wants=network-online.target
 RequiresMountsFor={folder}
-# It keeps trying while the network has not given the machine its address yet.
+# Keep retrying until the network has assigned the machine's address.
 StartLimitIntervalSec=0
-# A machine that has left its cluster does not start any more.
+# A machine that has left its cluster does not start again.
 ConditionPathExists=!{left}
 
 [Service]
@@ -40,9 +40,9 @@ Type=notify
 User={user}
 ExecStart={program} up --foreground --dir {folder}{arguments}
 ExecReload=/bin/kill -HUP $MAINPID
-# Only the supervisor is told to stop: it ends its processes in order.
+# Send SIGTERM only to the supervisor, which stops its children in order.
 KillMode=mixed
-# A process for which there was no memory is started again by the supervisor.
+# The supervisor restarts a child that the OOM killer ends.
 OOMPolicy=continue
 TimeoutStartSec=infinity
 TimeoutStopSec=200
@@ -50,7 +50,7 @@ Restart=on-failure
 # SIGHUP can end the program while it loads, and systemd counts that as a clean exit.
 RestartForceExitStatus=SIGHUP
 RestartSec=2
-# What was said wrongly does not become right by itself.
+# Status 2 means invalid options, which a restart does not fix.
 RestartPreventExitStatus=2
 LimitNOFILE=65536
 LogsDirectory=ostraka
@@ -69,19 +69,21 @@ WantedBy=multi-user.target
 
 
 def is_possible() -> bool:
-    """Whether systemd runs, and would do what we say."""
+    """Return whether this process can install a service, which needs root and a running systemd."""
     return os.geteuid() == 0 and _RUNS.is_dir()
 
 
 def own_program() -> str:
-    """The `ostraka` that runs now. Raises ConfigError where the service's user could not run it."""
+    """Return the path of the running `ostraka` program. Raises ConfigError if other users cannot
+    reach it.
+    """
     program = Path(sys.argv[0]).absolute()
     for path in (Path(sys.executable).resolve(), program.resolve(), program):
         closed = [folder for folder in path.parents if not folder.stat().st_mode & 0o001]
         if closed:
             raise ConfigError(
-                f"the service's user cannot enter {closed[-1]}, where this program is: install it elsewhere,"
-                " such as in /opt/ostraka, or say --foreground"
+                f"the service's user cannot enter {closed[-1]}, where this program is installed. "
+                "Install it elsewhere, such as in /opt/ostraka, or use --foreground"
             )
     return str(program)
 
@@ -89,12 +91,15 @@ def own_program() -> str:
 def unit(
     folder: MachineFolder, settings: MachineSettings, program: str, arguments: Sequence[str] = ()
 ) -> str:
-    """The unit's text. Raises ConfigError for paths that systemd would read as something else."""
+    """Return the text of the systemd unit. Raises ConfigError for a path that systemd would
+    misinterpret.
+    """
     optional = [*settings.drives, *(str(log.parent) for log in _logs(settings))]
     for path in (program, str(folder.path), *optional):
         if set(path) & set(" \t\n\"'\\%$"):
             raise ConfigError(
-                f"a service cannot use the path {path!r}: rename it, or say --foreground"
+                f"a systemd service cannot use the path {path!r}, which has special characters. "
+                "Rename it, or use --foreground"
             )
     return _UNIT.format(
         user=_user_of(folder),
@@ -107,7 +112,7 @@ def unit(
 
 
 def _user_of(folder: MachineFolder) -> str:
-    """Of the one who had the folder before, such as a store's; else the usual one."""
+    """Return the name of the service's user: the directory's owner, or `USER` if that is root."""
     with contextlib.suppress(OSError, KeyError):
         if owner := folder.path.stat().st_uid:
             return pwd.getpwuid(owner).pw_name
@@ -115,13 +120,15 @@ def _user_of(folder: MachineFolder) -> str:
 
 
 def _logs(settings: MachineSettings) -> list[Path]:
-    """The files that gateways append to."""
+    """Return the paths of the access log and the audit log, as far as they are files."""
     given = (settings.s3.access_log, settings.s3.audit_log)
     return [Path(log) for log in given if log not in ("", "-") and not is_webhook(log)]
 
 
 def start_service(folder: MachineFolder, settings: MachineSettings, text: str) -> None:
-    """Give the user what it needs, write the unit and start it, or start it again. Raises ConfigError."""
+    """Create the service's user, give it the files, install the unit and (re)start it. Raises
+    ConfigError.
+    """
     name = _user_of(folder)
     try:
         user = pwd.getpwnam(name)
@@ -141,7 +148,7 @@ def start_service(folder: MachineFolder, settings: MachineSettings, text: str) -
 
 
 def _demand_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
-    """Root reads everything; the service does not. Raises ConfigError."""
+    """Raise ConfigError unless the service's user can read every file that the options name."""
     for file in (s3.tls_cert, s3.tls_key, s3.vault, s3.audit_authorization_file):
         if file is None:
             continue
@@ -154,12 +161,15 @@ def _demand_readable(s3: S3Options, user: pwd.struct_passwd) -> None:
         )
         if test.returncode:
             raise ConfigError(
-                f"the service's user {user.pw_name} cannot read {file}: `chown` or `chmod` it, and the folders above"
+                f"the service's user {user.pw_name} cannot read {file}. Change the owner or mode "
+                "of the file and its parent directories"
             )
 
 
 def _give(folder: str, user: int, group: int) -> None:
-    """What root owns there, to the user; what another user owns is left to it."""
+    """Give root's files under `folder` to the service's user. Other users' files keep their
+    owner.
+    """
     for path, folders, files in os.walk(folder):
         if "lost+found" in folders:
             folders.remove("lost+found")

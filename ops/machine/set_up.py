@@ -1,4 +1,4 @@
-"""Makes a machine the first of a new cluster, or one more of a cluster that is there."""
+"""Sets up a machine, either as the first one of a new cluster or by joining an existing cluster."""
 
 import asyncio
 import fcntl
@@ -39,7 +39,7 @@ _RETRY_SECONDS: Final = 1.0
 def found_cluster(
     folder: MachineFolder, settings: MachineSettings, credentials: Credentials | None
 ) -> None:
-    """The first machine: authority, keys, and etcd's first member."""
+    """Set up the first machine of a new cluster: its keys, its CA and the first etcd member."""
     randomness = SystemRandomness()
     credentials = credentials or new_credentials(randomness)
     shown = {"access_key": credentials.access_key, "secret_key": str(credentials.secret_key)}
@@ -50,8 +50,9 @@ def found_cluster(
 
 
 def begin_cluster(folder: MachineFolder, settings: MachineSettings) -> None:
-    """What the first machine has alone: a new authority, and the first member of etcd. That has nothing of an
-    earlier attempt, which may have been broken off at any point."""
+    """Create a new CA and prepare the first etcd member. Data from an interrupted attempt is moved
+    aside.
+    """
     folder.put_etcd_aside(SystemClock().now_ns())
     alone = f"{settings.name}={settings.etcd_url('etcd peers')}"
     folder.write_state(MachineState(etcd=EtcdStart(state="new", members=alone)))
@@ -59,12 +60,13 @@ def begin_cluster(folder: MachineFolder, settings: MachineSettings) -> None:
 
 
 def cut_off(folder: MachineFolder, settings: MachineSettings) -> None:
-    """Give this machine an authority of its own: it and whoever knew it before trust each other no longer, so no
-    process on either side speaks to one on the other."""
+    """Replace this machine's CA, so that it and its former peers can no longer connect to each
+    other.
+    """
     key = certificates.new_key()
     write_durably(folder.authority_key, key)
     write_durably(folder.authority, certificates.new_authority(key))
-    folder.certificate.unlink(missing_ok=True)  # of an earlier authority
+    folder.certificate.unlink(missing_ok=True)  # issued by the previous CA
     folder.write_endpoints([settings.etcd_url()])
     renew_certificate(folder, settings, SystemClock().now_ns())
 
@@ -72,8 +74,11 @@ def cut_off(folder: MachineFolder, settings: MachineSettings) -> None:
 def join_cluster(
     folder: MachineFolder, settings: MachineSettings, token: Token, say: Callable[[str], None]
 ) -> MachineSettings:
-    """One more machine: what it needs is told by the one that made the token, which is waited for. Raises
-    TokenRefused."""
+    """Join the token's cluster, retrying until its machine responds, and return the stored
+    settings.
+
+    Raises TokenRefused.
+    """
     said, cluster_id = "", asyncio.run(cluster_of(settings.drives))
     version = version_of(settings.etcd_program)
     while True:
@@ -115,13 +120,16 @@ def join_cluster(
 def ask_for_members(
     folder: MachineFolder, settings: MachineSettings, word: str, say: Callable[[str], None]
 ) -> None:
-    """For a machine that was away while others took the places of all members of etcd that it knows: the token's
-    machine tells of the new ones. Without an answer the machine goes on with what it knows."""
+    """Fetch etcd's current members from the token's machine. On failure, keep the stored list.
+
+    A machine needs this if all members that it knew were replaced while it was offline.
+    """
     try:
         token = Token.parse(word)
         if token.fingerprint != certificates.fingerprint(folder.authority.read_bytes()):
             raise TokenRefused(
-                f"the token is of another cluster, or of one that began anew: to join that, move {folder.path} away"
+                "the token belongs to another cluster, or to one that was restored. To join that "
+                f"cluster, move {folder.path} away first"
             )
         ask = Ask(
             name=settings.name,
@@ -131,14 +139,14 @@ def ask_for_members(
         )
         answer = ask_to_join(token, ask)
     except (TokenRefused, NotYet, OSError) as error:
-        say(f"this machine was set up before, and goes on with what it knows: {error}")
+        say(f"this machine is already set up, and keeps its list of etcd members: {error}")
         return
     folder.write_endpoints(answer.endpoints)
-    say("this machine was set up before; it has learned which members etcd has now")
+    say("this machine is already set up; its list of etcd members was updated")
 
 
 def new_token(folder: MachineFolder, settings: MachineSettings) -> Token:
-    """Lets one more machine in. Raises OSError."""
+    """Create a token that lets one machine join. Raises OSError."""
     return invite(
         folder.invitations,
         settings.address,
@@ -150,8 +158,11 @@ def new_token(folder: MachineFolder, settings: MachineSettings) -> Token:
 
 
 def own_address() -> str:
-    """The address of the interface that leads out, else of the only one that is not loopback. Raises
-    ConfigError."""
+    """Return the IPv4 address of the interface with the default route, or of the only non-loopback
+    interface.
+
+    Raises ConfigError if there is no clear choice.
+    """
     routes = [line.split() for line in Path("/proc/net/route").read_text().splitlines()[1:]]
     leading = [fields[0] for fields in routes if fields[1] == "00000000"]
     addresses = [found for name in leading if (found := _address_of(name))]
@@ -159,12 +170,15 @@ def own_address() -> str:
         others = [name for _, name in socket.if_nameindex() if name != "lo"]
         addresses = [found for name in others if (found := _address_of(name))]
         if len(addresses) != 1:
-            raise ConfigError("--address must say how the other machines reach this one")
+            raise ConfigError(
+                "cannot detect this machine's address. Set --address to the one at which the "
+                "other machines reach it"
+            )
     return addresses[0]
 
 
 def _address_of(interface: str) -> str:
-    """Its IPv4 address; empty without one."""
+    """Return an interface's IPv4 address, or "" if it has none."""
     request = struct.pack("256s", os.fsencode(interface)[:15])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         try:

@@ -1,4 +1,6 @@
-"""Decides what a start of `ostraka up` does: go on, join, begin a cluster, restore one, or take a store over."""
+"""Decides what `ostraka up` does: restart, join, create a cluster, restore one, or convert a
+`serve` store.
+"""
 
 import os
 from collections.abc import Sequence
@@ -19,34 +21,40 @@ from ops.machine.options import (
 
 
 class Start(NamedTuple):
-    """What is there, and what was asked for."""
+    """The plan for one start of `ostraka up`: the directory, the options and the resulting
+    settings.
+    """
 
     folder: MachineFolder
     how: StartOptions
     known: MachineSettings | None
-    """As the machine ran before; None: it is new."""
+    """The settings that were stored before this start, or None for a new machine."""
     settings: MachineSettings
     takes_over: bool = False
-    """The folder holds a store of `serve`."""
+    """Whether the directory holds a `serve` store that is to be converted."""
 
     def with_etcd(self, program: str) -> "Start":
-        """The same with that etcd."""
+        """Return a copy that uses this etcd program."""
         return self._replace(settings=msgspec.structs.replace(self.settings, etcd_program=program))
 
 
 def start_of(folder: MachineFolder, how: StartOptions, changes: SettingChanges) -> Start:
-    """`said` and `s3`: settings that were named. Raises ConfigError, ValueError."""
-    from ops.machine.taking_over import drives_of_store  # other commands need none of it
+    """Combine the directory's contents with the options into a plan. Raises ConfigError or
+    ValueError.
+    """
+    from ops.machine.taking_over import drives_of_store  # slow to import
 
     if folder.has_left():
         raise ConfigError(
-            f"this machine has left its cluster: empty {folder.path} and its drives to use it again"
+            f"this machine has left its cluster. To use it again, empty {folder.path} and its "
+            "drives"
         )
     known = folder.settings()
     if known is not None:
         if how.restore is not None:
             raise ConfigError(
-                f"{folder.path} holds a machine: move it away to restore its cluster in a new one"
+                f"{folder.path} already holds a machine. Move the directory away before using "
+                "--restore"
             )
         reject_identity_change(known, changes.machine)
         return Start(
@@ -58,7 +66,9 @@ def start_of(folder: MachineFolder, how: StartOptions, changes: SettingChanges) 
             " needs --join TOKEN"
         )
     if how.alone:
-        raise ConfigError(f"{folder.path} holds no machine that could go on alone")
+        raise ConfigError(
+            f"--alone needs a machine that is already set up, but {folder.path} holds no machine"
+        )
     if stored := drives_of_store(folder):
         _refuse_for_store(folder, stored, how, changes)
         planned = folder.planned()
@@ -72,33 +82,36 @@ def start_of(folder: MachineFolder, how: StartOptions, changes: SettingChanges) 
         settings = apply_changes(planned or new_machine(stored), changes)
         return Start(folder, how, None, settings, takes_over=True)
     if not changes.drives:
-        raise ConfigError("name the machine's drives: --drive /mnt/d1 --drive /mnt/d2 …")
+        raise ConfigError("a new machine needs drives: --drive /mnt/d1 --drive /mnt/d2 …")
     if how.join is not None and how.restore is not None:
         raise ConfigError(
-            "--restore is for the first machine, --join for the others: say one of them"
+            "--restore and --join cannot be combined. Use --restore on the first machine and "
+            "--join on the others"
         )
     if how.restore is not None and not how.restore.is_file():
-        raise ConfigError(f"{how.restore} is no file")
+        raise ConfigError(f"--restore {how.restore} is not a file")
     return Start(folder, how, None, apply_changes(new_machine(()), changes))
 
 
 def _refuse_for_store(
     folder: MachineFolder, stored: Sequence[str], how: StartOptions, changes: SettingChanges
 ) -> None:
-    """Raise ConfigError for what a store that is there rules out."""
+    """Raise ConfigError for options that cannot be used when converting a `serve` store."""
     if how.join is not None or how.restore is not None:
         raise ConfigError(
-            f"{folder.path} holds a store, which can only begin a cluster of its own: name another folder with"
-            " --dir"
+            f"{folder.path} holds a store of `ostraka serve`, which can only become the first "
+            "machine of a new cluster. For --join or --restore, choose another --dir"
         )
     if changes.machine.scheme is not None:
         raise ConfigError(
-            "the store has a scheme: `ostraka admin scheme set` changes it, once the cluster runs"
+            "the store already has a scheme. Omit --scheme, and run `ostraka admin scheme set` "
+            "once the cluster is running"
         )
     given = {os.path.realpath(path) for path in changes.drives or stored}
     left_out = [path for path in stored if os.path.realpath(path) not in given]
     if left_out:
         raise ConfigError(
-            f"{folder.path} holds a store with the drive {left_out[0]}: name all its drives, or none; or"
-            " another folder with --dir. If the drives have moved, start `ostraka serve` with their new paths first"
+            f"{folder.path} holds a store with the drive {left_out[0]}. Give all its drives or "
+            "none, or choose another --dir. If the drives have moved, start `ostraka serve` with "
+            "their new paths first"
         )

@@ -1,9 +1,10 @@
-"""Makes the store of `ostraka serve DIR` the first machine of a cluster, in the same folder.
+"""Converts the store of `ostraka serve DIR` into the first machine of a cluster, in the same
+directory.
 
-DIR/machine.moving.json names the machine that it shall be. Then the metadata is copied into this machine's own
-etcd, which nobody else knows yet, and DIR's marker says that it has moved. Last the plan becomes
-DIR/machine.json, with which the machine exists. Each step is found done when `up` is run again, and until the
-marker says that all is copied the plan can be dropped. So there is one owner of the drives at any time.
+The planned settings are written to DIR/machine.moving.json. Then the metadata is copied into a new
+local etcd, and DIR's marker records that it has moved. Finally the plan is renamed to
+DIR/machine.json. Every step can be repeated, and the conversion can be cancelled until the marker
+is written. So the drives have exactly one owner at any time.
 """
 
 import asyncio
@@ -30,16 +31,19 @@ from placement.metastore.etcd import write_limit_bytes
 
 
 def drives_of_store(folder: MachineFolder) -> list[str]:
-    """Of the store of `serve` in that folder which no cluster has; none: there is no such store. Raises
-    ConfigError."""
+    """Return the drives of the `serve` store in the directory, or an empty list if there is no
+    store.
+
+    Raises ConfigError if the store is migrating to an external etcd.
+    """
     if not any((folder.path / stage.value).exists() for stage in MigrationStage):
         return []
     store = _opened(folder)
     os.close(store.lock)
     if store.stage is not MigrationStage.SERVED and folder.planned() is None:
         raise ConfigError(
-            f"the store in {folder.path} moves, or has moved, to a cluster with an etcd of its own:"
-            f" `ostraka admin migrate {folder.path}` goes on with that"
+            f"the store in {folder.path} is moving, or has moved, to a cluster with an external "
+            f"etcd. Continue with `ostraka admin migrate {folder.path}`"
         )
     return [drive.path for drive in store.drives]
 
@@ -47,14 +51,21 @@ def drives_of_store(folder: MachineFolder) -> list[str]:
 def take_over_store(
     folder: MachineFolder, settings: MachineSettings, say: Callable[[str], None]
 ) -> MachineSettings:
-    """Its drives, buckets, users and keys are the cluster's from then on. Raises ConfigError, Refused."""
+    """Convert the store into a cluster's first machine, keeping its drives, buckets, users and
+    keys.
+
+    Raises ConfigError or Refused.
+    """
     planned = folder.planned()
     if planned is None:
         _refuse_without_room(folder, write_limit_bytes(settings.etcd_quota))
         settings = msgspec.structs.replace(settings, address=settings.address or own_address())
         begin_cluster(folder, settings)
     folder.plan(settings)
-    say(f"copying the metadata of the store in {folder.path}; if this is cut off, run it again")
+    say(
+        f"copying the metadata of the store in {folder.path}. If this is interrupted, run the "
+        "command again"
+    )
 
     def copy() -> None:
         place = FailureDomains(settings.name, settings.zone)
@@ -62,12 +73,12 @@ def take_over_store(
 
     work_with_etcd(etcd_command(folder, settings, folder.state()), copy)
     folder.carry_out()
-    say("all is copied and compared: the store is the first machine of a cluster now")
+    say("the metadata is copied and verified. The store is now the first machine of a cluster")
     return settings
 
 
 def keep_store(folder: MachineFolder) -> None:
-    """Drop the plan: `serve` runs again as before. Raises Refused."""
+    """Cancel an unfinished conversion, so that `serve` can run the store again. Raises Refused."""
     locks: list[int] = []
     try:
         locks.append(folder.lock())
@@ -75,9 +86,10 @@ def keep_store(folder: MachineFolder) -> None:
         locks.append(store.lock)
         if store.stage is MigrationStage.MOVED:
             raise Refused(
-                f"all is copied, and there is no way back: go on with `ostraka up --dir {folder.path}`"
+                "the metadata is completely copied, so the conversion cannot be cancelled. "
+                f"Continue with `ostraka up --dir {folder.path}`"
             )
-        folder.drop_etcd_data()  # a copy, from which nobody was served
+        folder.drop_etcd_data()  # only a copy, which never served clients
         store.set_stage(MigrationStage.SERVED)
         folder.drop_plan()
     except (ConfigError, OSError) as error:
@@ -99,6 +111,7 @@ def _refuse_without_room(folder: MachineFolder, limit_bytes: int) -> None:
     free_bytes = shutil.disk_usage(folder.path).free
     if size_bytes > min(limit_bytes, free_bytes):
         raise ConfigError(
-            f"the metadata is {size_bytes / 1e9:.1f} GB: etcd holds {limit_bytes / 1e9:.1f} GB (--etcd-quota), and"
-            f" {free_bytes / 1e9:.1f} GB are free in {folder.path}"
+            f"there is no room to copy {size_bytes / 1e9:.1f} GB of metadata: etcd can hold "
+            f"{limit_bytes / 1e9:.1f} GB (--etcd-quota), and {free_bytes / 1e9:.1f} GB are free "
+            f"in {folder.path}"
         )

@@ -1,7 +1,7 @@
-"""Tokens that let one machine into a cluster, for an hour.
+"""Join tokens, each of which admits one machine to a cluster within an hour.
 
-A token says where a machine of the cluster answers, the fingerprint of the cluster's authority, and a secret.
-The machine that made it keeps only the secret's hash, as the name of a file.
+A token contains the address of a machine in the cluster, the fingerprint of the cluster's CA, and a
+secret. The machine that issued it stores only the secret's hash, as a file name.
 """
 
 import base64
@@ -21,11 +21,11 @@ _VERSION: Final = 1
 
 
 class TokenRefused(Exception):
-    """A token that lets nobody in; the message is one sentence."""
+    """A machine may not join with this token. The message is for the operator."""
 
 
 class Token(msgspec.Struct, frozen=True, array_like=True):
-    """What `--join` is given."""
+    """The decoded value of `--join`."""
 
     version: int
     host: str
@@ -41,17 +41,21 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def parse(cls, text: str) -> "Token":
-        """Raises TokenRefused."""
+        """Decode a token as `ostraka invite` prints it. Raises TokenRefused."""
         text = text.strip()
         try:
             data = base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
             token = msgspec.msgpack.decode(data, type=cls)
         except (binascii.Error, ValueError):
             raise TokenRefused(
-                "this is no whole token: copy the line that `ostraka invite` prints"
+                "the token is incomplete or malformed. Copy the whole line that `ostraka invite` "
+                "prints"
             ) from None
         if token.version != _VERSION:
-            raise TokenRefused("the token was made by another version of Ostraka")
+            raise TokenRefused(
+                "the token was created by another version of Ostraka. Use the same version on all "
+                "machines"
+            )
         return token
 
 
@@ -63,7 +67,7 @@ class _Invitation(msgspec.Struct):
 def invite(
     folder: Path, host: str, port: int, fingerprint: bytes, now_ns: int, randomness: Randomness
 ) -> Token:
-    """A new token. Raises OSError."""
+    """Create a token, and delete the expired ones. Raises OSError."""
     for file in folder.iterdir():
         if _read(file).until_ns < now_ns:
             file.unlink(missing_ok=True)
@@ -73,22 +77,25 @@ def invite(
 
 
 def admit(folder: Path, secret: bytes, machine: str, now_ns: int) -> None:
-    """Let that machine in, and with this secret no other. Raises TokenRefused."""
+    """Bind the token to `machine`, so that no other machine can use it. Raises TokenRefused."""
     invitation = invited(folder, secret, machine, now_ns)
     invitation.machine = machine
     _write(_file(folder, secret), invitation)
 
 
 def invited(folder: Path, secret: bytes, machine: str, now_ns: int) -> _Invitation:
-    """What would let that machine in; the token stays as it is. Raises TokenRefused."""
+    """Return the invitation for a secret without consuming it. Raises TokenRefused if `machine` may
+    not use it.
+    """
     invitation = _read(_file(folder, secret))
     if invitation.until_ns < now_ns:
         raise TokenRefused(
-            "the token is not known here, or older than an hour: `ostraka invite` makes another"
+            "the token is unknown or older than an hour. Run `ostraka invite` for a new one"
         )
     if invitation.machine not in ("", machine):
         raise TokenRefused(
-            f"the token has let {invitation.machine} in: `ostraka invite` makes one for each machine"
+            f"the token was already used by {invitation.machine}. Run `ostraka invite` once for "
+            "each machine"
         )
     return invitation
 

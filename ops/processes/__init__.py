@@ -1,1 +1,1 @@
-"""The processes of a store: what each role does, and who starts, watches and replaces them."""
+"""The main function of each kind of process, and the supervisor that runs them."""

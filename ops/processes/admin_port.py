@@ -11,9 +11,9 @@ from ops.store.clients import Clients
 
 
 class AdminApiPort(AdminPort):
-    """The admin API with root's signature, TLS, trusted proxies and the audit log.
+    """Serves the admin API with root's authentication, TLS, trusted proxies and the audit log.
 
-    Health checks are answered from the start. Signed requests get 503 until `admit` is called.
+    Health checks work from the start. Signed requests get 503 until `admit` is called.
     """
 
     def __init__(

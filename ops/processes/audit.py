@@ -1,4 +1,4 @@
-"""Opens the audit log of a process that answers requests."""
+"""Opens the audit log of a process that serves requests."""
 
 import asyncio
 import signal
@@ -13,7 +13,7 @@ from ops.store.clients import Clients
 
 
 def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | None:
-    """None where none is wanted. A file is opened again by `reopen_at_signal`."""
+    """Open the configured audit log, or return None if there is none."""
     place = settings.audit_log
     if not place:
         return None
@@ -30,7 +30,7 @@ def open_audit_log(settings: ProcessSettings, clients: Clients) -> AuditLog | No
 
 
 def reopen_at_signal(*logs: AccessLog | AuditLog | None) -> None:
-    """After rotation: SIGHUP opens the files anew."""
+    """Reopen the logs that are files on every SIGHUP, for log rotation."""
     lines = [log.lines if isinstance(log, AuditLog) else log for log in logs]
     files = [one for one in lines if isinstance(one, AccessLog)]
 

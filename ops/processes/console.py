@@ -12,7 +12,7 @@ from ops.processes.console_command import serve
 async def run_console(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """The role's main."""
+    """Serve the web console until `stop` is set."""
     place = Place(
         settings.endpoint,
         settings.admin_url,
@@ -22,7 +22,7 @@ async def run_console(
     )
     await serve(
         place,
-        settings.cluster_key,  # so that sessions outlive a restart of the store
+        settings.cluster_key,  # a stable key, so that sessions survive a restart
         socket.socket(fileno=settings.console_fd),
         (settings.tls_cert, settings.tls_key),
         stop,

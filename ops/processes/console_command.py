@@ -22,7 +22,7 @@ KEY_SIZE_BYTES = 32
 
 
 class ConsoleConfig(NamedTuple):
-    """What the options say."""
+    """The validated options of `ostraka console`."""
 
     place: Place
     bind: str
@@ -34,7 +34,7 @@ class ConsoleConfig(NamedTuple):
 
 
 def run(config: ConsoleConfig) -> None:
-    """Until SIGINT or SIGTERM. Raises ConfigError."""
+    """Run the console in the foreground until SIGINT or SIGTERM. Raises ConfigError."""
     key = SystemRandomness().token(KEY_SIZE_BYTES)
     if config.session_key_file is not None:
         key = _read_key(config.session_key_file)
@@ -65,8 +65,11 @@ async def serve(
     ready: Callable[[], None],
     sign_in: SignInSettings | None = None,
 ) -> None:
-    """Until `stop`. `key` seals sessions; `certificate` are its files, "" for none; `sign_in` is the
-    provider that people sign in with, if there is one."""
+    """Serve the console on `listener` until `stop` is set.
+
+    `key` encrypts the session cookies. `certificate` holds the paths of the TLS certificate and its
+    key, or empty strings for plain HTTP. `sign_in` is the optional OpenID Connect provider.
+    """
     clock, randomness = SystemClock(), SystemRandomness()
     sessions = Sessions(key, clock, randomness)
     provider = None if sign_in is None else SignIn(sign_in, place, randomness)
@@ -82,7 +85,10 @@ def _read_key(path: Path) -> bytes:
     try:
         key = path.read_bytes()
     except OSError as error:
-        raise ConfigError(f"{path} cannot be read: {error.strerror}") from error
+        raise ConfigError(f"--session-key-file {path} cannot be read: {error.strerror}") from error
     if len(key) != KEY_SIZE_BYTES:
-        raise ConfigError(f"{path} holds {len(key)} bytes, not {KEY_SIZE_BYTES}")
+        raise ConfigError(
+            f"--session-key-file {path} holds {len(key)} bytes, but must hold exactly "
+            f"{KEY_SIZE_BYTES}"
+        )
     return key

@@ -1,4 +1,4 @@
-"""The event loop of a process: uvloop, whose end nothing holds up."""
+"""Runs a process's event loop on uvloop, and makes sure that the process exits afterwards."""
 
 import asyncio
 import faulthandler
@@ -9,17 +9,20 @@ from typing import Any
 import uvloop
 
 END_SECONDS = 10.0
-"""After `main` has returned, for tasks and threads that are left, and for the interpreter."""
+"""The time that leftover tasks, threads and the interpreter get to finish after `main` returns."""
 
 
 def run_event_loop(main: Coroutine[Any, Any, None], end_seconds: float = END_SECONDS) -> None:
-    """Run `main`, after which the process must end. One that does not, since a thread waits for a disk or
-    a name server, says where it stands and exits with status 1: all that matters is done."""
+    """Run `main` on a new event loop. The process must exit soon after this function returns.
+
+    If the process still exists `end_seconds` after `main` has finished, for example because a
+    thread is blocked on a disk or on DNS, it dumps its stacks and exits with status 1.
+    """
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         try:
             runner.run(main)
         finally:
             faulthandler.dump_traceback_later(end_seconds, exit=True)
-            # uvloop warns of each connection that it closes. Where warnings are errors
-            # (PYTHONWARNINGS), it would leave that one open and wait for it for ever.
+            # uvloop warns about each connection that it closes. If warnings are errors
+            # (PYTHONWARNINGS), it would leave the connection open and wait for it forever.
             warnings.simplefilter("ignore", ResourceWarning)

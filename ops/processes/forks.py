@@ -1,4 +1,4 @@
-"""Starts processes by fork(2): quick, and sharing the memory of loaded modules."""
+"""Starts child processes with fork(2), which is fast and shares the memory of imported modules."""
 
 import contextlib
 import ctypes
@@ -16,11 +16,13 @@ from ops.processes.output import print_crash, print_error
 _PR_SET_PDEATHSIG = 1
 _PR_SET_NAME = 15
 STOP = signal.SIGUSR2
-"""A parent's word to its child that it shall end. SIGTERM may come from anybody, to the whole group."""
+"""The signal with which a supervisor stops a child. SIGTERM is unsuitable, because others send it
+to the whole process group.
+"""
 _HANDLED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD, STOP)
 _LOOK_SECONDS = 0.02
 _OFFERED_SOONER = 100
-"""Thousandths of the memory that there is: by so much a child counts as larger to who looks for victims."""
+"""Added to a child's oom_score_adj. The unit is a thousandth of the available memory."""
 
 
 class Fork:
@@ -31,7 +33,9 @@ class Fork:
         self.returncode: int | None = None
 
     def poll(self) -> int | None:
-        """The exit status, negative for the signal that ended it; None while it runs."""
+        """Return the exit status, the negated number of a fatal signal, or None if the child is
+        running.
+        """
         if self.returncode is None:
             pid, status = os.waitpid(self.pid, os.WNOHANG)
             if pid:
@@ -39,7 +43,7 @@ class Fork:
         return self.returncode
 
     def wait(self, timeout_seconds: float) -> bool:
-        """Whether it has ended within that time."""
+        """Wait for the child to exit, and return whether it did so within the timeout."""
         deadline = time.monotonic() + timeout_seconds
         while self.poll() is None:
             if time.monotonic() >= deadline:
@@ -48,21 +52,21 @@ class Fork:
         return True
 
     def send_signal(self, number: int) -> None:
-        """Nothing happens to one that has ended: its id may be another's by now."""
+        """Send a signal, unless the child has exited: its process ID may have been reused."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
 
 def fork(program: Callable[[], int], name: str, closing: Iterable[int]) -> Fork:
-    """Run `program` in a child that is called `name` in lists of processes; it returns the exit status.
+    """Run `program` in a child process titled `name`. The program returns the child's exit status.
 
-    The child has all the parent's descriptors but `closing` and standard input, and dies with it. The
-    parent must have no other threads, and no running event loop. Raises OSError.
+    The child inherits all descriptors except `closing` and standard input, and is killed when the
+    parent dies. The parent must have no other threads and no running event loop. Raises OSError.
     """
-    gc.freeze()  # else the child's first collection would touch, and so copy, all that is loaded
+    gc.freeze()  # otherwise the child's first collection would touch and copy all objects
     _flush_output()
     parent = os.getpid()
-    # A signal for the child that came before it had let go of the parent's handlers would be lost.
+    # Block signals, or those that reach the child before it resets its handlers would be lost.
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, _HANDLED)
     try:
         pid = os.fork()
@@ -80,7 +84,9 @@ def _be_child(
     parent: int,
     mask: Iterable[signal.Signals | int],
 ) -> NoReturn:
-    """Never return: the frames above are the parent's, and so is what they would clean up."""
+    """Run the program and exit. Returning would run the cleanup code in the parent's stack
+    frames.
+    """
     status = 1
     try:
         die_with(parent)
@@ -91,7 +97,7 @@ def _be_child(
         status = program()
     except SystemExit as error:
         print_error(str(error))
-    except BaseException as error:  # as the interpreter does with what nobody caught
+    except BaseException as error:  # reported as the interpreter reports an uncaught exception
         print_crash(error)
     finally:
         try:
@@ -101,27 +107,30 @@ def _be_child(
 
 
 def _flush_output() -> None:
-    """As far as somebody takes it: a disk may be full, a reader gone."""
+    """Flush standard output and standard error, ignoring a full disk or a closed pipe."""
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError):
             stream.flush()
 
 
 def die_with(parent: int) -> None:
-    """From now on, or at once if it has died already."""
+    """Have the kernel kill this process when its parent dies. Exit now if the parent is already
+    dead.
+    """
     ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-    if os.getppid() != parent:  # it died before the request took effect
+    if os.getppid() != parent:  # the parent died before prctl took effect
         os._exit(1)
 
 
 def _let_go(closing: Iterable[int]) -> None:
-    """Of what is the parent's alone: its handlers, its descriptors, the terminal's input."""
+    """Reset the inherited signal handlers, close the parent's descriptors and detach standard
+    input.
+    """
     signal.set_wakeup_fd(-1)
     for number in (STOP, signal.SIGCHLD):
         signal.signal(number, signal.SIG_DFL)
-    # A terminal tells the whole process group that it hangs up, or that Ctrl-C was pressed; so do systemd
-    # and timeout(1) with SIGTERM. What that means is the parent's decision: it ends its children one
-    # after another.
+    # A terminal sends SIGHUP and SIGINT to the whole process group, as systemd and timeout(1) do
+    # with SIGTERM. Only the parent reacts, so that it can stop its children in order.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
     for descriptor in closing:
@@ -131,10 +140,13 @@ def _let_go(closing: Iterable[int]) -> None:
 
 
 def call_itself(name: str) -> None:
-    """In `top`, and in `ps` and `pkill -f`, which go by the arguments that the parent was started with:
-    these are written over, so that who stops the parent by them does not hit the children."""
+    """Set the name of this process in `top`, `ps` and `pkill -f`.
+
+    This overwrites the inherited command line, so a pattern that matches the parent does not match
+    its children.
+    """
     ctypes.CDLL(None).prctl(_PR_SET_NAME, name.encode()[:15])
-    with contextlib.suppress(OSError, ValueError):  # not all kernels and emulators tell where
+    with contextlib.suppress(OSError, ValueError):  # some kernels and emulators lack these fields
         fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
         start, end = (int(field) for field in fields[45:47])  # arg_start, arg_end: proc_pid_stat(5)
         if size_bytes := end - start:
@@ -143,8 +155,10 @@ def call_itself(name: str) -> None:
 
 
 def _offer_itself() -> None:
-    """Where memory runs out, the kernel shall take a child, which can be replaced, and not the parent,
-    with which all of them would end: what they share counts for each."""
+    """Make the OOM killer prefer this child to its parent, whose death would end all children.
+
+    Shared memory counts for every process, so their scores would otherwise be similar.
+    """
     with contextlib.suppress(OSError, ValueError):
         score = Path("/proc/self/oom_score_adj")
         score.write_text(str(min(int(score.read_text()) + _OFFERED_SOONER, 1000)))

@@ -18,10 +18,13 @@ BUFFERS = 1
 async def run_gateway_admin(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """The role's main. It answers from the first moment on: alive, and ready when the cluster is."""
+    """Run a gateway's admin port until `stop` is set.
+
+    The port responds at once. It reports "not ready" until the cluster is reachable.
+    """
     watch = ProcessWatch("admin").start()
     waiting = WaitingBackend()
-    # Load balancers are told first that this gateway leaves; its workers drain after that.
+    # SIGUSR1 makes the readiness check fail, so load balancers stop routing before workers drain.
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, waiting.leave)
     port = AdminApiPort(settings, socket.socket(fileno=settings.admin_fd), waiting)
     await port.start()

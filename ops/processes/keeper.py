@@ -1,4 +1,4 @@
-"""The keeper process of `serve`: background duties and the admin port."""
+"""The keeper process of `serve`, which runs the background jobs and the admin port."""
 
 import asyncio
 import contextlib
@@ -23,7 +23,7 @@ BUFFERS = 2
 async def run_keeper(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """The role's main."""
+    """Run the background jobs and the admin port until `stop` is set."""
     clients = await connect(settings, buffers=BUFFERS)
     if settings.scheme is not None:
         asked = Scheme(*settings.scheme)

@@ -1,5 +1,4 @@
-"""`ostraka keeper`: runs the background duties of a cluster and an admin port. Each duty has one
-leader."""
+"""`ostraka keeper`: runs a cluster's background jobs and an admin port. Each job has one leader."""
 
 import asyncio
 import contextlib
@@ -45,15 +44,18 @@ CHECK_SECONDS = 1.0
 PUBLISH_SECONDS = 2.0
 REPAIR = "repair"
 LED_WITH = {"moves": REPAIR, "census": REPAIR}
-"""Duties that have no leader of their own: moves are closed by what the repair of the same keeper
-has seen, and another keeper's knows nothing; the census begins with what its inventory counted."""
+"""Maps each job without a leader of its own to the job whose leader runs it. Moves and the
+redundancy count both rely on the results of the same keeper's repair job.
+"""
 log = logging.getLogger("ostraka.keeper")
 
 
 @dataclass(frozen=True, slots=True)
 class KeeperOptions:
-    """`settings` name the cluster and configure the admin port, which listens on `listener`.
-    `grace_seconds` is how long a drive may be offline before it is marked out."""
+    """The validated options of a cluster's keeper. Its admin port uses `listener`.
+
+    `grace_seconds` is how long a drive may be offline before it is marked out.
+    """
 
     settings: ProcessSettings
     listener: socket.socket
@@ -86,7 +88,7 @@ def keeper_options(
 
 
 class LedDuties:
-    """The duties of `serve`, and those that only a cluster has, behind leadership."""
+    """The background jobs of a cluster. Most of them run only while this keeper is their leader."""
 
     def __init__(
         self,
@@ -100,7 +102,7 @@ class LedDuties:
         self._clients = clients
         self._leadership = leadership
         self._terms: dict[str, int] = {}
-        """Of each duty the term whose work has begun."""
+        """For each job, the leadership term in which this keeper last started it."""
         maps = MapStore(clients.metastore)
         self.departures = AbsentDrives(
             clients.metastore, maps, clients.member.view, clients.clock, grace_seconds
@@ -116,15 +118,17 @@ class LedDuties:
         self.history = History(clients.metastore, clients.clock)
 
     def keeper(self) -> Keeper:
-        """All of them with their pace."""
+        """Return a runner for all the jobs."""
         led = [self._led(duty) for duty in self.duties.duties()]
-        # Every keeper compacts: without space etcd grants no lease, so one that restarts cannot lead, and
-        # room is what is needed then.
+        # Every keeper compacts. A full etcd grants no leases, so a restarted keeper could not
+        # become the leader just when compaction is needed.
         history = Duty("history", self.history.work, every_seconds=30.0)
-        # Each keeper counts absences for itself, so that a new leader need not begin at nothing.
+        # Every keeper tracks offline drives, so that a new leader does not restart the grace
+        # period.
         departures = Duty("departures", self._departures, every_seconds=1.0)
         publishing = Duty("progress", self._publish, every_seconds=PUBLISH_SECONDS)
-        # Each keeper watches the drives, so that it knows when they were last seen if the leader stops with them.
+        # Every keeper records when drives were last seen, in case the leader fails together with
+        # them.
         watching = Duty("drive watch", self.duties.sightings.look, every_seconds=SIGHTING_SECONDS)
         return Keeper([*led, history, departures, publishing, watching], self._clients.clock)
 
@@ -133,7 +137,7 @@ class LedDuties:
 
         async def led() -> bool | None:
             if duty.drop is not None and self._leadership.term(name) != self._terms.get(name):
-                await duty.drop()  # another keeper may do the same by now, and more
+                await duty.drop()  # another keeper may have taken the work over
             if not await self._leadership.leads(name) or not await self._begin(name):
                 await asyncio.sleep(CHECK_SECONDS)
                 return False
@@ -143,13 +147,15 @@ class LedDuties:
         return duty
 
     async def _begin(self, name: str) -> bool:
-        """With a new term begin with the newest map, as our watch may lag; and of repairs nothing
-        counts that was seen in an earlier one. False when the term has ended already. Raises
-        MetastoreUnavailable."""
+        """Prepare a job for the current term, and return False if the term has already ended.
+
+        A new term reloads the map, because the watch may lag, and discards what the repair job saw
+        in earlier terms. Raises MetastoreUnavailable.
+        """
         term = self._leadership.term(name)
         if self._terms.get(name) != term:
             await self._clients.topology.refresh()
-        # Another duty that is led with this one may have begun the term meanwhile.
+        # Another job with the same leader may have started the term during the refresh.
         if self._terms.get(name) != term and term != NO_TERM:
             if name == REPAIR:
                 self.duties.repair.begin_anew()
@@ -157,7 +163,9 @@ class LedDuties:
         return term != NO_TERM
 
     def repair_term(self) -> int:
-        """The term of repairs whose work has begun here; `NO_TERM` when it may be over."""
+        """Return the term in which this keeper runs repairs, or `NO_TERM` if that term may have
+        ended.
+        """
         term = self._leadership.term(REPAIR)
         return term if term == self._terms.get(REPAIR) else NO_TERM
 
@@ -167,13 +175,13 @@ class LedDuties:
     async def _while_leading(
         self, name: str, work: Callable[[], Awaitable[bool | None]]
     ) -> bool | None:
-        """Do the work, and drop it as soon as we may not lead any more."""
+        """Run `work`, and cancel it as soon as this keeper may have lost the leadership."""
         task, term = asyncio.ensure_future(work()), self._terms[name]
         try:
             while not task.done():
                 await asyncio.wait({task}, timeout=CHECK_SECONDS)
                 if self._leadership.term(name) != term and not task.done():
-                    log.warning("%s is led by another keeper now", name)
+                    log.warning("stopping the job %s: this keeper is no longer its leader", name)
                     break
             else:
                 return task.result()
@@ -185,8 +193,9 @@ class LedDuties:
         return False
 
     async def finish(self) -> None:
-        """The last piece of work of a keeper that stops in order: the drives are told what changed
-        last, unless another keeper will do that."""
+        """Copy the latest metadata changes to the drives at shutdown, if this keeper leads that
+        job.
+        """
         with contextlib.suppress(MetastoreUnavailable, TimeoutError):
             async with asyncio.timeout(FINISH_SECONDS):
                 leads = await self._leadership.leads("snapshot")
@@ -203,7 +212,7 @@ class LedDuties:
                 await self._leadership.publish(name, json.dumps(value).encode())
 
     def progress(self) -> dict[str, dict[str, Any]]:
-        """What each duty has to tell."""
+        """Return the progress of each job, by job name."""
         repair = self.duties.repair.progress
         told = asdict(repair)
         topology = self._clients.topology
@@ -233,7 +242,7 @@ class LedDuties:
 async def run_cluster_keeper(
     options: KeeperOptions, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """Until `stop`. Raises Refused."""
+    """Run a cluster's keeper until `stop` is set. Raises Refused."""
     set_role("keeper", default_level=logging.INFO)
     watch = ProcessWatch("keeper").start()
     waiting = WaitingBackend()

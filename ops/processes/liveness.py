@@ -1,7 +1,7 @@
-"""`python -m ops.processes.liveness PORT`: exits with 0 when the admin port on loopback reports a
-live process.
+"""`python -m ops.processes.liveness PORT`: exits with 0 if the local admin port reports a live
+process.
 
-For the image's health check, which does not know whether the store was told to serve TLS.
+This is the container image's health check, which does not know whether the port uses TLS.
 """
 
 import http.client
@@ -16,9 +16,11 @@ _PATH: Final = "/health/live"
 
 
 def live(port: int) -> bool:
-    """Whether what listens there lives: asked plainly, and over TLS where that is not understood.
-    One that does not answer in time is not asked a second time."""
-    # No name is checked: certificates are for the names that clients use, and nothing is told here.
+    """Return whether the admin port passes its liveness check, over HTTP or else over HTTPS.
+
+    After a timeout or a refused connection, HTTPS is not tried.
+    """
+    # The certificate is not verified: it names the public host, and the request has no secrets.
     context = ssl._create_unverified_context()  # noqa: S323, SLF001
     for connection in (
         http.client.HTTPConnection(HOST, port, timeout=TIMEOUT_SECONDS),

@@ -1,4 +1,4 @@
-"""`ostraka serve DIR`: turns options into a running store and prints how to reach it."""
+"""`ostraka serve DIR`: starts a store on one machine and prints how to reach it."""
 
 import contextlib
 import os
@@ -35,7 +35,7 @@ from placement.runtime.clock import SystemRandomness
 
 
 def serve(config: ServeConfig, given: Credentials | None) -> int:
-    """Run the store in the foreground until SIGINT or SIGTERM; the exit status."""
+    """Run the store in the foreground until SIGINT or SIGTERM, and return the exit status."""
     randomness = SystemRandomness()
     ports: Ports
 
@@ -62,26 +62,27 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
     if ports.console:
         children.append(_console(config, settings, ports.console[0].fileno(), port, admin_port))
     supervisor = Supervisor(children, print_error)
-    # Before anything is written under it: the cluster's id must outlive a first start that fails.
+    # Write the marker before any data, so that the cluster ID survives a first start that fails.
     try:
-        # Of a folder that was lost the metadata tells first whether the list of drives is whole.
+        # If DIR was lost, wait until the metadata has confirmed that the list of drives is
+        # complete.
         if not directory.has_marker and not directory.removed:
             write_marker(directory)
             if not directory.is_new:
-                print_status(
-                    f"{directory.path}/ostraka.json is written anew from what the drives tell"
-                )
+                print_status(f"{directory.path}/ostraka.json was recreated from the drives")
         elif directory.is_path_assumed:
-            # If too many drives are missing, the refusal tells the operator to run `drive out` with these paths.
+            # If too many drives are missing, the error tells the operator to run `drive out` with
+            # these paths.
             recorded = load_directory(directory.path)
             moved = {drive.slot: drive for drive in directory.moved}
             drives = tuple(moved.get(drive.slot, drive) for drive in recorded.drives)
             write_marker(replace(recorded, drives=drives))
         supervisor.start()
-        write_marker(directory)  # drives that were added count once they are in use
+        write_marker(directory)  # records added drives, now that they are in use
         for drive in keep_secrets_on_drives(directory, wanted=config.key_on_drives):
             print_error(
-                f"{drive} refuses to {'keep' if config.key_on_drives else 'forget'} the key"
+                f"cannot {'store' if config.key_on_drives else 'delete'} the copy of the cluster "
+                f"key on drive {drive}. Check that the drive is writable"
             )
         write_ports(
             directory.run,
@@ -105,13 +106,13 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
             f"new store in {directory.path}: {len(directory.drives)} drives, scheme {scheme}"
         )
         if scheme.m == 0:
-            print_status("warning: one drive has no redundancy: losing it loses everything")
+            print_status("warning: a single drive has no redundancy. If it fails, all data is lost")
     for moved_drive in directory.moved:
         print_status(f"drive {moved_drive.slot + 1} is now at {moved_drive.path}")
     for path in directory.skipped_paths:
         print_status(
-            f"{path} was removed from this store, and is not used: leave its --drive out. To use a new"
-            f" drive there: ostraka admin drive add {path}"
+            f"{path} was removed from this store and is not used. Omit its --drive option. To use "
+            f"a new drive there, run: ostraka admin drive add {path}"
         )
     say_websites(config.gateway, ports)
     if ports.console:
@@ -131,7 +132,7 @@ def serve(config: ServeConfig, given: Credentials | None) -> int:
 
 
 def say_websites(config: GatewayConfig, ports: Ports) -> None:
-    """Where browsers find websites, if they do."""
+    """Print the URL of the website port, if there is one."""
     if ports.websites:
         print_status(f"websites {config.own_url(ports.websites[0].getsockname()[1])}")
 
@@ -174,7 +175,7 @@ def _children(directory: StoreDirectory, storage: ProcessSettings, ports: Ports)
 def _console(
     config: ServeConfig, storage: ProcessSettings, listener: int, port: int, admin_port: int
 ) -> Child:
-    """It needs nothing of the store but its ports."""
+    """Return the console process, which reaches the store only through its S3 and admin ports."""
     settings = msgspec.structs.replace(
         storage,
         role="console",
@@ -190,7 +191,7 @@ def _console(
 
 
 def _short_run_path(directory: StoreDirectory) -> str:
-    # The kernel allows 107 bytes for a Unix socket's path; a deep DIR is reached by /proc instead.
+    # A Unix socket's path is limited to 107 bytes, so a long DIR is reached through /proc.
     path = str(directory.run)
     if len(os.fsencode(path)) <= 80:
         return path

@@ -1,4 +1,4 @@
-"""The listening sockets of a store or gateway, its own or systemd's, and the S3 workers on them."""
+"""Opens the listening sockets of a store or gateway, or takes them over from systemd."""
 
 import os
 import socket
@@ -24,33 +24,42 @@ OPTIONS: Final = {
     WEBSITES: "--website-port",
     CONSOLE: "--console-port",
 }
-"""Which option moves each port."""
+"""The command-line option that sets each port."""
 
 
 class Ports:
-    """What the options ask for. `s3` and `websites` have a socket for each worker, `websites` and
-    `console` are empty if they are not wanted."""
+    """The listening sockets of a store or gateway.
+
+    `s3` and `websites` have one socket per worker. `websites` and `console` are empty if those
+    ports are disabled.
+    """
 
     def __init__(self, config: GatewayConfig, console_port: int | None = None) -> None:
-        """Opens them. Raises ConfigError, also if systemd opened one that no option asks for: clients
-        would wait there for ever."""
+        """Open the ports. Raises ConfigError.
+
+        A socket from systemd that no option enables is an error, because its clients would wait
+        forever.
+        """
         self._bind = config.bind
         self._passed = passed_sockets(os.environ, (S3, ADMIN, WEBSITES, CONSOLE))
         self._for_clients: list[socket.socket] = []
         self._opened: list[socket.socket] = []
-        """By this process, for clients or not."""
+        """All sockets that this process opened itself."""
         (self.admin,) = self._open(ADMIN, config.admin_port)
         self.websites = self._open(WEBSITES, config.website_port, config.workers)
         self.console = self._open(CONSOLE, console_port)
         self.s3 = self._open(S3, config.port, config.workers)
         if self._passed:
             raise ConfigError(
-                f"systemd opened a port named {', '.join(self._passed)}, which no option asks for"
+                f"systemd passed a socket named {', '.join(self._passed)}, but no option enables "
+                "that port. Add the option or remove the socket"
             )
 
     def _open(self, name: str, port: int | None, count: int = 1) -> list[socket.socket]:
-        """So many sockets at which the port's connections come in. Where systemd opened it, it decided
-        on the address, and they are one socket with one queue."""
+        """Return `count` sockets for a port, or an empty list if `port` is None.
+
+        If systemd opened the port, the sockets are duplicates that share its address and its queue.
+        """
         if port is None:
             return []
         given = self._passed.pop(name, None)
@@ -68,7 +77,9 @@ class Ports:
         return opened
 
     def workers(self, settings: ProcessSettings, *held: int) -> list[Child]:
-        """The processes that serve clients, with settings like these. They inherit what is `held`."""
+        """Return one worker process per S3 socket. The workers also inherit the `held`
+        descriptors.
+        """
         counts = create_shared_counts(settings.workers)
         listeners = [listener.fileno() for listener in self.s3]
         children = []
@@ -88,8 +99,11 @@ class Ports:
         return children
 
     def refuse_connections(self) -> None:
-        """Those of clients, from now on, at ports that were opened here. At the others they wait until
-        the next process comes: a restart refuses nobody."""
+        """Stop accepting clients on the ports that this process opened.
+
+        Sockets from systemd stay open, so that their clients wait for the next process during a
+        restart.
+        """
         # This affects every process that shares the sockets. Draining workers accept nothing, so a
         # queued client would send its request and then be disconnected.
         for listener in self._for_clients:
@@ -105,15 +119,16 @@ def open_port(bind: str, port: int, option: str) -> socket.socket:
 
 
 def listening_socket(host: str, port: int) -> socket.socket:
-    """A bound, listening, inheritable socket that has the port to itself. Raises OSError."""
+    """Return a listening socket that does not share its port. Raises OSError."""
     return _listening(_bound(host, port, joins=False))
 
 
 def listening_sockets(host: str, port: int, count: int) -> list[socket.socket]:
-    """So many sockets on one port, among which the kernel spreads connections. Raises OSError.
+    """Return `count` sockets on one port, among which the kernel spreads connections. Raises
+    OSError.
 
-    The first is bound alone and lets others in only then: with SO_REUSEPORT from the beginning a
-    second store would join the first one's port unnoticed, and answer half of its clients.
+    The first socket gets SO_REUSEPORT only after it is bound. Otherwise a second store could join
+    the port unnoticed and receive half of the connections.
     """
     first = _bound(host, port, joins=False)
     first.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)

@@ -1,6 +1,6 @@
-"""systemd socket activation and readiness: sd_listen_fds(3) and sd_notify(3).
+"""systemd socket activation and readiness notification: sd_listen_fds(3) and sd_notify(3).
 
-Without systemd nothing is handed over, and nobody is told.
+Both do nothing if systemd did not start the process.
 """
 
 import contextlib
@@ -15,14 +15,17 @@ READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
 _FIRST_DESCRIPTOR: Final = 3
 _UNNAMED: Final = ("", "unknown")
-"""What a socket is called that nobody gave a name."""
+"""The names that systemd reports for a socket without a FileDescriptorName."""
 
 
 def passed_sockets(
     environment: MutableMapping[str, str], names: tuple[str, ...]
 ) -> dict[str, socket.socket]:
-    """The listening sockets that systemd opened, each by its FileDescriptorName, one of `names`; one
-    alone may go without and is the first of them. Children are not told of them. Raises ConfigError."""
+    """Return the listening sockets that systemd passed, keyed by FileDescriptorName.
+
+    Each name must be in `names`. A single unnamed socket gets the first name. The LISTEN_ variables
+    are removed from `environment`, so that children do not see them. Raises ConfigError.
+    """
     told = [environment.pop(f"LISTEN_{what}", "") for what in ("PID", "FDS", "FDNAMES")]
     if told[0] != str(os.getpid()):
         return {}
@@ -45,13 +48,14 @@ def passed_sockets(
         )
         if not listens or one.family not in (socket.AF_INET, socket.AF_INET6):
             raise ConfigError(
-                f"the socket {name!r} that systemd passed is no TCP port that listens"
+                f"the socket {name!r} from systemd is not a listening TCP socket. Use "
+                "ListenStream= with a port"
             )
     return sockets
 
 
 def notify(state: str) -> None:
-    """Tell systemd, where it started this process and wants to know."""
+    """Send a state such as READY to systemd, if NOTIFY_SOCKET is set."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if path:
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as to:

@@ -1,4 +1,4 @@
-"""A gateway worker of `serve`: S3 on an inherited socket."""
+"""The worker process of `serve` and `gateway`, which serves S3 on an inherited socket."""
 
 import asyncio
 import socket
@@ -30,13 +30,15 @@ from placement.runtime.descriptors import raise_descriptor_limit
 COUNTS_VERB = 96
 DRAIN_SECONDS = 25.0
 BUFFERS = 8
-"""Of 2 MiB, for bodies of large writes of one worker: more than its core can code at a time."""
+"""The number of 2 MiB buffers for a worker's large uploads. It is more than one core can encode at
+once.
+"""
 
 
 async def run_worker(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """The role's main."""
+    """Serve S3 requests until `stop` is set, then finish the requests in progress."""
     clients = await connect(settings, buffers=BUFFERS)
     counts = RequestCounts(instance=clients.randomness.token(8))
     watch = ProcessWatch(f"worker-{settings.number}").start()
@@ -115,7 +117,9 @@ async def run_worker(
 
 
 def _neighbours(settings: ProcessSettings) -> ConnectionBalancer | None:
-    """The other workers of the port, if there are any."""
+    """Return the balancer that passes connections between the workers, or None for a single
+    worker.
+    """
     if settings.workers == 1:
         return None
     others = {

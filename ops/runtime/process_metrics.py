@@ -12,11 +12,15 @@ from placement.rpc.server import Request
 PROCESS_VERB = 97
 LAG_SAMPLE_SECONDS = 0.5
 LAG_WINDOW_SAMPLES = 120
-"""The lag that is shown is the worst of the last one to two windows of so many samples."""
+"""The samples per window. The reported lag is the maximum of the current and the previous
+window.
+"""
 
 
 class CommitFacts(msgspec.Struct, array_like=True, frozen=True):
-    """Group commits since the process began, their members in all, and the time spent in them."""
+    """Totals since the process started: group commits, the writes in them, and the time that they
+    took.
+    """
 
     commits: int
     members: int
@@ -24,8 +28,11 @@ class CommitFacts(msgspec.Struct, array_like=True, frozen=True):
 
 
 class MetadataFacts(msgspec.Struct, array_like=True, frozen=True):
-    """Room of the metadata store. `quota_bytes`: what its file may grow to, 0 where nobody knows;
-    `full`: it refuses what needs room."""
+    """The space usage of the metadata store.
+
+    `quota_bytes` is its maximum size, or 0 if that is unknown. `full` means that it rejects writes
+    that need space.
+    """
 
     size_bytes: int
     in_use_bytes: int
@@ -34,7 +41,7 @@ class MetadataFacts(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ProcessCounts(msgspec.Struct, array_like=True, frozen=True):
-    """A snapshot of one process."""
+    """The resource usage of one process at one moment."""
 
     name: str
     cpu_seconds: float
@@ -47,7 +54,7 @@ class ProcessCounts(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ProcessWatch:
-    """Measures the process that it runs in. `start` it on the loop to be measured."""
+    """Measures the CPU time, memory and event loop lag of the current process."""
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -57,19 +64,19 @@ class ProcessWatch:
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self) -> "ProcessWatch":
-        """Begin to measure how late the loop runs what is due."""
+        """Start sampling the lag of the running event loop, and return self."""
         self._schedule(asyncio.get_running_loop())
         return self
 
     def stop(self) -> None:
-        """End it."""
+        """Stop sampling the event loop's lag."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     @property
     def loop_lag_seconds(self) -> float:
-        """How late a timer ran, at worst, in the last minute or two."""
+        """The longest delay of a timer in the last one to two minutes."""
         return max(self._worst)
 
     def counts(
@@ -77,7 +84,9 @@ class ProcessWatch:
         commits: dict[str, CommitFacts] | None = None,
         metadata: MetadataFacts | None = None,
     ) -> ProcessCounts:
-        """The snapshot; reading the memory takes a millisecond or so."""
+        """Return the current resource usage. Reading the memory statistics takes about a
+        millisecond.
+        """
         resident, proportional = _memory()
         return ProcessCounts(
             self._name,
@@ -95,7 +104,7 @@ class ProcessWatch:
         commits: Callable[[], dict[str, CommitFacts]] = dict,
         metadata: Callable[[], MetadataFacts | None] = lambda: None,
     ) -> Callable[[Request], None]:
-        """Answers `PROCESS_VERB`."""
+        """Return the RPC handler for `PROCESS_VERB`."""
 
         def handle(request: Request) -> None:
             counted = self.counts(commits(), metadata())
@@ -108,7 +117,7 @@ class ProcessWatch:
         self._timer = loop.call_at(self._expected, self._sample, loop)
 
     def _sample(self, loop: asyncio.AbstractEventLoop) -> None:
-        # Timers of this loop have a grain of a millisecond: less than that is not late.
+        # The loop's timers have a resolution of one millisecond, so a shorter delay is not lag.
         late = max(0.0, loop.time() - self._expected - 0.001)
         self._worst[-1] = max(self._worst[-1], late)
         self._samples += 1
@@ -119,7 +128,9 @@ class ProcessWatch:
 
 
 def _memory() -> tuple[int, int]:
-    """Resident and proportional set size in bytes; the latter is 0 where the kernel keeps it."""
+    """Return the resident and the proportional set size in bytes. The latter is 0 if it is
+    unavailable.
+    """
     resident = proportional = 0
     try:
         lines = Path("/proc/self/smaps_rollup").read_text().splitlines()

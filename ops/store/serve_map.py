@@ -33,10 +33,10 @@ def next_map(
     removed: Collection[Slot] = (),
     sizes: Mapping[DriveId, DriveSize] | None = None,
 ) -> ClusterMap | None:
-    """The map that fits these drives by slot (None where one is away), without `removed` ones that were emptied;
-    None for no change.
+    """Return the next map for these drives, or None if the current map already fits them.
 
-    Data written under an earlier map stays where it is until it is moved, so that map stays open.
+    `drives` has None for an offline drive. `removed` slots are dropped once they are drained. If
+    drives are added, the current epoch stays open, because its shards have not moved yet.
     """
     known = now.drives if now else ()
     slots = {drive.slot for drive in known} | set(removed)
@@ -45,7 +45,7 @@ def next_map(
     if now is None:
         return balance_map(ClusterMap(Epoch(1), added, asked or default_scheme(len(drives))))
     kept = tuple(d for d in now.drives if d.slot not in removed or d.state is DriveState.UP)
-    # Every process here is of this version: a map of version 0.1.0 gets the newest form at once.
+    # All processes of `serve` run this version, so an older map is upgraded at once.
     updated = dataclasses.replace(
         now, scheme=asked or now.scheme, drives=kept, binds_fragments=now.balanced
     )

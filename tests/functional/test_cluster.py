@@ -395,7 +395,7 @@ def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: 
     assert "does not match this cluster" in refused(*drive, key=other_key)
     other_key.chmod(0o644)
     assert "is accessible to other users" in refused(*drive, key=other_key)
-    assert "none of the drives is there" in refused(
+    assert "none of the --drive directories" in refused(
         "--drive", str(tmp_path / "nothing"), key=cluster.key_file
     )
     identity = next((cluster.directory / "node1").glob("*/ostraka.drive")).read_text()
@@ -406,7 +406,7 @@ def test_strangers_are_refused_in_one_sentence(cluster: LocalCluster, tmp_path: 
         (tmp_path / "copy").mkdir()
     (tmp_path / "copy" / "ostraka.drive").write_text(identity)
     (tmp_path / "drive" / "ostraka.drive").write_text(identity)
-    assert "bear one identity" in refused(
+    assert "have the same drive ID" in refused(
         *drive, "--drive", str(tmp_path / "copy"), key=cluster.key_file
     )
 

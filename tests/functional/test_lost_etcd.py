@@ -174,7 +174,7 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
 
         # They live, but cannot be asked. Later they can be reached again.
         folder.write_state(msgspec.structs.replace(folder.state(), others={}))
-        second.up("--alone").await_output("is the only one now")
+        second.up("--alone").await_output("now has the only copy")
         assert members.write(1, b"of m2") == b"of all"
         assert members.write(0, b"of the others") == b"of all"
         assert members.write(2, b"of the others") == b"of the others"
@@ -183,10 +183,10 @@ def test_who_goes_on_alone_asks_the_others_first_and_leaves_them_their_cluster(
 
         # One that was broken off is ended by whatever start comes next; then there is nothing to do.
         folder.write_state(msgspec.structs.replace(folder.state(), goes_on_alone=True))
-        second.up().await_output("is the only one now")
+        second.up().await_output("now has the only copy")
         assert members.write(1, b"of m2") == b"of m2"
         second.kill()
-        second.up("--alone").await_output("has the only copy of the metadata already")
+        second.up("--alone").await_output("already has the only copy")
         assert members.write(1, b"of m2") == b"of m2"
         assert [process.poll() is None for process in members.running] == [True, False, True]
         assert members.write(0, b"of the others") == b"of the others"
@@ -208,7 +208,7 @@ def test_one_machine_of_three_goes_on_alone(machines: list[Machine]) -> None:
     # The others live, but cannot be asked.
     folder = MachineFolder(first.state)
     folder.write_state(msgspec.structs.replace(folder.state(), others={}))
-    first.up("--alone").await_output("is the only one now")
+    first.up("--alone").await_output("now has the only copy")
     of_others = second.client(folder.credentials)
 
     def is_read() -> bool:

@@ -58,7 +58,7 @@ def test_the_other_members_give_etcds_data_again(machines: list[Machine]) -> Non
     # The one that began the cluster would begin an empty one.
     first.kill()
     shutil.rmtree(first.state / "etcd" / "member")
-    first.up().await_output("the other members give them again")
+    first.up().await_output("copying it from the other members")
     eventually(lambda: is_member_anew(first), 60)
     # Under a running one.
     shutil.rmtree(third.state / "etcd" / "member")
@@ -88,6 +88,6 @@ def test_a_machine_alone_that_has_lost_etcds_data_says_what_to_do(machines: list
     eventually(lambda: CliRunner().invoke(admin, create).exit_code == 0, 60)
     assert saved.is_file()
     alone.kill()
-    alone.up().await_output("no other machine has them. Put them back, or mount their disk")
+    alone.up().await_output("no other machine has a copy. Put it back or mount its disk")
     lost.rename(data)
     alone.await_output("ready http://")

@@ -101,7 +101,7 @@ def test_a_restart_refuses_nobody(directory: Path, tmp_path: Path) -> None:
 def test_a_port_that_nobody_would_serve_is_refused(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         store = started(directory, listener, "websites")
-        with pytest.raises(AssertionError, match="which no option asks for"):
+        with pytest.raises(AssertionError, match="no option enables that port"):
             store.start()
         store.kill()
 

@@ -37,7 +37,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     second.up("--join", tokens[1], "--audit-log", str(audit))
     for machine in (first, second, third):
         machine.await_output("ready http://")
-    assert "6 drives, scheme 4+2\nany one machine may be lost" in first.output
+    assert "6 drives, scheme 4+2\nreads and writes continue" in first.output
     credentials = first.state / "credentials.json"
     second.client(credentials).create_bucket(Bucket="first-bucket")
     second.client(credentials).put_object(Bucket="first-bucket", Key="key", Body=b"object")
@@ -76,7 +76,7 @@ def test_three_commands_make_a_cluster(machines: list[Machine]) -> None:
     stranger.up("--join", tokens[0])
     assert stranger.process is not None
     assert stranger.process.wait(30) == 2
-    assert f"the token has let m3 ({third.address}) in" in stranger.output
+    assert f"already used by m3 ({third.address}) in" in stranger.output
     said = "".join(machine.output for machine in machines)
     assert not any(secret in said for secret in (*tokens, credentials.read_text()))
     secrets = [path for m in machines[:3] for path in m.state.glob("*") if path.is_file()]

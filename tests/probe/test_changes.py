@@ -242,7 +242,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
     mount.mkdir()
     node.start()
     node.await_output("ready ")
-    assert f"drive {mount} is refused: it is empty" in node.output
+    assert f"drive {mount} is not used: it is empty" in node.output
     assert f"ostraka admin drive adopt {mount}" in node.output
     assert list(mount.iterdir()) == []
     eventually(lambda: drive_at(three, mount) == ["missing"], 30)
@@ -263,7 +263,7 @@ def test_three_hosts_survive_a_failed_mount_a_dead_drive_and_the_loss_of_a_host(
     assert any("5 drives are left" in warning for warning in warnings)
     node.start()
     node.await_output("ready ")
-    assert "is refused" not in node.output
+    assert "is not used" not in node.output
     eventually(lambda: drive_at(three, mount) == ["up"], 30)
     (new,) = [d.drive.hex() for d in look(three)[1] if d.path == str(mount)]
     assert new != old

@@ -24,7 +24,7 @@ class ClientGate:
         self.path: Final[Path] = folder.certificate.with_name("etcd.crt")
 
     def close(self, now_ns: int) -> None:
-        """Turn new clients away. Raises OSError."""
+        """Make the TLS handshake fail for new etcd clients. Raises OSError."""
         folder = self._folder
         certificate = certificates.new_certificate(
             folder.authority.read_bytes(),
@@ -38,7 +38,7 @@ class ClientGate:
         write_durably(self.path, certificate)
 
     def open(self) -> None:
-        """Let clients in. Raises OSError."""
+        """Let clients connect to the etcd member. Raises OSError."""
         link = self.path.with_suffix(".link")
         link.unlink(missing_ok=True)
         link.symlink_to(self._folder.certificate.name)

@@ -1,6 +1,7 @@
-"""Runs the agent's etcd maintenance: integrity (etcd_repair.py) and space (etcd_space.py).
+"""Runs the agent's etcd maintenance: integrity (repair.py) and space (space.py).
 
-These loops are independent of the agent's main loop, which needs an etcd that already serves clients.
+These loops are independent of the agent's main loop, which needs an etcd that already serves
+clients.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ _log = logging.getLogger("ostraka.machine")
 
 
 async def maintain_etcd(folder: MachineFolder, settings: MachineSettings) -> None:
-    """Run until cancelled."""
+    """Check the integrity and the free space of etcd's members until cancelled."""
     clock = SystemClock()
     options = replace(etcd_options(folder.cluster_settings()), maintenance_ignores_hostnames=True)
     etcd = EtcdMetastore(options, clock=clock, randomness=SystemRandomness())

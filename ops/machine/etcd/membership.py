@@ -1,4 +1,4 @@
-"""Decides which machines have a member of etcd. Pure: each machine asks what it has to do next."""
+"""Pure rules that decide which machines run an etcd member, and what each machine does next."""
 
 from collections.abc import Collection, Sequence
 from enum import Enum
@@ -9,23 +9,23 @@ from placement.metastore.etcd import EtcdMember
 
 
 class Action(Enum):
-    """What a machine does about its member."""
+    """The next change that a machine makes to etcd's membership."""
 
     NOTHING = "nothing"
     ADD = "add"
-    """Become a member that learns; `remove` is the member whose place it takes, if any."""
+    """Join as a learner, after removing the member in `Step.remove`, if there is one."""
     START = "start"
-    """It was added before, and has not started yet."""
+    """Start a member that was added but has never run."""
     PROMOTE = "promote"
-    """It has learned: let it vote."""
+    """Promote this machine's learner to a voting member."""
     REMOVE = "remove"
-    """Remove another one, that of a lost machine."""
+    """Remove the member of a lost machine."""
     FORGET = "forget"
-    """It was removed while it was away: its data is of no use."""
+    """Stop this machine's member, because it was removed while it was offline."""
 
 
 class Step(NamedTuple):
-    """One change at a time; after it the machine asks again."""
+    """One membership change. `remove` is the ID of the member to remove, or 0."""
 
     action: Action
     remove: int = 0
@@ -35,7 +35,10 @@ _NOTHING = Step(Action.NOTHING)
 
 
 def wanted_members(machines: int, members_max: int) -> int:
-    """An odd number: with an even one more machines have to be there, and no more may be lost."""
+    """Return how many etcd members a cluster of this size should have.
+
+    The number is odd: an even number needs a larger quorum and tolerates no more failures.
+    """
     count = max(1, min(machines, members_max))
     return count if count % 2 else count - 1
 
@@ -49,8 +52,11 @@ def next_step(
     lost: Collection[str],
     members_max: int,
 ) -> Step:
-    """For the machine `own`; `runs`: it has a member's data. `lost`: names of machines that have been away for
-    too long."""
+    """Return the next membership change for the machine `own`.
+
+    `runs` is whether the machine has a member that can run. `lost` names the machines that have
+    been offline for longer than the grace period.
+    """
     mine = next((member for member in members if own.etcd_peer_url in member.peer_urls), None)
     if runs:
         if mine is None:
@@ -62,16 +68,16 @@ def next_step(
         if not mine.name:
             return Step(Action.START)
         if not any(member.name and not member.learner for member in members if member != mine):
-            return _NOTHING  # it still runs, and nobody else has what it knows
-        # With a name it has run: its data is lost, and under the old identity it may not come back.
+            return _NOTHING  # the member is still running, and has the only copy of the data
+        # A member with a name has run before. It has lost its data, so it needs a new identity.
         return Step(Action.ADD, mine.id)
     here = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
     staying = [member for member in members if here.intersection(member.peer_urls)]
     if own.leaving or any(member.learner for member in staying):
-        return _NOTHING  # one after the other
+        return _NOTHING  # only one member joins at a time
     if len(staying) >= wanted_members(len(here), members_max):
         return _NOTHING
-    # One that learns and is gone would keep others from it for ever: etcd takes one at a time.
+    # etcd allows only one learner, so a lost learner would block all additions. Remove it first.
     leaving = {m.etcd_peer_url for m in machines if m.leaving and m.name not in lost}
     gone = [m for m in members if m not in staying and m.learner]
     gone += [m for m in members if m not in staying and not leaving.intersection(m.peer_urls)]
@@ -81,8 +87,11 @@ def next_step(
 def _remove_spare(
     members: Sequence[EtcdMember], machines: Collection[MachineRecord], lost: Collection[str]
 ) -> Step:
-    """Of an even number of members a lost one is of no use, and may cost the majority when one more is lost. There
-    are four after one of five has left."""
+    """Remove a lost machine's member if the number of members is even, as after one of five has
+    left.
+
+    Such a member raises the quorum without contributing a vote.
+    """
     away = {machine.etcd_peer_url for machine in machines if machine.name in lost}
     gone = [member for member in members if away.intersection(member.peer_urls)]
     voting = [member for member in members if not member.learner]
@@ -99,8 +108,11 @@ def next_removal(
     lost: Collection[str],
     members_max: int,
 ) -> int:
-    """For the machine `own`, which leaves: the member to remove next, in the end its own; 0: others are to take
-    its place first. It has to run until then, and lost ones go before it: a majority must agree each time."""
+    """Return the member that the leaving machine `own` removes next, or 0 if it must wait for
+    replacements.
+
+    The members of lost machines are removed before its own, because each removal needs a quorum.
+    """
     here = {m.etcd_peer_url for m in machines if not m.leaving and m.name not in lost}
     voting = [m for m in members if not m.learner and here.intersection(m.peer_urls)]
     if len(voting) < wanted_members(len(here), members_max):

@@ -35,7 +35,11 @@ def find_etcd(given: str, *, accept_faulty: bool) -> str:
     """Return the path of the given program, or of the etcd in PATH. Raises ConfigError."""
     program = shutil.which(given or "etcd")
     if program is None:
-        missed = f"{given} is no program" if given else "there is no etcd on this machine"
+        missed = (
+            f"{given} is not an executable program"
+            if given
+            else "etcd is not installed on this machine"
+        )
         raise ConfigError(f"{missed}: {_how_to_install()}")
     version = version_of(program)
     fault = worst_known_bug(version)
@@ -58,10 +62,10 @@ def version_of(program: str) -> str:
             env=etcd_environment(os.environ),
         ).stdout
     except (OSError, subprocess.SubprocessError) as error:
-        raise ConfigError(f"{program} does not run: {_how_to_install()}") from error
+        raise ConfigError(f"{program} cannot be run: {_how_to_install()}") from error
     found = _VERSION.search(output)
     if found is None:
-        raise ConfigError(f"{program} is no etcd: {_how_to_install()}")
+        raise ConfigError(f"{program} is not etcd: {_how_to_install()}")
     return found[1]
 
 
@@ -104,15 +108,18 @@ def etcd_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def run_etcd(command: list[str]) -> int:
-    """In the place of this process, which is a child made for it. Raises OSError."""
+    """Replace this process, which must be a forked child, with etcd. Raises OSError."""
     for number in (signal.SIGTERM, signal.SIGINT):  # SIGHUP stays ignored, also after the exec
         signal.signal(number, signal.SIG_DFL)
-    os.execvpe(command[0], command, etcd_environment(os.environ))  # noqa: S606 - its own words, no shell
+    os.execvpe(command[0], command, etcd_environment(os.environ))  # noqa: S606 - no shell is involved
 
 
 def work_with_etcd(command: list[str], work: Callable[[], None]) -> None:
-    """Do it in a child, while etcd runs as another: etcd's client has threads, and a process that has some cannot
-    be forked any more. Raises Refused."""
+    """Start etcd, run `work` in a child process, then stop etcd. Raises Refused if `work` fails.
+
+    The work needs its own process because the etcd client starts threads, after which forking is
+    unsafe.
+    """
     read, write = os.pipe()
     children = [fork(partial(run_etcd, command), "ostraka etcd", closing=(read, write))]
     try:
@@ -122,7 +129,11 @@ def work_with_etcd(command: list[str], work: Callable[[], None]) -> None:
         with open(read) as told:
             refusal = told.read()
         if not worker.wait(_STOP_SECONDS) or worker.returncode:
-            raise Refused(refusal or f"it ended with status {worker.returncode}: run it again")
+            raise Refused(
+                refusal
+                or f"the process that writes to etcd ended with status {worker.returncode}. Run the "
+                "command again"
+            )
     finally:
         for child in children:
             child.send_signal(signal.SIGTERM)

@@ -1,8 +1,9 @@
-"""Verifies this machine's etcd member after each start, and removes a damaged member so that it is replaced.
+"""Verifies this machine's etcd member after each start, and removes a damaged member so that it is
+replaced.
 
-Removal is the only step taken here. The agent then finds that its machine has no member, moves the old data aside,
-joins as a learner and is promoted (etcd_membership.py). So there is no progress to record, and a machine that is
-killed during a replacement continues it at its next start.
+Removal is the only step taken here. The agent then finds that its machine has no member, moves the
+old data aside, joins as a learner and is promoted (membership.py). So there is no progress to
+record, and a machine that is killed during a replacement continues it at its next start.
 """
 
 import math
@@ -33,7 +34,7 @@ _DISPUTED: Final = (
 
 
 class MemberRepair:
-    """The integrity checks of one machine."""
+    """Verifies one machine's etcd member, and removes members whose data is damaged."""
 
     def __init__(
         self, folder: MachineFolder, settings: MachineSettings, etcd: EtcdMetastore, clock: Clock
@@ -58,7 +59,10 @@ class MemberRepair:
         return self._closure is not None
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next step, if any. Raises Refused with advice, MetastoreUnavailable, ConfigError."""
+        """Take the next verification or repair step, if any.
+
+        Raises Refused with advice for the operator, MetastoreUnavailable or ConfigError.
+        """
         peer_url, name = self._settings.etcd_url("etcd peers"), self._settings.name
         own = next((m for m in members if m.name == name), None) or next(
             (m for m in members if peer_url in m.peer_urls), None
@@ -168,7 +172,7 @@ class MemberRepair:
             )
         if {one.id for one in current} != {one.id for one in compared}:
             return
-        if member.id != self._announced_id:  # etcd refuses removals for some seconds after a start
+        if member.id != self._announced_id:  # etcd rejects removals for some seconds after a start
             self._announced_id = member.id
             print_status(
                 f"replacing etcd member {member.name} from the other members: {reason}. Its old data is kept on its"

@@ -36,7 +36,9 @@ _STABLE_SECONDS: Final = 600.0
 """A member that ran this long was not in a crash loop."""
 _EXIT_SECONDS: Final = 20.0
 _REJECTED: Final = "its data belongs to a member that was removed from the cluster"
-"""Why etcd exits with status 0, as after an old copy of its directory was restored."""
+"""The reason recorded when etcd exits with status 0, as it does after an old copy of its data is
+restored.
+"""
 _HARMLESS: Final = re.compile(
     r"failed to update storage version.*missing (term|confstate) information"
     r"|Validation on configuration change failed.*too many learner members"
@@ -101,8 +103,9 @@ def version_options(version: str, *, initial_check: bool) -> list[str]:
     prefix = "--experimental-" if is_old else "--"
     options = [
         f"{prefix}corrupt-check-time={CORRUPTION_CHECK_SECONDS:g}s",
-        # A certificate of the cluster's own authority identifies a peer. Its source address may differ from the
-        # address in that certificate, behind NAT or on an interface with several addresses.
+        # A certificate from the cluster's own CA identifies a peer. Its source address may differ
+        # from the address in that certificate, behind NAT or on an interface with several
+        # addresses.
         f"{prefix}peer-skip-client-san-verification=true",
     ]
     if initial_check and is_old:

@@ -58,7 +58,7 @@ class _Schedule(NamedTuple):
 
 
 class SpaceMaintenance:
-    """The space maintenance of one machine, which is idle unless its member leads."""
+    """Compacts and defragments etcd. It is idle unless this machine's member is the leader."""
 
     def __init__(self, name: str, etcd: EtcdMetastore, clock: Clock) -> None:
         self._name = name
@@ -69,7 +69,9 @@ class SpaceMaintenance:
         self._previous_revision = 0
 
     async def check(self, members: Sequence[MemberStatus]) -> None:
-        """Take the next step, if any. Raises Refused with advice, MetastoreUnavailable."""
+        """Take the next step to free space, if any. Raises Refused with advice, or
+        MetastoreUnavailable.
+        """
         own = next((m for m in members if m.name == self._name and m.leader), None)
         previous, self._previous_revision = self._previous_revision, own.revision if own else 0
         # A new leader skips one turn: its predecessor's last request may still be on its way.

@@ -1,5 +1,6 @@
-"""Lets a node of a cluster say on a new drive of its own that it takes the place of a dead one: for the admin port
-of any gateway."""
+"""Handles the RPC by which the admin API makes a node's new drive the replacement of a dead
+drive.
+"""
 
 import asyncio
 import os
@@ -22,16 +23,20 @@ _read: MessageDecoder[tuple[bytes, bool]] = MessageDecoder(tuple[bytes, bool])
 def adoption_of(
     node: Node, metastore: Metastore, name: str, cluster_id: bytes
 ) -> Callable[[Request], Awaitable[None]]:
-    """Answers `Verb.ADOPT`: why not, or "". The node finds the new drive by itself then."""
+    """Return the handler of `Verb.ADOPT`, which responds with an error message or "" on success.
+
+    The handler only marks the new drive. The node then detects the drive by itself.
+    """
 
     async def adopt(dead: DriveId, *, no_mount: bool) -> None:
         found = next((report for report in node.reports() if report.drive == dead), None)
         if found is None:
-            raise AdoptionRefused("this machine has no such drive any more", "drive_not_on_node")
+            raise AdoptionRefused("the node no longer has this drive", "drive_not_on_node")
         served = await last_drive_at(metastore, name, found.path)
         if served is None or served.drive != dead:
             raise AdoptionRefused(
-                f"{found.path} was given up already: start the node again, and it takes the new drive",
+                f"the drive at {found.path} has already been marked out. Restart the node to use "
+                "the new drive",
                 "drive_path_released",
                 path=found.path,
             )

@@ -1,4 +1,6 @@
-"""Decides which drive a node of a cluster expects in each folder, and gives new drives the places of dead ones."""
+"""Decides which drive a cluster node expects at each path, and lets new drives replace dead
+ones.
+"""
 
 import asyncio
 import logging
@@ -30,30 +32,38 @@ from storage_node.io.files import RealFiles
 
 RETRY_SECONDS = 1.0
 UNASSIGNED_SLOT = Slot(0xFFFF_FFFF)
-"""In the identity of a drive made by a node: the cluster map knows its slot, the drive need not."""
+"""The slot in the identity file of a drive that a node created. Only the cluster map has its real
+slot.
+"""
 
 log = logging.getLogger("ostraka.node")
 
 
 @dataclass(frozen=True, slots=True)
 class ServedBefore:
-    """`held`: the drives that the node served from its folders, and that are missed. `mapped`: all drives of the
-    cluster map."""
+    """What the cluster remembers about a node's drives.
+
+    `held` has the drive that the node last served at each path, if the cluster still needs it.
+    `mapped` has all drives of the cluster map.
+    """
 
     held: Mapping[str, ServedDrive]
     mapped: Collection[DriveId]
 
 
 class Successor:
-    """Gives a new drive of this node the place of the one that it replaces by an operator's word."""
+    """Records in the cluster map that a new drive of this node replaces a dead drive."""
 
     def __init__(self, metastore: Metastore, node: str, host: str, zone: str) -> None:
         self._maps = MapStore(metastore)
         self._node, self._host, self._zone = node, host, zone
 
     async def take_over(self, _: Slot, old: DriveId, new: DriveId) -> None:
-        """In the cluster map: the keeper then rebuilds there what the old one held. Raises
-        MetastoreUnavailable."""
+        """Replace `old` with `new` in the cluster map, so that the keeper rebuilds the shards on
+        `new`.
+
+        Raises MetastoreUnavailable.
+        """
         record = DriveRecord(
             drive=new,
             node=self._node,
@@ -73,7 +83,7 @@ class Successor:
             await self._maps.change(edit)
         except Refused as error:
             raise MetastoreUnavailable(str(error)) from error
-        log.info("drive %s takes the place of %s", new.hex()[:12], old.hex()[:12])
+        log.info("drive %s replaces drive %s", new.hex()[:12], old.hex()[:12])
 
 
 async def cluster_of(paths: Sequence[str]) -> bytes:
@@ -84,7 +94,9 @@ async def cluster_of(paths: Sequence[str]) -> bytes:
 
 
 async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -> ServedBefore:
-    """Which drives these folders held when this node served them last. Raises Refused."""
+    """Look up which drives this node last served at these paths, waiting for etcd. Raises
+    Refused.
+    """
     while True:
         try:
             now, _ = await MapStore(metastore).current()
@@ -93,12 +105,14 @@ async def served_before(metastore: Metastore, name: str, paths: Sequence[str]) -
         except MembershipError as error:
             raise Refused(str(error)) from error
         except MetastoreUnavailable as error:
-            log.warning("cannot read what was served before (trying on): %s", error)
+            log.warning("cannot read this node's previous drives from etcd, retrying: %s", error)
             await asyncio.sleep(RETRY_SECONDS)
 
 
 async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveConfig, ...]:
-    """The drives that are there, or are missed there. Raises Refused."""
+    """Return the configuration of the drive that is present or expected at each path. Raises
+    Refused.
+    """
     probes = await asyncio.to_thread(probe_drives, paths)
     _require_no_duplicates(probes)
     responsive = [path for path, probe in probes.items() if probe.is_responsive]
@@ -112,13 +126,15 @@ async def drives_of(paths: Sequence[str], before: ServedBefore) -> tuple[DriveCo
         except DriveRejected as error:
             raise Refused(str(error)) from error
         except _Unusable as error:
-            # Most likely a mount that is not mounted, or a dead drive: no reason to keep the others back.
+            # Probably a missing mount or a dead drive. The other drives are served anyway.
             if path in before.held:
                 identities[path] = None
             else:
-                log.error("%s: it is left out until the node starts again", error)  # noqa: TRY400
+                log.error("%s. The drive is not used until the node restarts", error)  # noqa: TRY400
     if not any(probes[path].inode for path in identities):
-        raise Refused("none of the drives is there")
+        raise Refused(
+            "none of the --drive directories is accessible. Check that the drives are mounted"
+        )
     missed = _missed_drives(identities, before.held)
     return tuple(_drive_at(*found, missed, before.mapped) for found in identities.items())
 
@@ -133,18 +149,19 @@ def _require_no_duplicates(probes: Mapping[str, DriveProbe]) -> None:
     for path, probe in probes.items():
         if probe.identity and (first := seen.setdefault(probe.identity.drive, path)) != path:
             raise Refused(
-                f"{first} and {path} bear one identity: one of them is a copy. Keep the one that the cluster"
-                " used last, and unmount or move the other"
+                f"{first} and {path} have the same drive ID, so one is a copy of the other. Keep "
+                "the one that the cluster used last, and unmount or move the other"
             )
 
 
 def _missed_drives(
     identities: Mapping[str, DriveIdentity | None], held: Mapping[str, ServedDrive]
 ) -> dict[str, ServedDrive]:
-    """Return the drive to wait for in each folder that has none.
+    """Return the drive to wait for at each path whose drive is missing.
 
-    A folder whose drive is now mounted elsewhere is free for a new drive, unless that drive took the folder of a
-    missing one. Then the mounts were swapped, and the missing drive belongs in the vacated folder.
+    A path whose drive is now mounted elsewhere is free for a new drive, unless that drive took the
+    path of a missing one. Then the mounts were swapped, and the missing drive belongs at the
+    vacated path.
     """
     here = {identity.drive for identity in identities.values() if identity is not None}
     missed = {path: served for path, served in held.items() if served.drive not in here}
@@ -158,18 +175,21 @@ def _missed_drives(
 
 
 class _Unusable(Exception):
-    """A folder that says nothing of its drive now."""
+    """A drive's directory or identity file cannot be read at the moment."""
 
 
 def _identity_in(path: str, probe: DriveProbe) -> DriveIdentity | None:
-    """None: no drive was made there. Raises DriveRefused, _Unusable."""
+    """Read a drive's identity, or return None for a directory that has none.
+
+    Raises DriveRejected or _Unusable.
+    """
     if not probe.is_responsive:
         raise _Unusable(f"drive {path} does not respond")
     try:
         if not Path(path).is_dir():
-            raise _Unusable(f"drive {path} is not a folder")
+            raise _Unusable(f"drive {path} is not a directory")
         return read_identity(RealFiles(), path)
-    except IdentityDamaged as error:  # its segments may tell whose it is
+    except IdentityDamaged as error:  # the drive's segments may still identify it
         raise _Unusable(str(error)) from error
     except OSError as error:
         raise _Unusable(f"drive {path} cannot be read: {error.strerror}") from error
@@ -181,8 +201,10 @@ def _drive_at(
     missed: Mapping[str, ServedDrive],
     mapped: Collection[DriveId],
 ) -> DriveConfig:
-    """The drive as its folder says it is; an empty one is made a drive unless another is missed
-    there: that one is waited for."""
+    """Return the configuration for one path.
+
+    A directory without an identity becomes a new drive, unless a missing drive is expected there.
+    """
     if identity is not None:
         old = identity.replaces
         takes_over = old is not None and old in mapped and identity.drive not in mapped
@@ -198,7 +220,8 @@ def _drive_at(
 def _not_free(path: str, drive: DriveId) -> str:
     name = drive.hex()[:12]
     return (
-        f"drive {path} is refused: it is empty or not there, but this node served drive {name} from there, and"
-        " the cluster map names that drive. If its mount failed, mount it: it is taken back by itself. If it is"
-        f" gone for good, mount a new one there and say `ostraka admin drive adopt {path}`"
+        f"drive {path} is not used: it is empty or missing, but the cluster map still has drive "
+        f"{name}, which this node served from there. If the mount failed, mount it, and the node "
+        "uses it again. If the drive is permanently lost, mount a new one there and run `ostraka "
+        f"admin drive adopt {path}`"
     )

@@ -50,16 +50,18 @@ from storage_node.rpc.wire import NodeVerb
 
 REPORT_SECONDS = 1.0
 FREE_SHARE = 0.02
-"""A registered drive's free space is written anew when it changed by this share of its capacity."""
+"""A drive's record is updated when its free space has changed by this fraction of its capacity."""
 LEAVE_SECONDS = 0.5
-"""From leaving the membership to refusing calls: gateways learn of it by watch meanwhile."""
+"""The delay between unregistering and closing the port, in which gateways learn that the node has
+left.
+"""
 
 log = logging.getLogger("ostraka.node")
 
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """What the command line says. `address` is what others dial."""
+    """The validated options of a storage node. Other processes connect to `advertise_host`."""
 
     cluster: ClusterSettings
     drives: tuple[str, ...]
@@ -71,11 +73,11 @@ class NodeOptions:
     tls: ssl.SSLContext | None = None
     wire_only: bool = False
     admin_listener: socket.socket | None = None
-    """Where health and metrics are told; None: nowhere."""
+    """The socket for health checks and metrics, or None for no admin port."""
 
 
 async def run_node(options: NodeOptions, stop: asyncio.Event, ready: Callable[[], None]) -> None:
-    """Until `stop`, or until another process takes this node's name. Raises Refused."""
+    """Run a storage node until `stop` is set or another process takes its name. Raises Refused."""
     watch = ProcessWatch("node").start()
     health = NodeHealth(watch)
     port = await _health_port(options.admin_listener, health)
@@ -131,7 +133,8 @@ async def _serve(
         except OSError as error:
             where = format_address(options.listen_host, options.listen_port)
             raise Refused(
-                f"cannot listen on {where}: {error.strerror}; --listen HOST:PORT says where"
+                f"cannot listen on {where}: {error.strerror}. Choose another address with "
+                "--listen HOST:PORT"
             ) from error
         record = NodeRecord(
             name=f"{options.host}:{port}",
@@ -151,7 +154,7 @@ async def _serve(
         ready()
         print_status(f"ready node {record.name}")
         remembering = start_supervised(
-            partial(_remember, metastore, name, node, drives), clock, "remembering the drives"
+            partial(_remember, metastore, name, node, drives), clock, "recording the drives' paths"
         )
         age.start()
         await _tell_until(stop, registrar, record, node)
@@ -179,7 +182,7 @@ async def _patiently(work: Callable[[], Awaitable[None]]) -> None:
         except MembershipError as error:
             raise Refused(str(error)) from error
         except MetastoreUnavailable as error:
-            log.warning("cannot tell how old the metadata is (trying on): %s", error)
+            log.warning("cannot check the age of the metadata, retrying: %s", error)
             await asyncio.sleep(REPORT_SECONDS)
 
 
@@ -198,14 +201,14 @@ async def _register(
         except MembershipError as error:
             raise Refused(str(error)) from error
         except MetastoreUnavailable as error:
-            log.warning("cannot register (trying on): %s", error)
+            log.warning("cannot register this node in etcd, retrying: %s", error)
             await asyncio.sleep(REPORT_SECONDS)
 
 
 async def _tell_until(
     stop: asyncio.Event, registrar: Registrar, record: NodeRecord, node: Node
 ) -> None:
-    """Keep what is registered of the drives true."""
+    """Keep the drives' records in etcd up to date until `stop` is set. Raises Refused."""
     known: dict[bytes, DriveRecord] = {}
     while not stop.is_set():
         records = _records(record, node.reports(), known)
@@ -224,14 +227,14 @@ async def _tell_until(
 async def _remember(
     metastore: Metastore, name: str, node: Node, drives: Sequence[DriveConfig]
 ) -> None:
-    """Write down which drive each folder holds, as often as one has another. Does not end."""
+    """Record in etcd which drive is at each path, whenever that changes. Runs until cancelled."""
     slots = {drive.path: drive.slot for drive in drives}
     written: dict[str, DriveId] = {}
     while True:
         for report in node.reports():
             if report.condition not in LOST and written.get(report.path) != report.drive:
                 served = ServedDrive(report.drive, slots[report.path])
-                with contextlib.suppress(MetastoreUnavailable):  # with the next look, then
+                with contextlib.suppress(MetastoreUnavailable):  # retried in the next round
                     await record_drive_path(metastore, name, report.path, served)
                     written[report.path] = report.drive
         await asyncio.sleep(REPORT_SECONDS)
@@ -240,7 +243,9 @@ async def _remember(
 def _records(
     node: NodeRecord, reports: Sequence[DriveReport], known: dict[bytes, DriveRecord]
 ) -> list[DriveRecord]:
-    """A record of every drive with an identity; small changes of free space are not worth one."""
+    """Return a record for every drive that has an identity, ignoring small changes in free
+    space.
+    """
     records = []
     for report in reports:
         if not any(report.drive):
@@ -262,7 +267,7 @@ def _records(
                 condition=report.condition.value,
                 capacity_bytes=report.capacity_bytes,
                 free_bytes=free_bytes,
-                # One that makes its index anew counts none yet; one that never held any makes none.
+                # A drive that is rebuilding its index reports no shards yet, but it does hold some.
                 holds_shards=report.shards > 0 or report.condition is DriveCondition.RECOVERING,
             )
         )
@@ -290,13 +295,16 @@ def _refuse_twins(reports: Sequence[DriveReport]) -> None:
     for report in reports:
         if any(report.drive) and report.drive in seen:
             raise Refused(
-                f"{seen[report.drive]} and {report.path} bear one identity: one of them is a copy"
+                f"{seen[report.drive]} and {report.path} have the same drive ID, so one is a copy "
+                "of the other. Unmount or move the copy"
             )
         seen[report.drive] = report.path
 
 
 def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:
-    """None without a certificate. Raises ConfigError."""
+    """Return the TLS context for a node's port, or None without a certificate. Raises
+    ConfigError.
+    """
     require_key_pair(certificate, key)
     if certificate is None or key is None:
         return None
@@ -307,7 +315,9 @@ def server_tls(certificate: Path | None, key: Path | None) -> ssl.SSLContext | N
 
 
 def absolute_drives(paths: Sequence[str]) -> tuple[str, ...]:
-    """The drives as given, `/mnt/d{1...6}` as six, made absolute; ValueError when two are one folder."""
+    """Expand ranges like `/mnt/d{1...6}` and return absolute paths. Raises ValueError for
+    duplicates.
+    """
     named = [one for path in paths for one in expand_ranges(path, DRIVES_MAX)]
     absolute = [os.path.abspath(path) for path in named]
     resolved = run_on_drives(os.path.realpath, absolute)

@@ -1,4 +1,6 @@
-"""Answers a cluster node's `STATS` request: its counters, and what the health check needs to know about it."""
+"""Handles a cluster node's `STATS` request, which returns its counters and input for the health
+check.
+"""
 
 from collections.abc import Awaitable, Callable
 
@@ -15,7 +17,10 @@ _COMMAND_ROLE = "admin"
 
 
 def stats_handler(node: Node) -> Callable[[Request], Awaitable[None]]:
-    """Return the handler. Gateways register nowhere, so only the nodes that they connect to know their builds."""
+    """Return the handler of `Verb.STATS`.
+
+    The response includes the builds of the node's clients, because gateways register nowhere else.
+    """
     build, directories = build_id(), EmptyDirectories()
 
     async def handle(request: Request) -> None:

@@ -1,5 +1,6 @@
-"""Opens the metadata of `serve`, and first writes it anew from the drives where it is gone, damaged, or older
-than they remember."""
+"""Opens the metadata of `serve`, after restoring it from the drives if it is missing, damaged or
+stale.
+"""
 
 import asyncio
 import contextlib
@@ -59,14 +60,18 @@ from storage_node.metadata_log.recovery import bring_up_to_date, fill_from_log
 log = logging.getLogger("ostraka.metadata")
 
 LOOK_SECONDS = 1.0
-"""Of a start, for looking at all keys: some half a million."""
+"""The time that a start may spend verifying the metadata. It is enough for about 500,000 keys."""
 REVISIONS_SKIPPED = 1_000_000
-"""Metadata that is written anew begins so far behind the newest revision known: none is given twice."""
+"""Restored metadata starts this far above the highest known revision, so that no revision is
+reused.
+"""
 
 
 class Opened(NamedTuple):
-    """`incarnation` names this life of the metadata. `held`: what happened lately is missing, and only
-    shards may tell of it."""
+    """The opened metadata store and its incarnation number.
+
+    `held` is set if recent changes are missing from the metadata and may survive only as shards.
+    """
 
     owner: SqliteOwner
     incarnation: int
@@ -74,7 +79,7 @@ class Opened(NamedTuple):
 
 
 class _Older(NamedTuple):
-    """How old the metadata is that something newer may take the place of."""
+    """The position of stale metadata. Only a copy that is newer may replace it."""
 
     incarnation: int = 0
     revision: int = 0
@@ -83,13 +88,15 @@ class _Older(NamedTuple):
 async def open_metadata(
     settings: ProcessSettings, survey: StoreSurvey, clock: Clock, randomness: Randomness
 ) -> Opened:
-    """Open the metadata of the history that the survey accepted. Raises Refused."""
+    """Open the metadata of the history that the survey accepted, restoring it if necessary. Raises
+    Refused.
+    """
     path = str(Path(settings.directory, "metadata", "metadata.sqlite"))
     older = _Older()
     if survey.discards_metadata:
-        trouble = "is not that of the chosen drives"
+        trouble = "does not belong to the chosen drives"
     elif _is_gone(path) and identities(settings):
-        trouble = "is gone"
+        trouble = "is missing"
     elif await asyncio.to_thread(confirm_damage, path):
         trouble = "is damaged"
     elif (lacking := await asyncio.to_thread(_bring_log, settings, path)) is not None:
@@ -100,7 +107,7 @@ async def open_metadata(
             if behind is None:
                 return opened
             await opened.owner.close()
-            trouble, older = "is older than the drives remember", behind
+            trouble, older = "is older than the revision recorded on the drives", behind
         except MetastoreUnavailable as error:
             if not is_corruption_error(error.__cause__):
                 raise Refused(str(error)) from error
@@ -114,8 +121,10 @@ async def open_metadata(
 
 
 def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
-    """Apply what the log on the drives has beyond the file; how old that is when it is not possible. Raises
-    Refused."""
+    """Apply the newer records of the drives' log to the metadata file. Raises Refused.
+
+    Return None on success, or the file's position if it cannot be brought up to date.
+    """
 
     def bring() -> LogPosition | None:
         return bring_up_to_date(
@@ -141,7 +150,7 @@ def _bring_log(settings: ProcessSettings, path: str) -> _Older | None:
         if is_corruption_error(error):
             log.warning("%s cannot be brought up to date: %s", path, error)
             return _Older()
-        # As it is it would void what the drives alone have.
+        # Using the file as it is would discard the changes that only the drives have.
         raise Refused(f"{path} cannot be brought up to date from the drives: {error}") from error
     if worth is None:
         return None
@@ -155,14 +164,16 @@ def _is_gone(path: str) -> bool:
 async def _open(
     settings: ProcessSettings, files: RealFiles, path: str, clock: Clock, randomness: Randomness
 ) -> tuple[Opened, _Older | None]:
-    """What is there, and how old it is if the drives may know better. Raises Refused,
-    MetastoreUnavailable."""
+    """Open the metadata file. Also return its position if the drives may have newer metadata.
+
+    Raises Refused or MetastoreUnavailable.
+    """
     owner = SqliteOwner(
         path, clock, cluster_id=settings.cluster_id, report_progress=tell_supervisor(settings)
     )
     owner.is_starting = True
     try:
-        with contextlib.suppress(TimeoutError):  # many keys are looked at later, beside clients
+        with contextlib.suppress(TimeoutError):  # the rest is verified in the background
             async with asyncio.timeout(LOOK_SECONDS):
                 await owner.verify(share=1.0)
         await mend_records(settings, owner, files)
@@ -170,7 +181,10 @@ async def _open(
             owner, settings.cluster_key, randomness, cluster_id=settings.cluster_id
         )
         if record.cluster_id != settings.cluster_id:
-            raise Refused("the metadata belongs to another store")
+            raise Refused(
+                "the metadata belongs to another store. Restore this store's DIR/metadata from a "
+                "backup"
+            )
         (current,) = await owner.get_many([keys.MAP_CURRENT])
         readable = [drive.path for drive in settings.drives if not drive.is_withheld]
         remembered = read_newest_mark(RealFiles(), readable, settings.cluster_id)
@@ -194,7 +208,7 @@ async def _open(
         await owner.close()
         key = Path(settings.directory, "cluster.key")
         raise Refused(
-            f"{key} is damaged, or that of another store: {key_remedy(settings.directory)}"
+            f"{key} is damaged or belongs to another store: {key_remedy(settings.directory)}"
         ) from error
     except MembershipError as error:
         await owner.close()
@@ -207,21 +221,23 @@ async def _open(
 async def _write_anew(
     settings: ProcessSettings, survey: StoreSurvey, path: str, trouble: str, older: _Older
 ) -> None:
-    """Let what the drives know take the place of the metadata, if that is newer. Raises Refused."""
-    # Imported here: hardly any start needs it.
+    """Replace the metadata with the copy on the drives, if that copy is newer. Raises Refused."""
+    # Imported here because few starts need these modules.
     from ops.rebuild.drive_contents import UnreadableBlob
     from ops.rebuild.from_drives import fill_draft
     from ops.rebuild.restore import find_newest_on_node
     from ops.rebuild.served_node import wait_for_recovery
 
     tell = tell_supervisor(settings)
-    tell(f"the metadata {trouble}: what the drives know is read")
+    tell(f"the metadata {trouble}; looking for a copy on the drives")
     drives = identities(settings)
     for root, identity in drives:
-        with contextlib.suppress(OSError):  # no map tells their places yet, as opening them needs
+        # opening a drive needs its identity, and no map exists yet
+        with contextlib.suppress(OSError):
             repair_identity(RealFiles(), root, identity)
     remembered = read_newest_mark(RealFiles(), [path for path, _ in drives], settings.cluster_id)
-    # Drives that an operator takes over may hold shards that the chosen drives need to read their own copy.
+    # Drives that an operator takes over may hold shards that are needed to read the chosen drives'
+    # copy.
     taken_over = [replace(d, is_withheld=False) for d in survey.rejected if survey.is_chosen]
     others = identities(replace(settings, drives=taken_over))
     trusted = {identity.drive for _, identity in drives} if others else None
@@ -236,10 +252,11 @@ async def _write_anew(
             if await _write_from_log(settings, path, drives, remembered):
                 return
             if older != _Older():
-                tell(f"the metadata stays as it is: {error}")
+                tell(f"keeping the existing metadata: {error}")
                 return
             if never_used(settings.drives, reports):
-                move_database(path, path + REPLACED_SUFFIX)  # a first start that did not get far
+                # left over from a first start that failed early
+                move_database(path, path + REPLACED_SUFFIX)
                 return
             raise Refused(f"the metadata {trouble}, and {error}") from error
         end = newest.plan.end
@@ -249,8 +266,8 @@ async def _write_anew(
             copied = await fill_draft(draft, newest, nodes, settings.cluster_key, tell)
             if any(drive.node != NODE for drive in copied.map.drives):
                 raise Refused(
-                    "the drives have seen a later incarnation of the metadata: this store was moved to"
-                    " a cluster, whose nodes serve them"
+                    "the drives have a later incarnation of the metadata, because this store was "
+                    "moved to a cluster. Start the cluster instead of `ostraka serve`"
                 )
             unneeded = unneeded_slots(copied.map)
             away = [
@@ -259,9 +276,12 @@ async def _write_anew(
                 if drive.slot not in unneeded
                 and (drive.path not in reports or reports[drive.path].condition in LOST)
             ]
-            # The newest copy may lie on those that are away alone, and an older one looks just as whole.
+            # The newest copy may be only on the offline drives, and an older copy would look
+            # complete.
             if (needed := len(away) - copied.map.scheme.m) > 0:
-                refuse_without(settings, away, needed, "the newest metadata may be on them alone")
+                refuse_without(
+                    settings, away, needed, "they may hold the only copy of the newest metadata"
+                )
             if await _continue(settings, draft, since, remembered):
                 draft.finish(path + REPLACED_SUFFIX)
                 return
@@ -287,14 +307,19 @@ async def _write_anew(
             draft.finish(path + REPLACED_SUFFIX)
         except (UnreadableBlob, RecordError, MetastoreUnavailable) as error:
             draft.drop()
-            raise Refused(f"the metadata {trouble}, and cannot be written anew: {error}") from error
+            raise Refused(
+                f"the metadata {trouble}, and cannot be restored from the drives: {error}"
+            ) from error
         except BaseException:
             draft.drop()
             raise
 
 
 def never_used(drives: Sequence[DriveEntry], reports: Mapping[str, DriveReport]) -> bool:
-    """Whether each drive was seen to hold nothing. The folder of one that is away is as empty as a new one."""
+    """Return whether every drive is known to be empty.
+
+    An empty mount point proves nothing, because its drive may be offline.
+    """
     for drive in drives:
         report = reports.get(drive.path)
         if report is not None and report.condition in READABLE:
@@ -316,7 +341,9 @@ async def _write_from_log(
     drives: Sequence[tuple[str, DriveIdentity]],
     remembered: MetadataMark | None,
 ) -> bool:
-    """The same of a young store, of which there is no copy yet: its log tells all, from the beginning."""
+    """Restore the metadata of a store that has no snapshot yet from its log, and return whether
+    that worked.
+    """
     incarnation = max((identity.incarnation for _, identity in drives), default=1)
     draft = MetadataDraft(path, settings.cluster_id)
     if await _continue(settings, draft, LogPosition(0, TermId(incarnation, 0)), remembered):
@@ -327,7 +354,10 @@ async def _write_from_log(
 
 
 def _is_wanted(kv: KeyValue) -> bool:
-    """How far the copy was, too: by that a keeper that goes on sees that this metadata is not older."""
+    """Return whether a key is restored from the log.
+
+    The snapshot's progress is included, so that the keeper does not take the metadata for stale.
+    """
     return is_included(kv.key) or kv.key == keys.SNAPSHOT
 
 
@@ -337,7 +367,9 @@ async def _continue(
     since: LogPosition,
     remembered: MetadataMark | None,
 ) -> bool:
-    """Whether the log leads from the end of the copy to the newest change: then nothing is missing."""
+    """Apply the drives' log to the draft, and return whether that reached the newest known
+    change.
+    """
     assert since.place is not None
     found = await asyncio.to_thread(read_drives_log, settings, since)
     revision = fill_from_log(draft, found, since, _is_wanted)

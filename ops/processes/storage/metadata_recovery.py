@@ -1,4 +1,6 @@
-"""What the storage process does about metadata that is damaged, or older than its drives remember."""
+"""Helps the storage process to detect and repair metadata that is damaged or older than the
+drives.
+"""
 
 import asyncio
 import contextlib
@@ -51,10 +53,10 @@ log = logging.getLogger("ostraka.metadata")
 
 
 async def mend_records(settings: ProcessSettings, owner: Metastore, files: RealFiles) -> None:
-    """Before anything is read of the metadata: mend what no start can do without. Raises Refused."""
+    """Repair the metadata records without which the store cannot start. Raises Refused."""
     if await _is_sound(owner, settings.root_access_key):
         return
-    # Imported here: hardly any start needs it.
+    # Imported here because few starts need these modules.
     from ops.rebuild.restore import RebuildIdentity
     from ops.rebuild.vital_records import repair_vital_records
 
@@ -92,15 +94,17 @@ async def _is_sound(owner: Metastore, access_key: str) -> bool:
             if found is not None:
                 ClusterMap.decode(found.value)
     except NewerFormat:
-        return True  # who opens it says so
+        return True  # reported later, by the code that reads the record
     except (MembershipError, RecordError, ValueError):
         return False
     return True
 
 
 def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
-    """The drives that are there, by path, and this store's. One whose identity is damaged or gone may still
-    tell whose it is."""
+    """Return the path and identity of each readable drive that belongs to this store.
+
+    If an identity file is damaged or missing, the identity is inferred from the drive's contents.
+    """
     found, files = [], RealFiles()
     for drive in settings.drives:
         if drive.is_withheld:
@@ -129,8 +133,10 @@ def identities(settings: ProcessSettings) -> list[tuple[str, DriveIdentity]]:
 async def node_of(
     settings: ProcessSettings, drives: Sequence[tuple[str, DriveIdentity]], files: RealFiles
 ) -> AsyncIterator[tuple[Node, Mapping[str, NodeInterface]]]:
-    """The drives as their identities say, served for a moment: to read from them what the metadata does not
-    tell. Raises Refused."""
+    """Serve the drives temporarily, without a cluster map, so that metadata can be read from them.
+
+    Raises Refused.
+    """
     from ops.rebuild.served_node import serve_privately
 
     config = NodeConfig(
@@ -142,7 +148,7 @@ async def node_of(
         ),
     )
     try:
-        # They hold the log of the metadata, which is yet to be read: nothing is moved there meanwhile.
+        # Compaction stays off, because the drives' metadata log has not been read yet.
         node = await Node.open(
             config, files, SystemClock(), SystemRandomness(), runs_maintenance=False, keeps_log=True
         )
@@ -156,7 +162,9 @@ async def node_of(
 
 
 def tell_supervisor(settings: ProcessSettings) -> Callable[[str], None]:
-    """Words for who waits for this process; they give it more time."""
+    """Return a function that sends the supervisor a progress message and so extends the start
+    timeout.
+    """
 
     def tell(words: str) -> None:
         os.write(settings.status_fd, BUSY + words.replace("\n", " ").encode() + b"\n")
@@ -165,7 +173,7 @@ def tell_supervisor(settings: ProcessSettings) -> Callable[[str], None]:
 
 
 async def bring_shards(settings: ProcessSettings) -> None:
-    """As an operator would, who asks this process."""
+    """Recover the objects that survive only as shards, as `ostraka admin rebuild later` does."""
     from ops.rebuild.catch_up import recover_newer_objects
     from ops.store.clients import connect
 
@@ -174,19 +182,20 @@ async def bring_shards(settings: ProcessSettings) -> None:
     try:
         await recover_newer_objects(clients, tell)
         tell(
-            "nothing is deleted from the drives until"
-            f" `ostraka admin rebuild confirm --dir {settings.directory}`"
+            "nothing is deleted from the drives until you run `ostraka admin rebuild confirm "
+            f"--dir {settings.directory}`"
         )
     except (PlacementError, MetadataError) as error:
         tell(
-            f"what only shards tell of is not put back, see `ostraka admin rebuild later`: {error}"
+            f"the newest objects could not be recovered from their shards: {error}. Retry with "
+            "`ostraka admin rebuild later`"
         )
     finally:
         await clients.close()
 
 
 def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
-    """What the drives hold of the metadata's log from there on."""
+    """Read the metadata log from the drives, starting at `since`."""
     paths = [drive.path for drive in settings.drives]
     here = [path for path, _ in identities(settings)]
     found = read_log(RealFiles(), paths, here, derive_log_secret(settings.cluster_key), since)
@@ -194,8 +203,10 @@ def read_drives_log(settings: ProcessSettings, since: LogPosition) -> LogTail:
 
 
 def has_drives_log(settings: ProcessSettings, path: str) -> bool:
-    """Whether they hold a log of the life of the metadata that is in that file, or of a later one. Raises
-    sqlite3.Error."""
+    """Return whether the drives hold a log for the metadata file's incarnation or for a later one.
+
+    Raises sqlite3.Error.
+    """
     here = [path for path, _ in identities(settings)]
     newest = read_log_incarnation(RealFiles(), here, derive_log_secret(settings.cluster_key))
     if not newest:
@@ -210,39 +221,46 @@ def has_drives_log(settings: ProcessSettings, path: str) -> bool:
 
 
 def demand_drives(found: LogTail, settings: ProcessSettings) -> None:
-    """Raises Refused when the last changes may be on missing drives alone."""
+    """Raise Refused if the latest metadata changes may exist only on missing drives."""
     if found.drives_needed:
         refuse_without(
             settings,
             found.offline,
             found.drives_needed,
-            "the last changes of the metadata may be on them alone",
+            "they may hold the only copy of the latest metadata changes",
         )
 
 
 def refuse_without(
     settings: ProcessSettings, away: Sequence[str], needed: int, reason: str
 ) -> None:
-    """So many drives are away that `needed` of them must come back. Raises Refused, unless an operator said that
-    all of them are gone for good."""
+    """Raise Refused, asking for `needed` of the offline drives to be brought back.
+
+    If the operator has marked all of them as lost, only log an error.
+    """
     gone = {drive.path for drive in settings.drives if drive.is_gone}
     awaited = [path for path in away if path not in gone]
     if not awaited:
-        log.error("%s; an operator has given up their state: %s", reason, ", ".join(away))
+        log.error(
+            "starting without drives that the operator marked out, although %s: %s",
+            reason,
+            ", ".join(away),
+        )
         return
     command = f"ostraka admin drive out --dir {settings.directory} {' '.join(awaited)}"
     raise Refused(
-        f"{len(away)} drives are missing ({', '.join(away)}), and {reason}: bring"
-        f" {min(needed, len(awaited))} of them back with their data, or name their new paths with"
-        " --drive. If they are gone for good, objects that need"
-        f" them are lost, and perhaps the last changes before the stop; to serve the rest run `{command}`, and"
-        " start again"
+        f"{len(away)} drives are missing ({', '.join(away)}), and {reason}. Bring "
+        f"{min(needed, len(awaited))} of them back with their data, or give their new paths with "
+        "--drive. If they are permanently lost, so are the objects that need them, and possibly "
+        "the last changes before the store stopped. To serve the remaining objects, run "
+        f"`{command}` and start again"
     )
 
 
 class Memory:
-    """Has the drives remember, every second, how new the metadata is, and looks whether it was found
-    damaged."""
+    """Records the metadata's revision on the drives every second, and checks whether damage was
+    found.
+    """
 
     def __init__(self, cluster_id: bytes, incarnation: int, owner: SqliteOwner, node: Node) -> None:
         self._cluster_id = cluster_id
@@ -253,7 +271,6 @@ class Memory:
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin."""
         self._task = asyncio.create_task(self._run())
 
     async def _run(self) -> None:
@@ -264,8 +281,8 @@ class Memory:
             await asyncio.sleep(REMEMBER_SECONDS)
 
     async def _look_at_copy(self) -> None:
-        """What the copy of the metadata on the drives tells the log need not keep."""
-        with contextlib.suppress(RecordError, MetastoreUnavailable):  # with the next look, then
+        """Allow the metadata log to discard the records that the snapshot on the drives covers."""
+        with contextlib.suppress(RecordError, MetastoreUnavailable):  # retried in the next round
             (found,) = await self._owner.get_many([keys.SNAPSHOT])
             state = None if found is None else decode(SnapshotState, found.value)
             if state is not None and state.is_restorable:
@@ -277,7 +294,7 @@ class Memory:
         return MetadataMark(self._cluster_id, self._incarnation, self._owner.revision)
 
     async def finish(self) -> None:
-        """At the end of an orderly stop."""
+        """Stop the background task and record the final revision. Call this at a clean shutdown."""
         if self._task is not None:
             self._task.cancel()
             mark, roots = self._mark(), usable_drives_by_path(self._node.reports())

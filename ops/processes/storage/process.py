@@ -1,6 +1,5 @@
-"""The storage process of `serve`: makes all writes to the drives and the embedded metadata.
-
-It keeps the cluster map of the one machine true to its drives (`ops.processes.storage.store_drives`).
+"""The storage process of `serve`, which makes all writes to the drives and to the embedded
+metadata.
 """
 
 import asyncio
@@ -65,7 +64,7 @@ log = logging.getLogger("ostraka.storage")
 async def run_storage(
     settings: ProcessSettings, stop: asyncio.Event, ready: Callable[[], None]
 ) -> None:
-    """The role's main."""
+    """Open the metadata and the drives, and serve them until `stop` is set. Raises Refused."""
     clock, randomness = SystemClock(), SystemRandomness()
     listed, removed = listed_drives(settings)
     directory = Path(settings.directory)
@@ -89,13 +88,14 @@ async def run_storage(
             reports = node.reports()
             _refuse_lost_metadata(now, reports)
             asked = Scheme(*settings.scheme) if settings.scheme else None
-            now, revision = await maps.current()  # opening the drives may have changed it
+            now, revision = await maps.current()  # opening the drives may have changed the map
             new = next_map(now, node.slots, asked, removed, sizes_of(node))
-            # Before anything is changed: the last changes may be on the drives that are missing.
+            # Check before writing anything, because the latest changes may be on the missing
+            # drives.
             _refuse_missing(new or now, reports, settings)
             if new is not None:
                 replaced = await maps.replace(new, revision)
-                assert replaced, "nobody else is served before this process is ready"
+                assert replaced, "no other client can change the map before this process is ready"
             await _ensure_root(settings, owner)
             await drives.start()
             drives.metadata_log = await _use_log(
@@ -136,16 +136,17 @@ async def run_storage(
             await memory.finish()
         finally:
             await drives.close()
-            await owner.close()  # while the drives still take its log
+            await owner.close()  # the drives must still be open for its last log records
             await node.close()
     finally:
         await owner.close()
     if not stop.is_set():
-        raise SystemExit("the metadata must be opened again")  # the supervisor starts us anew
+        # the supervisor restarts this process
+        raise SystemExit("the metadata store failed and must be reopened")
 
 
 async def _have_repaired(owner: Metastore, now: ClusterMap, blobs: Collection[bytes]) -> None:
-    """Let the keeper look whether these blobs have all their shards."""
+    """Mark the blobs' partitions as damaged, so that the keeper checks them for missing shards."""
     partitions = sorted({partition_of(BlobId(blob), now.partition_count) for blob in blobs})
     marks = [Put(keys.damage(p, drive.slot), MARK) for p in partitions for drive in now.drives]
     for start in range(0, len(marks), OPERATIONS_MAX):
@@ -160,7 +161,7 @@ async def _use_log(
     place: TermId,
     run: bytes,
 ) -> MetadataLog:
-    """From now on the drives keep the log of the metadata. Raises Refused."""
+    """Start writing the metadata log to the drives. Raises Refused."""
     assert now is not None
     copies = log_copies(now)
     try:
@@ -169,12 +170,13 @@ async def _use_log(
         metadata_log = MetadataLog(
             node, derive_log_secret(settings.cluster_key), copies, len(now.drives), run
         )
-        # Before the drives have the last batch again: after that no start would know of it.
+        # Mark them before the last batch is logged again. Afterwards no start would know these
+        # blobs.
         await _have_repaired(owner, now, unsure)
         await owner.use_log(metadata_log, place, RunQueueDelay())
         return metadata_log
     except (MetastoreUnavailable, StoreDirectoryError, OSError) as error:
-        raise Refused(f"the log of the metadata cannot be begun: {error}") from error
+        raise Refused(f"cannot start the metadata log on the drives: {error}") from error
 
 
 async def _first_of(*events: asyncio.Event) -> None:
@@ -194,7 +196,7 @@ def _room_of(owner: SqliteOwner) -> MetadataFacts | None:
     try:
         return MetadataFacts(*owner.space_usage())
     except MetastoreUnavailable as error:
-        log.warning("the metadata's room cannot be told: %s", error)
+        log.warning("cannot determine the size of the metadata: %s", error)
         return None
 
 
@@ -238,24 +240,29 @@ async def _open_node(
 def _refuse_unnamed(
     now: ClusterMap | None, settings: ProcessSettings, removed: Collection[Slot]
 ) -> None:
-    """Where the folder was lost its list is of the drives that were named: they may not be all."""
+    """Raise Refused if the map has a drive that the list lacks, which can happen after DIR was
+    lost.
+    """
     known = {drive.slot for drive in settings.drives} | set(removed)
     for drive in now.drives if now else ():
         if drive.slot not in known and drive.state is not DriveState.OUT:
             raise Refused(
-                f"drive {drive.slot + 1} of the store is not among those given: name the folder of its mount"
-                " with --drive, even if it is gone"
+                f"drive {drive.slot + 1} of the store is not among those given. Add its mount "
+                "point with --drive, even if the drive is lost"
             )
 
 
 def _refuse_lost_metadata(now: ClusterMap | None, reports: tuple[DriveReport, ...]) -> None:
-    """A drive that makes its index anew counts no shards yet; one that never held any makes none."""
+    """Raise Refused if there is no cluster map, but the drives hold shards.
+
+    A drive that is rebuilding its index reports no shards yet, but it does hold some.
+    """
     if now is None and any(
         report.shards or report.condition is DriveCondition.RECOVERING for report in reports
     ):
         raise Refused(
-            "the drives hold data but the metadata is gone: restore DIR/metadata first, or rebuild"
-            " it from the drives with `ostraka admin rebuild directory DIR`"
+            "the drives hold data, but the metadata is missing. Restore DIR/metadata, or rebuild "
+            "it from the drives with `ostraka admin rebuild directory DIR`"
         )
 
 
@@ -267,7 +274,7 @@ def _refuse_missing(
     out = {drive.drive_id for drive in now.drives if drive.slot in unneeded}
     away = [r.path for r in reports if r.condition in LOST and r.drive not in out]
     if (needed := len(away) - now.scheme.m) > 0:
-        tolerated = f"scheme {now.scheme} does without {now.scheme.m}"
+        tolerated = f"scheme {now.scheme} tolerates the loss of only {now.scheme.m}"
         refuse_without(settings, away, needed, tolerated)
 
 

@@ -1,7 +1,8 @@
-"""Keeps the cluster map of one machine, and the drives in use, true to the list of drives in its folder.
+"""Keeps the cluster map and the open drives of `serve` in step with the list of drives in DIR.
 
-The list is the operator's word. What is added there gets a slot in the map, at a start or while the store runs.
-What is removed there holds nothing any more, as whoever removes it has made sure: it is forgotten, and closed.
+The list is authoritative. A drive that is added to it gets a slot in the map, at start-up or while
+the store runs. A drive is removed from the list only when it is empty, and is then closed and
+dropped from the map.
 """
 
 import asyncio
@@ -33,24 +34,28 @@ log = logging.getLogger("ostraka.storage")
 
 
 class MapKeeper(MapStore):
-    """The cluster map of one machine: this process says which drives there are, the admin port which of them are
-    emptied, and the schemes."""
+    """The cluster map of `serve`.
+
+    The storage process adds and removes drives. The admin API drains them and sets the scheme.
+    """
 
     async def adopted(self, slot: Slot, old: DriveId, new: DriveId) -> None:
-        """Another drive lies where the one of that slot was."""
+        """Record in the map that a new drive has replaced the drive in `slot`."""
         now, _ = await self.current()
         if now is None:
             return
         await self.change(lambda current: replace_in_slot(current, slot, new))
-        log.info("slot %d: drive %s takes over from %s", slot, new.hex(), old.hex())
+        log.info("slot %d: drive %s replaces drive %s", slot, new.hex(), old.hex())
 
 
 def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozenset[Slot]]:
-    """The drives that the store has now, and the slots of those that it had: its list may have changed since the
-    supervisor was started."""
+    """Read the current list of drives, and the slots of the removed drives.
+
+    The list may have changed since the supervisor started.
+    """
     try:
         store = load_directory(Path(settings.directory))
-    except StoreDirectoryError:  # a first start writes it last
+    except StoreDirectoryError:  # a first start has not written the list yet
         return settings.drives, frozenset()
     removed = frozenset(Slot(drive.slot) for drive in store.removed if drive.path)
     known = {drive.slot for drive in (*store.drives, *store.removed)}
@@ -65,8 +70,10 @@ def listed_drives(settings: ProcessSettings) -> tuple[list[DriveEntry], frozense
 
 
 def not_forgotten(settings: ProcessSettings, now: ClusterMap | None) -> list[DriveEntry]:
-    """The drives of the list that the store has. Where the folder was lost these may be too many: no new drive is made
-    in the place of one that had been removed."""
+    """Return the listed drives, except those that were removed from the store.
+
+    After DIR was lost, the list may include a removed drive's path. No new drive is created there.
+    """
     slots = {drive.slot for drive in now.drives} if now else set()
     made = {path for path, _ in identities(settings)}
     newest = max(slots, default=-1)
@@ -88,12 +95,14 @@ def unneeded_slots(now: ClusterMap) -> frozenset[Slot]:
 
 
 def log_copies(now: ClusterMap) -> int:
-    """On how many drives a record of the metadata's log is to be: it outlives as many losses as objects do."""
+    """Return how many copies each metadata log record needs to survive as many lost drives as
+    objects do.
+    """
     return min(now.scheme.m + 1, len(now.drives))
 
 
 class StoreDrives:
-    """Of the running storage process."""
+    """Applies changes of the drive list and of the cluster map to the running storage process."""
 
     def __init__(
         self, settings: ProcessSettings, metastore: Metastore, node: Node, clock: Clock
@@ -108,13 +117,14 @@ class StoreDrives:
         self.metadata_log: MetadataLog | None = None
 
     async def start(self) -> None:
-        """From now on the metadata's log follows the map: it does without drives that are being emptied. Raises
-        MetastoreUnavailable."""
+        """Start watching the map, so that the metadata log avoids drives that are being drained.
+
+        Raises MetastoreUnavailable.
+        """
         await self._fit_log()
-        self._following = start_supervised(self._follow, self._clock, "following the cluster map")
+        self._following = start_supervised(self._follow, self._clock, "watching the cluster map")
 
     async def close(self) -> None:
-        """End it."""
         if self._following is not None:
             await cancel_and_wait(self._following)
 
@@ -128,14 +138,15 @@ class StoreDrives:
     async def _follow(self) -> None:
         while True:
             try:
-                async for _ in self._metastore.watch(keys.MAP_CURRENT):  # the first comes at once
+                # the first event arrives at once
+                async for _ in self._metastore.watch(keys.MAP_CURRENT):
                     await self._fit_log()
             except (Compacted, MetastoreUnavailable) as error:
                 log.info("the watch of the cluster map ended: %s", error)
             await self._clock.sleep(1.0)
 
     def handler(self) -> Callable[[Request], Awaitable[None]]:
-        """Answers `DRIVES_VERB`."""
+        """Return the handler of `DRIVES_VERB`."""
 
         async def handle(request: Request) -> None:
             async with self._lock:
@@ -154,7 +165,7 @@ class StoreDrives:
                 if reason := await self._node.add_drive(config):
                     return reason
         if not await self._change_map(removed):
-            return "the cluster map changes too fast: try again"
+            return "the cluster map kept changing during the update. Try again"
         for slot in removed & self._node.slots.keys():
             await self._node.remove_drive(slot)
         return ""
@@ -162,7 +173,7 @@ class StoreDrives:
     async def _change_map(self, removed: Collection[Slot]) -> bool:
         for _ in range(ATTEMPTS_MAX):
             now, revision = await self._maps.current()
-            # To balance it takes a moment, and clients are to be answered meanwhile.
+            # Balancing takes a while, and must not block client requests.
             new = await asyncio.to_thread(
                 next_map, now, self._node.slots, None, removed, sizes_of(self._node)
             )

@@ -1,4 +1,6 @@
-"""Records each start of the storage process in the store's lineage, and carries out an operator's choice."""
+"""Records each start of the storage process in the store's lineage, and applies the operator's
+choice between conflicting histories.
+"""
 
 from pathlib import Path
 
@@ -39,7 +41,7 @@ async def begin_run(
         )
         await owner.txn(Txn((), (Put(keys.LINEAGE, encode_lineage(runs, settings.cluster_id)),)))
     except MetastoreUnavailable as error:
-        raise Refused(f"the start cannot be recorded in the metadata: {error}") from error
+        raise Refused(f"cannot record this start in the metadata: {error}") from error
     return incarnation, LineageAdmission(
         RealFiles(),
         settings.cluster_id,
@@ -51,7 +53,11 @@ async def begin_run(
 
 
 def finish_choice(settings: ProcessSettings, survey: StoreSurvey) -> None:
-    """Remove the operator's choice once the drives know of the new run, and name the next step. Raises Refused."""
+    """Delete the operator's stored choice once the drives have the new run, and report the next
+    step.
+
+    Raises Refused.
+    """
     try:
         remove_choice(Path(settings.directory))
     except OSError as error:

@@ -59,7 +59,7 @@ def test_etcd_with_known_faults_is_refused_with_the_lines_that_install_a_good_on
         find_etcd(faulty, accept_faulty=False)
     assert "curl -fL" in str(refused.value)
     assert find_etcd(faulty, accept_faulty=True) == faulty
-    with pytest.raises(ConfigError, match="is no program: install"):
+    with pytest.raises(ConfigError, match="is not an executable program: install"):
         find_etcd(str(tmp_path / "none"), accept_faulty=False)
 
 
@@ -69,7 +69,7 @@ def test_a_first_start_says_what_it_lacks(tmp_path: Path) -> None:
     assert "mount it first" in refusal("up", *state, "--drive", str(tmp_path / "none"))
     drive = ("--drive", str(tmp_path))
     assert "the same directory" in refusal("up", *state, *drive, *drive)
-    assert "--dir names the folder" in refusal("invite", *state)
+    assert "Set --dir" in refusal("invite", *state)
     assert not (tmp_path / "state").exists()
 
 
@@ -161,7 +161,7 @@ def test_a_port_that_another_program_has_is_told_before_anything_is_made(tmp_pat
         assert "another port with --cluster-port" in refusal(*words)
     assert not (tmp_path / "state").exists()
     (drive / IDENTITY_NAME).write_bytes(b"another store's")
-    assert "drive belongs to a store already: name that store's folder" in refusal(*words)
+    assert "drive already belongs to a store. To turn that store" in refusal(*words)
 
 
 def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
@@ -172,7 +172,7 @@ def test_a_new_machine_waits_until_the_disk_of_its_folder_is_mounted(
         demands, "missing_mount", lambda path: str(state) if state in path.parents else None
     )
     words = ["up", "--foreground", "--dir", str(state), "--drive", str(tmp_path)]
-    assert f"nothing is mounted at {state}: `mount {state}` first" in refusal(*words)
+    assert f"nothing is mounted at {state}. Run `mount {state}` first" in refusal(*words)
     assert not state.exists()
 
 

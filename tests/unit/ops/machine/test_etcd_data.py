@@ -68,9 +68,7 @@ def test_a_member_of_etcd_whose_data_are_gone_does_not_begin_an_empty_cluster(
     shutil.rmtree(folder.etcd_data / "member" / "wal")
     assert not here._has_member()
     assert "etcd" not in machine._wanted()
-    assert (
-        "no other machine has them. Put them back, or mount their disk" in capsys.readouterr().err
-    )
+    assert "no other machine has a copy. Put it back or mount its disk" in capsys.readouterr().err
     assert "etcd" not in machine._wanted()
     assert not capsys.readouterr().err
     folder.put_etcd_aside(0)

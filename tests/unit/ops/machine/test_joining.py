@@ -91,7 +91,7 @@ def test_a_machine_that_missed_all_changes_of_etcds_members_learns_them_from_a_t
     other, _ = first_machine(tmp_path / "other")
     for useless in ("", str(new_token(other, settings))):  # such as an old one in a script
         assert asyncio.run(exchange(useless)) == ["https://gone:9104"]
-        assert "goes on with what it knows" in said.pop()
+        assert "keeps its list of etcd members" in said.pop()
     assert asyncio.run(exchange(str(new_token(folder, settings)))) == [settings.etcd_url()]
 
 
@@ -111,10 +111,10 @@ def test_nothing_is_told_to_a_stranger_nor_believed_of_one(tmp_path: Path) -> No
     folder, settings = first_machine(tmp_path / "ours")
     other, _ = first_machine(tmp_path / "other")
     token = new_token(folder, settings)
-    with pytest.raises(TokenRefused, match="is not the cluster of this token"):
+    with pytest.raises(TokenRefused, match="does not belong to this token's cluster"):
         asked(other, settings, token, "m2")
     guess = Token(token.version, token.host, token.port, token.fingerprint, bytes(16))
-    with pytest.raises(TokenRefused, match="not known here"):
+    with pytest.raises(TokenRefused, match="token is unknown"):
         asked(folder, settings, guess, "m2")
 
 
@@ -144,7 +144,7 @@ def test_a_token_ends_after_an_hour(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["", "m1:9101", "AAAA", "%%%"])
 def test_what_is_no_token_is_told_so(text: str) -> None:
-    with pytest.raises(TokenRefused, match="no whole token"):
+    with pytest.raises(TokenRefused, match="incomplete or malformed"):
         Token.parse(text)
 
 

@@ -28,7 +28,7 @@ def test_unknown_variables_with_our_prefix_are_errors() -> None:
 
 
 def test_root_credentials_of_the_environment_come_in_pairs() -> None:
-    with pytest.raises(ConfigError, match="go together"):
+    with pytest.raises(ConfigError, match="must be set together"):
         credentials_from({"OSTRAKA_ROOT_ACCESS_KEY": "ROOT"})
     pair = credentials_from(
         {"OSTRAKA_ROOT_ACCESS_KEY": "ROOTKEY", "OSTRAKA_ROOT_SECRET_KEY": "long-enough"}

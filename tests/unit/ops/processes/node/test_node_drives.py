@@ -58,7 +58,7 @@ def test_a_dead_drive_keeps_no_other_back_and_is_waited_for(
     before = ServedBefore(held, {served.drive for served in held.values()})
     assert expected([there, gone, dead], before) == [None, b"gone" * 4, b"dead" * 4]
     assert asyncio.run(drives_of([str(there), str(gone)], ServedBefore({}, ())))[0].expected is None
-    with pytest.raises(Refused, match="none of the drives is there"):
+    with pytest.raises(Refused, match="none of the --drive directories"):
         asyncio.run(drives_of([str(gone)], before))
 
 
@@ -109,5 +109,5 @@ def test_a_foreign_drive_named_first_does_not_decide_the_cluster(tmp_path):
 def test_a_copy_of_a_drive_is_refused_before_any_drive_is_opened(tmp_path):
     formatted(tmp_path / "a")
     shutil.copytree(tmp_path / "a", tmp_path / "b")
-    with pytest.raises(Refused, match=r"one of them is a copy.*unmount or move the other"):
+    with pytest.raises(Refused, match=r"one is a copy.*unmount or move the other"):
         expected([tmp_path / "a", tmp_path / "b"], ServedBefore({}, ()))
