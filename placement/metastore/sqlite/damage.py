@@ -28,6 +28,8 @@ log = logging.getLogger("ostraka.metadata")
 def is_corruption_error(error: BaseException | None) -> bool:
     """Whether SQLite found the file itself to be wrong."""
     code = getattr(error, "sqlite_errorcode", None)
+    if code == sqlite3.SQLITE_IOERR_SHORT_READ:  # the write-ahead log was truncated
+        return True
     return code is not None and code & 0xFF in _CORRUPTION_CODES
 
 

@@ -3,6 +3,7 @@
 import logging
 import os
 import random
+import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -144,3 +145,15 @@ def test_no_flipped_bit_changes_what_is_read(
     assert noticed > flips / 2
     # Of every 2,000 one leads a search past whole pages: only who reads all rows notices.
     assert len(missed) <= flips / 1000
+
+
+def test_a_truncated_write_ahead_log_is_reported_as_damage(path: Path) -> None:
+    with closing(sqlite3.connect(path)) as owner:
+        owner.execute("PRAGMA journal_mode = WAL")
+        owner.execute("VACUUM")  # copies every page into the log
+        with closing(CommittedReader(str(path))) as reader:
+            reader.get_many([b"000"])
+            os.truncate(f"{path}-wal", 0)
+            with pytest.raises(MetastoreUnavailable, match="I/O error"):
+                reader.get_many([b"299"])
+        assert Path(f"{path}{DAMAGE_MARKER_SUFFIX}").exists()
